@@ -40,7 +40,7 @@ services:
   cache-1:
     <<: *node
     build: {context: .., dockerfile: deploy/Containerfile}
-    # For the console at https://127.0.0.1:7400/, see docs/operations/web.md:
+    # For the console at https://127.0.0.1:7400/, see docs/operations/security.md:
     # ports: ["127.0.0.1:7400:7400"]
     environment:
       <<: *environment

@@ -119,7 +119,7 @@ func returning() {
 	report(f.outcome, f.began, f.counts)
 }
 
-// sync makes one attempt, and retries as docs/guide/small-devices.md says.
+// sync makes one attempt, and retries as docs/guide/firmware.md says.
 func (f *fleet) sync(conn *grpc.ClientConn, request *pb.DevicesSyncRequest, patch string, pause time.Duration) {
 	var trailer metadata.MD
 	ctx, cancel := withDeadline()

@@ -61,7 +61,7 @@ func (c packageClient) put(ctx context.Context, place int) error {
 	return err
 }
 
-// stubClient does what docs/guide/grpc.md advises: one channel to all nodes, the service config, and an idempotency
+// stubClient does what docs/clients/grpc.md advises: one channel to all nodes, the service config, and an idempotency
 // key with each write.
 type stubClient struct{ cache pb.CacheClient }
 

@@ -2,7 +2,7 @@
 
 Exits with 1 if, on Holdfast, a read fails, waits more than 0.5 s for the cache, or gets an old row later than
 1 s after the cluster is back. Django runs with each setting of FOLLOW_TRANSACTIONS; with "false", old rows
-are only counted. Needs PostgreSQL and redis-server. docs/reference/benchmarks.md explains the columns.
+are only counted. Needs PostgreSQL and redis-server. docs/internals/benchmarks.md explains the columns.
 """
 
 from __future__ import annotations

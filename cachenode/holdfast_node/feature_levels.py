@@ -8,7 +8,7 @@ Anything that an older release cannot read, or would apply differently, belongs 
 - The active level belongs to the cluster, and is part of the placement group's state.
 - The group level is part of a shard's replicated state, and decides how the shard's entries are applied.
 
-See docs/design/feature-levels.md.
+See docs/internals/feature-levels.md.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import (
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
-// What get-or-load stores in a key. See docs/reference/formats.md#cached-values.
+// What get-or-load stores in a key. See docs/internals/formats.md#cached-values.
 const (
 	reservedPrefix = "\x00holdfast:"
 	loadingMarker  = reservedPrefix + "loading"

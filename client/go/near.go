@@ -53,7 +53,7 @@ type nearEntry struct {
 	reportedIn atomic.Int64
 }
 
-// nearCache holds the entries. docs/design/near-cache.md explains its rules.
+// nearCache holds the entries. docs/internals/caching.md explains its rules.
 type nearCache struct {
 	client       *Client
 	watches      []*nearWatch

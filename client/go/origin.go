@@ -37,7 +37,7 @@ func (o origin) fits(other origin) bool {
 }
 
 // clusterToFollow returns the cluster that has replaced the client's own, or the zero value if the client stays. All
-// clients share this rule, which docs/design/client-session.md explains.
+// clients share this rule, which docs/internals/clients.md explains.
 //
 // The lists have the cluster at each endpoint, and at each address of the shard map. A zero value means that no node
 // answers there. silence is how long the client has had no connection to its own cluster.

@@ -19,7 +19,7 @@ import (
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
-// The names of spans and metrics are listed in docs/reference/tracing.md.
+// The names of spans and metrics are listed in docs/operations/monitoring.md.
 const (
 	scopeName       = "holdfast"
 	resultAttribute = attribute.Key("holdfast.cache.result")

@@ -8,7 +8,7 @@ A token has at most `ENTRIES_MAX` entries. If there is no room, `raise_to` chang
 The session must then read LINEARIZABLE instead of SESSION, which is stronger.
 
 The encoding is in `_shared/protocol/wire.py`; `_session/router.py` chooses the replica to ask.
-See docs/design/client-session.md#the-token.
+See docs/internals/clients.md#the-token.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ Invariants that the owner keeps:
 - An image is frozen at one index: later entries do not change its chunks.
 - A machine that is restored from an image of s behaves like s for every further entry.
 
-After hashicorp/raft's FSM and docs/decisions/0002-pysyncobj-behind-a-guard.md D16.
+After hashicorp/raft's FSM and docs/internals/decisions.md D16.
 """
 
 from __future__ import annotations

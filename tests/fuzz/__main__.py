@@ -1,4 +1,4 @@
-"""Fuzzes the decoders that face the network, one after the other. See docs/fuzzing.md."""
+"""Fuzzes the decoders that face the network, one after the other. See docs/internals/testing.md."""
 
 from __future__ import annotations
 

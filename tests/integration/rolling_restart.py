@@ -1,6 +1,6 @@
 """Three hosts with three processes each, from the files of `cluster prepare`, under load.
 
-Nine nodes need the machine for themselves, so only `make test-hosts` runs this.
+Nine nodes need the machine for themselves, so only `make chaos SCENARIO=rolling-restart` runs this.
 """
 
 from __future__ import annotations

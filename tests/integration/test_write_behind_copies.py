@@ -179,7 +179,7 @@ def test_a_destination_that_no_worker_has_leaves_no_queue(regions, monkeypatch):
 
 
 def test_no_row_goes_back_and_no_mirrored_write_is_missing_on_the_way_there_and_back(regions):
-    """The steps of `make example-regions`."""
+    """The steps of `make example SCENARIO=regions`."""
     (eu, us), seen = regions, Observed()
     named = {"eu": eu, "us": us}
 

@@ -9,7 +9,7 @@ CACHE_BUGS = (
         "dedupe-off",
         "A repeated request is executed again: the comparison that detects the end of a result's record is"
         " reversed.",
-        "docs/design/state-machine.md#exactly-once",
+        "docs/internals/state-machine.md#exactly-once",
         "An answer is lost, and the client repeats the request.",
         (
             Edit(
@@ -23,7 +23,7 @@ CACHE_BUGS = (
         "dedupe-by-frame",
         "A frame is recorded only by its first operation. If that one is repeated in another frame, the"
         " other operations of this frame are executed again, or get the first one's answer.",
-        "docs/design/state-machine.md#exactly-once",
+        "docs/internals/state-machine.md#exactly-once",
         "The answer to a frame with several operations is lost, and the client repeats them.",
         (
             Edit(
@@ -42,7 +42,7 @@ CACHE_BUGS = (
     Bug(
         "mark-ignored",
         "An operation below the client's acknowledged sequence, whose record was dropped, is executed again.",
-        "docs/design/state-machine.md#exactly-once",
+        "docs/internals/state-machine.md#exactly-once",
         "A frame waits in a queue until its client has received the answer through another connection.",
         (
             Edit(
@@ -55,7 +55,7 @@ CACHE_BUGS = (
     Bug(
         "session-forgotten-early",
         "A session ends when the deadline of its first write has passed, although later writes extended it.",
-        "docs/design/state-machine.md#exactly-once",
+        "docs/internals/state-machine.md#exactly-once",
         "An answer is lost, and the client repeats the request after a short-lived write of the session has"
         " passed.",
         (
@@ -104,7 +104,7 @@ CACHE_BUGS = (
         "restore-order",
         "A restored state starts its CLOCK hand at the beginning, so it evicts other keys than a replica"
         " that was not restored.",
-        "docs/design/state-machine.md#entries-and-determinism",
+        "docs/internals/state-machine.md#entries-and-determinism",
         "A replica starts from a snapshot, or receives one, after an eviction.",
         (
             Edit(
@@ -118,7 +118,7 @@ CACHE_BUGS = (
         "expiry-by-local-clock",
         "An expiry entry also removes keys that are due by the replica's own wall clock, not only by the"
         " entry's timestamp.",
-        "docs/design/state-machine.md#time",
+        "docs/internals/state-machine.md#time",
         "A node's wall clock jumps or drifts, or a key becomes due between the moments at which two"
         " replicas apply the entry.",
         (
@@ -141,7 +141,7 @@ CACHE_BUGS = (
         "eviction-by-local-recency",
         "A read updates the recency of its keys immediately and only on its own replica, instead of through"
         " a log entry.",
-        "docs/design/state-machine.md#entries-and-determinism",
+        "docs/internals/state-machine.md#entries-and-determinism",
         "Reads at one replica while the memory budget is nearly full, followed by an eviction.",
         (
             Edit(

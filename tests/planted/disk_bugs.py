@@ -8,7 +8,7 @@ DISK_BUGS = (
     Bug(
         "no-fsync",
         "The WAL never syncs, but reports its records as durable.",
-        "docs/design/replication.md#commit-and-durability, D11",
+        "docs/internals/replication.md#commit-and-durability, D11",
         "Nodes lose power. (A kill -9 keeps the page cache and shows nothing.)",
         (
             Edit(
@@ -22,7 +22,7 @@ DISK_BUGS = (
         "tail-acked-unsynced",
         "When a WAL is opened, records after the last sync mark count as durable: they are neither copied"
         " nor synced again. A last segment with little data, which would be copied anyway, is kept too.",
-        "docs/design/replication.md#commit-and-durability",
+        "docs/internals/replication.md#commit-and-durability",
         # Two changes in one place, because copying small last segments would hide the first one.
         "A process ends between a write and its sync, restarts and confirms these records. Then the machine"
         " fails.",
@@ -38,7 +38,7 @@ DISK_BUGS = (
     Bug(
         "noted-before-durable",
         "The file `committed` names the last applied entry, even if this node has not synced it yet.",
-        "docs/design/replication.md#a-log-that-has-become-shorter",
+        "docs/internals/replication.md#a-log-that-has-become-shorter",
         "A replica applies an entry before its own sync, and the machine fails. Its start is refused.",
         (
             Edit(
@@ -51,7 +51,7 @@ DISK_BUGS = (
     Bug(
         "base-before-snapshot-durable",
         "A snapshot file is not synced before the log entries that it replaces are dropped.",
-        "docs/design/replication.md#commit-and-durability",
+        "docs/internals/replication.md#commit-and-durability",
         "A node loses power after a snapshot.",
         (
             Edit(
@@ -64,7 +64,7 @@ DISK_BUGS = (
     Bug(
         "snapshot-off-by-one",
         "A snapshot that is taken while an entry is being applied claims an index that is one too high.",
-        "docs/design/replication.md#commit-and-durability",
+        "docs/internals/replication.md#commit-and-durability",
         "A node starts from such a snapshot, or receives it, and lacks one entry.",
         (
             Edit(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
 
-_DETERMINISM = "docs/design/state-machine.md#entries-and-determinism"
-_LIMITS = "docs/operations/tenants.md"
+_DETERMINISM = "docs/internals/state-machine.md#entries-and-determinism"
+_LIMITS = "docs/operations/capacity.md"
 
 EVICTION_BUGS = (
     Bug(

@@ -8,7 +8,7 @@ FOUND_BUGS = (
     Bug(
         "snapshot-name-unsynced",
         "A starting node uses a snapshot whose file name is not durable yet.",
-        "docs/design/replication.md#commit-and-durability",
+        "docs/internals/replication.md#commit-and-durability",
         "A process ends between renaming a snapshot and syncing its folder, and restarts. The machine fails"
         " after the log was cut at that snapshot.",
         (
@@ -23,7 +23,7 @@ FOUND_BUGS = (
         "clocks-against-own",
         "The peers' wall clocks are stored as differences to the node's own clock. If that one jumps, all"
         " others seem to jump with it.",
-        "docs/design/state-machine.md#time",
+        "docs/internals/state-machine.md#time",
         "The wall clock of a leader jumps before it adjusts the group's clock.",
         (
             Edit(
@@ -62,7 +62,7 @@ FOUND_BUGS = (
         "sealed-for-nobody",
         "The placement group is sealed although most nodes of the next group have no copy of it yet, and"
         " copies are requested only until the next group has had a leader.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         # Very rare: rare_seed.py finds its seed.
         # Two edits, because the second rule alone would still give these nodes a copy.
         "The placement group moves to a node that its previous move has not reached yet. The group is"

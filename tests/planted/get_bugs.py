@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
 
-READS = "docs/design/replication.md#reads"
+READS = "docs/internals/replication.md#reads"
 
 _REVOKED = "test_a_permission_that_is_revoked_meanwhile_gives_no_value"
 _LIMIT = "test_a_new_limit_holds_for_the_next_get"

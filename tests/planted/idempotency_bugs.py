@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
 
-_SOURCE = "docs/design/state-machine.md#idempotency-keys"
+_SOURCE = "docs/internals/state-machine.md#idempotency-keys"
 _OPERATIONS = "holdfast_node.cache.encoding.operations"
 _SESSIONS = "holdfast_node.cache.sessions"
 IDEMPOTENCY_BUGS = (

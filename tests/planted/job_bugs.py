@@ -8,7 +8,7 @@ from __future__ import annotations
 from tests.planted.planting import Bug, Edit
 
 _STEPS = "holdfast_node.cache.mirror.steps"
-_MIRROR = "docs/design/mirror.md"
+_MIRROR = "docs/internals/mirror.md"
 
 MIRROR_BUGS = (
     Bug(
@@ -86,7 +86,7 @@ MQTT_BUGS = (
     Bug(
         "mqtt-resends-nothing",
         "A bridge that starts does not send the deltas that were missed meanwhile.",
-        "docs/design/mqtt.md",
+        "docs/internals/mqtt.md",
         "A setting changes while the bridge or the broker is down. `python -m holdfast_chaos mqtt` finds it.",
         (Edit("holdfast_worker.mqtt.notices", "await self._resend_all()", "self._has_gap.clear()  # only"),),
     ),

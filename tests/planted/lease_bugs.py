@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.planted.planting import Bug, Edit
 from tests.planted.round_bugs import AT_ONCE, BARRIERS, LATE_REQUEST, READS
 
-RULES, CLOCKS = "docs/design/leases.md#the-rules", "docs/design/leases.md#what-it-assumes-of-clocks"
+RULES, CLOCKS = "docs/internals/replication.md#read-leases", "docs/internals/replication.md#what-leases-assume-of-clocks"
 LEASES = "holdfast_raft.consensus.reads.leases"
 GROUP, CANDIDACY = "holdfast_raft.consensus.group", "holdfast_raft.consensus.candidacy"
 HEARTBEATS, TRANSFER = "holdfast_raft.node.heartbeats", "holdfast_raft.consensus.leader_transfer"

@@ -38,7 +38,7 @@ class Bug(NamedTuple):
 
     Attributes:
         what: what the edits break.
-        rule: the rule: D1..D30 (docs/decisions/0002-pysyncobj-behind-a-guard.md), or a heading of
+        rule: the rule: D1..D30 (docs/internals/decisions.md), or a heading of
             docs/design.
         shown_by: the events that reveal it.
         edits: in the order in which they are made.

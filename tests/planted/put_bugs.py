@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
 
-_ONCE = "docs/design/state-machine.md#exactly-once"
-_TIME = "docs/design/state-machine.md#time"
-_DETERMINISM = "docs/design/state-machine.md#entries-and-determinism"
+_ONCE = "docs/internals/state-machine.md#exactly-once"
+_TIME = "docs/internals/state-machine.md#time"
+_DETERMINISM = "docs/internals/state-machine.md#entries-and-determinism"
 
 
 PUT_BUGS = (
@@ -126,7 +126,7 @@ PUT_BUGS = (
     ),
 )
 
-_PATH = "docs/design/request-path.md"
+_PATH = "docs/internals/request-path.md"
 
 PUT_QUEUE_BUGS = (
     Bug(

@@ -6,7 +6,7 @@ from tests.planted.planting import Bug, Edit
 
 _QUEUE = "holdfast_node.cache.queues.change_queue"
 _CONSUMING = "holdfast_node.cache.queues.consuming"
-_RULE = "docs/design/change-queues.md"
+_RULE = "docs/internals/queues.md"
 
 QUEUE_BUGS = (
     Bug(

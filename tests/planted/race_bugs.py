@@ -8,7 +8,7 @@ RACE_BUGS = (
     Bug(
         "snapshot-of-a-late-replica",
         "A follower begins the snapshot of a watch from what it has applied.",
-        "docs/design/client-session.md#watches",
+        "docs/internals/watches.md#the-python-sdk",
         "A program writes a key and then watches it, at a replica that has not heard of the commit yet.",
         (
             Edit(
@@ -22,7 +22,7 @@ RACE_BUGS = (
     Bug(
         "namespace-before-leaders",
         "A new namespace is reported before its shards have leaders.",
-        "docs/design/placement.md",
+        "docs/internals/placement.md",
         "A program uses the namespace at once, and the first election takes a few syncs.",
         (
             Edit(
@@ -35,7 +35,7 @@ RACE_BUGS = (
     Bug(
         "waiting-follower-counts-as-dead",
         "The SDK counts a follower that holds calls for an election as failed, so the majority seems gone.",
-        "docs/design/client-session.md#after-an-outage",
+        "docs/internals/clients.md#silent-nodes",
         "The leader dies, and the election is slow, while a client loads or saves a session.",
         (
             Edit(

@@ -157,7 +157,7 @@ RAFT_BUGS = (
     Bug(
         "ack-before-sync",
         "A follower confirms entries before their records are durable.",
-        "docs/design/replication.md#commit-and-durability, D11",
+        "docs/internals/replication.md#commit-and-durability, D11",
         "A follower loses power during the sync of these records.",
         (
             Edit(
@@ -170,7 +170,7 @@ RAFT_BUGS = (
     Bug(
         "row-ack-before-sync",
         "A follower confirms rows of entries before their records are durable.",
-        "docs/design/replication.md#the-steady-state",
+        "docs/internals/replication.md#the-steady-state",
         "A follower loses power during the sync of these records.",
         (
             Edit(
@@ -183,7 +183,7 @@ RAFT_BUGS = (
     Bug(
         "row-commit-beyond-log",
         "A follower takes the commit index of a row as it is, also if it lacks some of these entries.",
-        "docs/design/replication.md#the-steady-state",
+        "docs/internals/replication.md#the-steady-state",
         "A follower that is behind gets the entries in several rows.",
         (
             Edit(
@@ -196,14 +196,14 @@ RAFT_BUGS = (
     Bug(
         "row-of-earlier-term",
         "A leader sends entries of earlier terms in a row, which gives them its own term.",
-        "docs/design/replication.md#the-steady-state",
+        "docs/internals/replication.md#the-steady-state",
         "A follower is behind when the leader changes.",
         (Edit("holdfast_raft.consensus.replication", " or journal.terms[at] != term:", ":  # of any term"),),
     ),
     Bug(
         "row-reply-any-term",
         "A leader counts the confirmation of a row of an earlier term.",
-        "docs/design/replication.md#the-steady-state",
+        "docs/internals/replication.md#the-steady-state",
         "A delayed link delivers a confirmation when its receiver leads again.",
         (
             Edit(
@@ -222,7 +222,7 @@ RAFT_BUGS = (
     Bug(
         "notice-of-last-index",
         "A commit notice carries the end of the leader's log instead of its commit index.",
-        "docs/design/replication.md#the-steady-state",
+        "docs/internals/replication.md#the-steady-state",
         "A follower applies an entry that a later leader replaces.",
         (
             Edit(
@@ -235,7 +235,7 @@ RAFT_BUGS = (
     Bug(
         "leader-counts-unsynced",
         "For a commit the leader counts its own last entry, even if that is not durable yet.",
-        "docs/design/replication.md#commit-and-durability, D11",
+        "docs/internals/replication.md#commit-and-durability, D11",
         "The leader's disk is slower than a follower's, and the leader loses power.",
         (
             Edit(
@@ -249,7 +249,7 @@ RAFT_BUGS = (
         "durable-by-index",
         "Durability is tracked only by index: a truncation keeps the durable index, so the confirmation of"
         " a replaced entry does not wait for its new record.",
-        "docs/design/replication.md#commit-and-durability",
+        "docs/internals/replication.md#commit-and-durability",
         # Two edits, because the leader's own count is safe: a candidacy waits for its own sync.
         "The divergent end of a follower's log is replaced, and the follower loses power before the new"
         " entries are synced.",
@@ -274,7 +274,7 @@ RAFT_BUGS = (
     Bug(
         "vote-before-sync",
         "A vote is sent before its term and candidate are durable.",
-        "docs/design/replication.md#commit-and-durability, D11",
+        "docs/internals/replication.md#commit-and-durability, D11",
         "A voter loses power during that sync, and votes again in the same term after its restart.",
         (
             Edit(
@@ -287,7 +287,7 @@ RAFT_BUGS = (
     Bug(
         "vote-not-persisted",
         "Term and vote are kept in memory and never written to the WAL.",
-        "docs/design/replication.md#commit-and-durability, D27",
+        "docs/internals/replication.md#commit-and-durability, D27",
         "A voter is killed, and votes again in a term in which it has already voted.",
         (
             Edit(
@@ -302,7 +302,7 @@ RAFT_BUGS = (
     Bug(
         "empty-replica-votes",
         "A node without a replica of a group votes in its elections.",
-        "docs/design/replication.md#replicas-and-connections",
+        "docs/internals/replication.md#replicas-and-connections",
         "A node loses its disk and restarts. Its vote elects a leader that lacks acknowledged entries.",
         (
             Edit(

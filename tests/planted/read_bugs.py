@@ -9,7 +9,7 @@ READ_BUGS = (
         "bounded-age-from-arrival",
         "A follower measures the age of its state from the arrival of a heartbeat, instead of from its own"
         " timestamp that the leader echoes.",
-        "docs/design/replication.md#reads",
+        "docs/internals/replication.md#reads",
         "A heartbeat waits in a queue, or in the socket of a paused node, while writes are acknowledged.",
         (
             Edit(
@@ -22,7 +22,7 @@ READ_BUGS = (
     Bug(
         "sleeping-follower-ageless",
         "The state of a sleeping follower does not grow older between heartbeats.",
-        "docs/design/replication.md#sleeping-groups",
+        "docs/internals/replication.md#sleeping-groups",
         "A sleeping follower is cut off, and writes are acknowledged before it wakes.",
         (
             Edit(
@@ -35,7 +35,7 @@ READ_BUGS = (
     Bug(
         "sleeping-leader-unanswered",
         "A sleeping leader counts its heartbeats as answered when it sends them.",
-        "docs/design/replication.md#sleeping-groups",
+        "docs/internals/replication.md#sleeping-groups",
         "A sleeping leader is cut off, and its successor acknowledges a write.",
         (
             Edit(
@@ -50,7 +50,7 @@ READ_BUGS = (
     Bug(
         "session-token-ignored",
         "A follower serves session reads without checking their token.",
-        "docs/design/replication.md#reads",
+        "docs/internals/replication.md#reads",
         "A session that has seen a write reads from a follower that has not applied it.",
         (
             Edit(
@@ -63,7 +63,7 @@ READ_BUGS = (
     Bug(
         "age-by-leaders-clock",
         "A follower compares the leader's timestamp in a heartbeat with its own monotonic clock.",
-        "docs/design/replication.md#reads",
+        "docs/internals/replication.md#reads",
         "No fault is needed: the monotonic clocks of two machines started at different times.",
         (
             Edit(
@@ -76,7 +76,7 @@ READ_BUGS = (
     Bug(
         "own-write-unseen",
         "A read is served before the writes that precede it in its frame.",
-        "docs/design/state-machine.md#exactly-once",
+        "docs/internals/state-machine.md#exactly-once",
         "No fault is needed: a frame writes a key and then reads it.",
         (Edit("holdfast_node.shard.reads", "not read.after.settled", "(False and not read.after.settled)"),),
     ),

@@ -8,7 +8,7 @@ RESHAPE_BUGS = (
     Bug(
         "start-without-state",
         "A starting node opens a new group that has no snapshot yet with an empty state.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "A node restarts after it created a target group of a plan, and before that group has a snapshot.",
         (
             Edit(
@@ -22,7 +22,7 @@ RESHAPE_BUGS = (
     Bug(
         "reads-ignore-seal",
         "A replica that has applied the seal of its group continues to answer reads.",
-        "docs/design/replication.md#reads, docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/replication.md#reads, docs/internals/placement.md#splits-merges-and-moves",
         "A read waits at a replica of the old group while that applies the seal. By then the new group"
         " serves writes.",
         (
@@ -42,7 +42,7 @@ RESHAPE_BUGS = (
         "placement-judges-cancel",
         "A plan is removed as soon as its cancellation is requested, without an abort entry in the log of"
         " its deciding source.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "A plan is cancelled while its seal command is on its way. A comparison of the logs always shows it.",
         (
             Edit(
@@ -63,7 +63,7 @@ RESHAPE_BUGS = (
     Bug(
         "placement-judges-seal",
         "The map changes as soon as a seal was requested, even if it was not applied.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "A comparison of the logs always shows it. Clients notice it when the source has no leader.",
         (
             Edit(
@@ -80,7 +80,7 @@ RESHAPE_BUGS = (
         "half-a-state",
         "The target of a merge starts from the deciding source alone if the other source's seal is not"
         " applied yet.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "A replica is behind in one source of a merge, but not in the other.",
         (
             Edit(
@@ -94,7 +94,7 @@ RESHAPE_BUGS = (
         "copy-born-behind",
         "If a copied snapshot is newer than the seal, the new group starts at the snapshot's index instead"
         " of the seal's.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "A copy starts or restarts after the source was sealed and continued its log.",
         (
             Edit(
@@ -108,7 +108,7 @@ RESHAPE_BUGS = (
         "copy-half-told",
         "A copied snapshot counts as if it were at its source's commit index. The copy never receives the"
         " entries between, and the new group is created without them.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "Writes continue while a snapshot is copied.",
         (
             Edit(
@@ -127,7 +127,7 @@ RESHAPE_BUGS = (
     Bug(
         "copy-follows-uncommitted",
         "A copy receives entries of its source that are not committed yet.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "The source's leader, from which the copy reads, is cut off, and its last entries are replaced.",
         (
             Edit(
@@ -141,7 +141,7 @@ RESHAPE_BUGS = (
         "plan-floor-missing",
         "The seal of an aborted plan is still applied. The leader that receives the command does not check"
         " for it either.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "A seal command of a placement leader arrives late, after the next placement leader has cancelled"
         " the plan.",
         (
@@ -161,7 +161,7 @@ RESHAPE_BUGS = (
         "retries-not-carried",
         "A new group starts with the keys of its source, but without the results that detect repeated"
         " requests.",
-        "docs/design/state-machine.md#exactly-once, docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/state-machine.md#exactly-once, docs/internals/placement.md#splits-merges-and-moves",
         "The answer to a write is lost, its shard is split or moved, and the client repeats the request.",
         (
             Edit(
@@ -175,7 +175,7 @@ RESHAPE_BUGS = (
         "sources-dropped-early",
         "A plan is done, and its source groups are removed, as soon as all target groups exist, even if"
         " they have no snapshot yet.",
-        "docs/design/placement.md#splits-merges-and-moves",
+        "docs/internals/placement.md#splits-merges-and-moves",
         "A comparison of the disks always shows it. Otherwise a loss of power after the sources were"
         " removed.",
         (
@@ -189,7 +189,7 @@ RESHAPE_BUGS = (
     Bug(
         "placement-outlives-its-seal",
         "A sealed placement group still accepts commands, and its leader still controls plans.",
-        "docs/decisions/0006-reshape.md",
+        "docs/internals/decisions.md",
         "The placement group moves while other plans are running.",
         (
             Edit(
@@ -207,7 +207,7 @@ RESHAPE_BUGS = (
     Bug(
         "placement-goes-on-where-it-was",
         "After a move, the content of the new placement group still names the nodes of the old one.",
-        "docs/decisions/0006-reshape.md",
+        "docs/internals/decisions.md",
         "The placement group moves.",
         (
             Edit(
@@ -221,7 +221,7 @@ RESHAPE_BUGS = (
         "placement-copies-forgotten",
         "Between the seal of the placement group and the first leader of the next one, no node requests"
         " copies.",
-        "docs/decisions/0006-reshape.md",
+        "docs/internals/decisions.md",
         "The placement group moves, and one of its new nodes restarts before it has created its replica.",
         (
             Edit(

@@ -18,7 +18,7 @@ from tests.planted.planting import Bug, Edit
 _JOB, _STAGES = "holdfast_worker.rollout.job", "holdfast_worker.rollout.stages"
 _VERDICTS, _FLEET = "holdfast_node.rollouts.verdicts", "holdfast_node.rollouts.fleet"
 _LAYERS, _MARKS = "holdfast_node.rollouts.layers", "holdfast._shared.documents.marks"
-_DESIGN = "docs/design/rollouts.md"
+_DESIGN = "docs/internals/rollouts.md"
 
 _IN_ANY_RUN = (
     Bug(

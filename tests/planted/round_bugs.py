@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
 
-READS = "docs/design/replication.md#reads"
+READS = "docs/internals/replication.md#reads"
 ROUNDS, BARRIERS = "holdfast_raft.consensus.reads.read_index", "holdfast_raft.consensus.reads.barriers"
 REPLICAS = "holdfast_raft.node.replicas"
 SHARD_READS = "holdfast_node.shard.reads"

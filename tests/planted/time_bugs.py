@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
 
-_SOURCE = "docs/design/state-machine.md#time"
+_SOURCE = "docs/internals/state-machine.md#time"
 TIME_BUGS = (
     Bug(
         "early-after-pause",

@@ -14,7 +14,7 @@ from tests.repo.sources import ROOT
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not chart.HELM, reason="helm is not installed")]
 
 NAME = "app.kubernetes.io/name"
-# `make deploy-kubernetes` validates these against their CRDs.
+# `make test-deploy ENGINE=kubernetes` validates these against their CRDs.
 CUSTOM = {"Certificate", "PodMonitor", "PrometheusRule", "ServiceMonitor"}
 
 

@@ -117,20 +117,18 @@ def test_only_headings_are_anchors(tmp_path):
     assert anchors(page) == {"the-put-again", "limits", "limits-1"}
 
 
-def test_the_index_links_to_every_page():
-    """docs/README.md."""
-    index = ROOT / "docs/README.md"
-    linked = {index.parent / link for link in LINK.findall(index.read_text())}
+def test_the_indexes_link_to_every_page():
+    docs = ROOT / "docs"
+    indexes = (docs / "README.md", docs / "internals/README.md")
+    linked = {index.parent / link for index in indexes for link in LINK.findall(index.read_text())}
 
-    assert [shown(p) for p in MARKDOWN if index.parent in p.parents and p not in {index, *linked}] == []
+    assert [shown(p) for p in MARKDOWN if docs in p.parents and p not in {*indexes, *linked}] == []
 
 
 def test_cited_pages_exist():
     """So do the headings that comments, docstrings and pages cite."""
     dead = set()
     for path in text_files():
-        if path.suffix not in {".py", ".md", ".proto", ".toml"}:
-            continue
         for citation in CITATION.findall(path.read_text()):
             if not leads_somewhere(citation, ROOT / "README.md"):
                 dead.add(f"{shown(path)}: {citation}")

@@ -24,7 +24,7 @@ from tests.repo.sources import ROOT
 
 RELEASES = list(releases.COMMITS)
 CLOSED = (
-    "Release {} has closed feature level {} (docs/design/feature-levels.md). Keep each old form. Store or"
+    "Release {} has closed feature level {} (docs/internals/feature-levels.md). Keep each old form. Store or"
     " send a new one only from a higher level of feature_levels.py on, and list it with that level in ADDED"
     " of tests/release/format_surface.py. Differences:"
 )

@@ -52,7 +52,7 @@ JUDGED = {
     "namespaces[].name", "namespaces[].budget_bytes", "namespaces[].eviction", "namespaces[].strict_ttl",
     "namespaces[].max_bytes", "namespaces[].max_keys", "namespaces[].max_operations_per_s",
     "namespaces[].max_bytes_per_s", "namespaces[].max_watches",
-    "namespaces[].leases",  # makes reads depend on clocks, within the limits of docs/design/leases.md
+    "namespaces[].leases",  # makes reads depend on clocks, within the limits of docs/internals/replication.md
     "namespaces[].splits", "peer_port", "nodes[].peer_port", "initial_level", "insecure", "connections_max",
     "tls.ca_file", "tls.cert_file", "tls.key_file", "tls.mode", "tls.node_names", "tls.require_client_cert",
     "tls.connection_age_ms", "restore", "join_token", "auth.open_metrics", "auth.open_health",

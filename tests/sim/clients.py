@@ -1,4 +1,4 @@
-"""Model clients with sessions, retries and all four read levels, as in docs/design/client-session.md.
+"""Model clients with sessions, retries and all four read levels, as in docs/internals/clients.md.
 
 A client identifies each write by (session, sequence). It sends frames with a few writes to one node. Until it
 knows the outcome or `not_after` has passed, it retries on other nodes, in different frames. The oracle checks

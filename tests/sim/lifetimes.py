@@ -1,7 +1,7 @@
 """The oracle of real time: when each key with a time to live may end, and when it must have ended.
 
 Times are those of the simulated world, which no node can read. The rules are a little stricter than the
-promise (docs/design/state-machine.md#time). A key's time counts from the first append of its entry, which is
+promise (docs/internals/state-machine.md#time). A key's time counts from the first append of its entry, which is
 after the sending of the write, and at the latest from the first apply, which is before the answer.
 
 While all wall clocks have been right, stamps and linearizable reads must keep to these times. After a

@@ -3,7 +3,7 @@
 The book of a target starts where the books of its sources ended: with their model at the Seal, restricted to
 its key range, and with all results that clients received. The results of operations are shared within a
 namespace, so an operation that executes in two groups is found.
-Source: docs/design/placement.md#splits-merges-and-moves; docs/decisions/0006-reshape.md.
+Source: docs/internals/placement.md#splits-merges-and-moves; docs/internals/decisions.md.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Access control and the audit log. See docs/design/access.md."""
+"""Access control and the audit log. See docs/internals/access.md."""

@@ -1,1 +1,1 @@
-"""The service holdfast.v1.Backup. See docs/design/backup.md."""
+"""The service holdfast.v1.Backup. See docs/internals/recovery.md."""

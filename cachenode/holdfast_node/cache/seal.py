@@ -11,7 +11,7 @@ The caller checks before it proposes a Seal that the targets fill the shard's ra
 the range. handover.py creates the targets' states.
 
 Do not rename Sealed, Target, OtherSource or their fields: their repr is a part of a state's digest.
-Source: docs/decisions/0006-reshape.md.
+Source: docs/internals/decisions.md.
 """
 
 from __future__ import annotations

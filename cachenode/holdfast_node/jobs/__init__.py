@@ -1,1 +1,1 @@
-"""The node's side of jobs: listing them, and reporting jobs without a worker. See docs/design/jobs.md."""
+"""The node's side of jobs: listing them, and reporting jobs without a worker. See docs/internals/jobs.md."""

@@ -1,1 +1,1 @@
-"""Get-or-load for any client: Cache.Load and Cache.Fill. See docs/design/caching.md."""
+"""Get-or-load for any client: Cache.Load and Cache.Fill. See docs/internals/caching.md."""

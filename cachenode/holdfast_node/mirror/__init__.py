@@ -1,1 +1,1 @@
-"""The service holdfast.v1.Mirrors. See docs/design/mirror.md."""
+"""The service holdfast.v1.Mirrors. See docs/internals/mirror.md."""

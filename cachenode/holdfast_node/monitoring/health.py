@@ -25,7 +25,7 @@ from holdfast._shared.http.pages import Page
 log = logging.getLogger(__name__)
 
 # Above this offset, the group clock may have to jump when this node becomes leader
-# (docs/design/state-machine.md#time).
+# (docs/internals/state-machine.md#time).
 CLOCK_OFFSET_MS_MAX = 500
 INTERVAL_S = 0.5
 

@@ -1,4 +1,4 @@
-"""A connection of the direct path: Cache.Stream without gRPC. See docs/design/direct-path.md.
+"""A connection of the direct path: Cache.Stream without gRPC. See docs/internals/clients.md.
 
 Any error closes the connection. The client then continues over gRPC, which reports the cause.
 """

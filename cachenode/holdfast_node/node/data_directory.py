@@ -19,7 +19,7 @@ Invariants:
   empty replica under an old name.
 - An incarnation is random and made once, with the directory.
 - The incarnation of a peer is on disk here before any of its messages counts. A node that lost its disk is
-  another node (docs/design/replication.md#replicas-and-connections).
+  another node (docs/internals/replication.md#replicas-and-connections).
 
 Only the owner can read the directory. Writes go file, fsync, rename, directory fsync, on the calling thread.
 They happen only at the first start, at the first contact with a node, in a recovery, and when an upgrade is

@@ -3,7 +3,7 @@
 Later starts read the id and the addresses of the other nodes from the data directory. If the addresses are
 missing (the first start was interrupted, or they were lost in a power failure), the node asks again with its
 present id. A node whose data directory has been emptied is a new node and gets a new id, so it can never act
-for replicas that it has lost (docs/design/replication.md#replicas-and-connections).
+for replicas that it has lost (docs/internals/replication.md#replicas-and-connections).
 
 A node that fails after it has got an id stays in the cluster as a dead member. So a new node first checks all
 that it can, and tells the cluster which ids its certificate permits.

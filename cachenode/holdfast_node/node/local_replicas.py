@@ -12,7 +12,7 @@ The first four write a creation record. It holds the replica's descriptor (node_
 Invariants:
 - A replica made from sources here depends on their files until it has a snapshot of its own. After a restart
   the sources are opened first, and the replica is made again
-  (docs/design/placement.md#splits-merges-and-moves).
+  (docs/internals/placement.md#splits-merges-and-moves).
 - `retire` refuses to remove a source that a replica here still depends on.
 - Targets start in the synchronous call that applies the Seal. No request sees a state in between.
 - Whether a namespace is hashed, and how, is fixed in the descriptor: it comes from the order or from the

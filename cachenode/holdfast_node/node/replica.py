@@ -1,7 +1,7 @@
 """The interface that local_replicas.py and the reports need from any kind of replica.
 
 There are two kinds: shards, and replicas of the placement group. Both end with a Seal in their own log, and
-both can start from a sealed state. So one mechanism moves both (docs/decisions/0006-reshape.md).
+both can start from a sealed state. So one mechanism moves both (docs/internals/decisions.md).
 """
 
 from __future__ import annotations

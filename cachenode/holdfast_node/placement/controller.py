@@ -10,7 +10,7 @@ Invariants:
 - A replica is removed only when neither the map nor an open plan contains its group, and the group's id was
   assigned.
 - A late order of an earlier leader is harmless. Ids are never reused, so a group that nothing needs is never
-  needed again, also after the placement group has moved (docs/decisions/0006-reshape.md). Metadata is ordered
+  needed again, also after the placement group has moved (docs/internals/decisions.md). Metadata is ordered
   by its epoch.
 - A node counts as down only after this leader has waited for its reports itself. Reports that arrived before
   count.

@@ -17,7 +17,7 @@ Invariants:
   commands.
 - The new group continues the counters of ids, epochs and plans. No id is assigned twice, and no epoch goes
   back.
-Source: docs/decisions/0006-reshape.md.
+Source: docs/internals/decisions.md.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ Invariants:
   group. Until then the sources are kept.
 
 controller.py sends the steps, and cache/state.py applies the resulting entries.
-Source: docs/design/placement.md#splits-merges-and-moves; Lamport, Malkhi & Zhou, "Reconfiguring a State
+Source: docs/internals/placement.md#splits-merges-and-moves; Lamport, Malkhi & Zhou, "Reconfiguring a State
 Machine" (2010).
 """
 

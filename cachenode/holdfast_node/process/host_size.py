@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 MEMORY_BYTES: Final = 1536 << 20
 """The memory to allow per node. With less, its logs and buffers would take more than its keys."""
 DISK_BYTES: Final = 2 << 30
-"""The disk space to allow per node, not counting its keys. See docs/operations/disk.md."""
+"""The disk space to allow per node, not counting its keys. See docs/operations/capacity.md."""
 KERNEL_SHARE: Final = 8
 """The number of cores out of which one is left for the kernel's network and disk work."""
 _HOSTS_MIN: Final = 3

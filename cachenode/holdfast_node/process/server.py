@@ -10,7 +10,7 @@ rolling restart delays clients by milliseconds.
 A node that was removed closes all ports but that for probes, and waits to be stopped. If it ended, it would
 take the other nodes of its host with it, or be restarted forever.
 
-Invariants (docs/design/replication.md#replicas-and-connections):
+Invariants (docs/internals/replication.md#replicas-and-connections):
 - No message is sent before the creation records of all local replicas are durable.
 - A data directory that once contained replicas is never started without them.
 """

@@ -5,7 +5,7 @@
 - While no seed answers as a member, it listens for InitCluster. That makes a cluster of this node alone,
   which the others then join.
 
-Invariants (docs/design/setup.md):
+Invariants (docs/internals/placement.md):
 - Only the first seed bootstraps, only when asked, and only after each seed has answered that it is empty.
 - With TLS, the first map enables access control, even if it closes the cluster for a restore.
 - Every other empty node gets its id from the placement group, which never gives one twice.

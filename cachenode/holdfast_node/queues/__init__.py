@@ -1,1 +1,1 @@
-"""The service holdfast.v1.Changes: the queues of consumers. See docs/design/change-queues.md."""
+"""The service holdfast.v1.Changes: the queues of consumers. See docs/internals/queues.md."""

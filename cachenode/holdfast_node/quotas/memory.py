@@ -3,7 +3,7 @@
 The memory of keys is estimated from the size of their pages. Unlike the memory of the process, the estimate
 falls as soon as keys are deleted. The actual usage of the process only corrects the result (`Ceiling`).
 
-This module is pure, and process/memory_keeper.py measures and acts. docs/operations/memory.md explains the
+This module is pure, and process/memory_keeper.py measures and acts. docs/operations/capacity.md explains the
 rules to users.
 """
 

@@ -1,4 +1,4 @@
-"""Recovery after the permanent loss of a majority; see docs/design/recovery.md.
+"""Recovery after the permanent loss of a majority; see docs/internals/recovery.md.
 
 coordinator.py   on the node that was asked: takes all survivors through the steps
 outcome.py       decides from their surveys which groups stay, and where the other keys come from

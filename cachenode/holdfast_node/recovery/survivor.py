@@ -86,7 +86,7 @@ class GivenUpError(DirectoryRefusedError):
         super().__init__(
             f"the cluster was recovered without node {directory.identity.node}, so the data in"
             f" {directory.path} is outdated. Run `holdfast node reset`, which sets it aside, and join as a"
-            " new node. To read writes that only this node has, see docs/operations/recovery.md"
+            " new node. To read writes that only this node has, see docs/operations/backup.md"
         )
 
 

@@ -1,7 +1,7 @@
 """Runs a batch on this node: checks its permissions, sorts it by shard, and starts the work of each shard.
 
 The operations of a shard become one write, and one read for each level. So all work except decoding and
-encoding is done once for each batch and shard (docs/decisions/0005-raw-frames.md).
+encoding is done once for each batch and shard (docs/internals/decisions.md).
 
 Invariants:
 - Every operation is in exactly one reply, by the batch's deadline.

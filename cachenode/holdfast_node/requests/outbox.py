@@ -7,7 +7,7 @@ have a limit of their own (unsent.py), and never wait behind watchers.
 Invariant: the node exceeds `bytes_max` only by the events of one pass of the event loop, and by one message
 for each of its own feeds. To maintain this, slow calls first lose their queues, and then their streams.
 
-See docs/design/prefix-watch.md#memory-and-slow-clients.
+See docs/internals/watches.md#memory-and-slow-clients.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The other rollouts that one rollout meets on its devices. See docs/design/rollouts.md."""
+"""The other rollouts that one rollout meets on its devices. See docs/internals/rollouts.md."""
 
 from __future__ import annotations
 

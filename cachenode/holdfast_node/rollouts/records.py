@@ -1,4 +1,4 @@
-"""Reads, creates and changes the jobs that store rollouts (docs/design/jobs.md).
+"""Reads, creates and changes the jobs that store rollouts (docs/internals/jobs.md).
 
 Invariant: a rollout is created only if no other one of its namespace was created since `guard` was read.
 """

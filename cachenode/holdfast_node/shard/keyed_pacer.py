@@ -11,7 +11,7 @@ Invariants:
 - Frames may overtake each other. They hold only unary calls, which have no order.
 
 The module uses callbacks on the node's loop thread instead of asyncio. See
-docs/design/state-machine.md#pacing.
+docs/internals/state-machine.md#pacing.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ Invariants:
 - A read is passed to its `on_settled` exactly once, by its deadline. Its errors are always *refused*.
 
 The code uses loop-thread callbacks, not asyncio, so that the simulator can run it.
-Source: docs/design/replication.md#reads; Raft thesis 6.4.
+Source: docs/internals/replication.md#reads; Raft thesis 6.4.
 """
 
 from __future__ import annotations

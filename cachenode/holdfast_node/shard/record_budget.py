@@ -8,7 +8,7 @@ for every n up to RECORD_S. There is thus always capacity for the floor rate, an
 table. A small margin is taken from the burst.
 
 The budget only advises the leader; `apply` enforces the table's limit. Bytes of unknown age are treated as
-new. See docs/design/state-machine.md#pacing.
+new. See docs/internals/state-machine.md#pacing.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Records where operations spend their time. See docs/operations/tracing.md."""
+"""Records where operations spend their time. See docs/operations/monitoring.md."""

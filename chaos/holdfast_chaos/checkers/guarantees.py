@@ -20,7 +20,7 @@ What it cannot see: an absent key has no revision. Absence is accepted if the ke
 delete that had begun may be newer than what was seen. Reads at ANY promise nothing here; `values.py` checks
 them.
 
-Source: Terry et al. 1994 (session guarantees); docs/design/replication.md#reads.
+Source: Terry et al. 1994 (session guarantees); docs/internals/replication.md#reads.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ A rule is broken only if none of them does.
 While a nemesis makes a wall clock wrong, and for SETTLE_MS after it, both times may be off by WRONG_MS. While
 two do, a majority may be wrong, and nothing is judged. The run is VOID unless enough answers came so close to
 the two times that an error of CLOSE_MS would have shown.
-Source: docs/design/state-machine.md#time.
+Source: docs/internals/state-machine.md#time.
 """
 
 from __future__ import annotations

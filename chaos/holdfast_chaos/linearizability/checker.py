@@ -17,7 +17,7 @@ A violation is reported by a small part of the record that shows it: the shortes
 explanation; of that, the shortest end that has none whatever the key held before; and of that, only the reads
 that matter. Each step only weakens what is demanded, so the rest is a violation by itself.
 
-Source: Herlihy & Wing 1990 (locality); docs/guide/chaos.md#what-is-judged.
+Source: Herlihy & Wing 1990 (locality); docs/clients/testing.md#what-is-judged.
 """
 
 from __future__ import annotations

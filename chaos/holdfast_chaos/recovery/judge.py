@@ -1,4 +1,4 @@
-"""Checks a recovery against the promises in docs/operations/recovery.md, without any I/O.
+"""Checks a recovery against the promises in docs/operations/backup.md, without any I/O.
 
 Times are wall-clock milliseconds, as in a recovery plan. A client records the start time before a call and
 the end time after it, so a slow harness can miss a lost write but cannot invent one.

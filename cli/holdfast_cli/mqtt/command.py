@@ -58,7 +58,7 @@ def create(
     delete it. If the worker cannot use the broker, the command leaves no job behind.
 
     The bridge trusts the device name in a topic, so the broker must restrict each device to its own topics.
-    See docs/guide/mqtt.md.
+    See docs/guide/firmware.md.
     """
     work = creating.create(options, namespace, name, destination, prefix, allow, replace=replace)
     run(work, continues=f"if job {name} exists, it continues to run: see `holdfast job show {name}`")

@@ -133,7 +133,7 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
         note(
             "recovered: every range serves again. The new shards have one replica each, until the planner has"
             " nodes for more.\nNext: `holdfast backup create`, then start empty nodes, which join."
-            " The remaining steps are in docs/operations/recovery.md"
+            " The remaining steps are in docs/operations/backup.md"
         )
 
 

@@ -102,8 +102,8 @@ def serve(
     configurations without `seeds`.
 
     The gRPC port also serves the console and JSON over HTTP, by default only while access control is on (see
-    docs/operations/web.md). The OTEL_* environment variables turn tracing on (see
-    docs/operations/tracing.md).
+    docs/operations/security.md). The OTEL_* environment variables turn tracing on (see
+    docs/operations/monitoring.md).
     """
     if file is None and join is None and seeds is None:
         raise click.UsageError("give --config FILE, or --join ADDRESS with --address and --data")

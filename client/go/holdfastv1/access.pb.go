@@ -2100,7 +2100,7 @@ type CreateDeviceTokenRequest_Device struct {
 
 type CreateDeviceTokenRequest_PublicKey struct {
 	// Registers a 32-byte Ed25519 public key, whose holder can then sign any number of device tokens
-	// (docs/design/access.md). If the key is already registered, all its tokens get the later of the two expiry times.
+	// (docs/internals/access.md). If the key is already registered, all its tokens get the later of the two expiry times.
 	PublicKey []byte `protobuf:"bytes,5,opt,name=public_key,json=publicKey,proto3,oneof"`
 }
 

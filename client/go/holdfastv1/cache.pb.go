@@ -5939,7 +5939,7 @@ type Welcome struct {
 	Incarnation uint64 `protobuf:"varint,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// True if shard maps list only the namespaces in which you have a permission.
 	Restricted bool `protobuf:"varint,9,opt,name=restricted,proto3" json:"restricted,omitempty"`
-	// The HOST:PORT at which the node serves this stream without gRPC (docs/design/direct-path.md). Empty if it does not.
+	// The HOST:PORT at which the node serves this stream without gRPC (docs/internals/clients.md). Empty if it does not.
 	DirectAddress string `protobuf:"bytes,10,opt,name=direct_address,json=directAddress,proto3" json:"direct_address,omitempty"`
 	// Whether the node supports StreamRequest.tag and StreamRequest.session.
 	TakesTags bool `protobuf:"varint,11,opt,name=takes_tags,json=takesTags,proto3" json:"takes_tags,omitempty"`

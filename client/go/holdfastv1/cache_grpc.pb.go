@@ -70,7 +70,7 @@ type CacheClient interface {
 	// 0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 	//
 	// In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
-	// directly, you must make the checks listed in docs/design/jobs.md yourself.
+	// directly, you must make the checks listed in docs/internals/jobs.md yourself.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
 	// Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
 	// error contains the current revision.
@@ -301,7 +301,7 @@ type CacheServer interface {
 	// 0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 	//
 	// In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
-	// directly, you must make the checks listed in docs/design/jobs.md yourself.
+	// directly, you must make the checks listed in docs/internals/jobs.md yourself.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
 	// Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
 	// error contains the current revision.

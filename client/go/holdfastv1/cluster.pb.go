@@ -1742,7 +1742,7 @@ func (x *ListJobsResponse) GetWorkers() []*Worker {
 	return nil
 }
 
-// A long-running task that a worker executes. See docs/design/jobs.md.
+// A long-running task that a worker executes. See docs/internals/jobs.md.
 type Job struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`

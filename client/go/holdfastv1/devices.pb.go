@@ -600,7 +600,7 @@ func (x *DeviceRow) GetDesired() string {
 	return ""
 }
 
-// What an MQTT bridge has seen of a device's connection. See docs/design/devices.md.
+// What an MQTT bridge has seen of a device's connection. See docs/internals/devices.md.
 type DeviceConnectionNote struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A random id that the bridge chooses each time it starts.

@@ -1,1 +1,1 @@
-"""The near cache: BOUNDED reads from the client's memory. See docs/design/near-cache.md."""
+"""The near cache: BOUNDED reads from the client's memory. See docs/internals/caching.md."""

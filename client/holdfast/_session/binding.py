@@ -1,7 +1,7 @@
 """Keeps a series of calls in one cluster, even if the session follows another one meanwhile.
 
 A cursor or a revision means nothing in another cluster. See
-docs/design/client-session.md#which-cluster-a-client-belongs-to.
+docs/internals/clients.md#cluster-identity.
 """
 
 from __future__ import annotations

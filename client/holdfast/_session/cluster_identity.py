@@ -1,6 +1,6 @@
 """Remembers which cluster answers at each address, so that the session can apply `_shared/following.py`.
 
-See docs/design/client-session.md#which-cluster-a-client-belongs-to.
+See docs/internals/clients.md#cluster-identity.
 """
 
 from __future__ import annotations

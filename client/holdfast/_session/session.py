@@ -14,7 +14,7 @@ operation is sent to them in the same turn of the event loop.
 
 An operation for a node without a stream goes to one that forwards it.
 
-The meaning of operations is in `client.py`. See docs/design/client-session.md.
+The meaning of operations is in `client.py`. See docs/internals/clients.md.
 """
 
 from __future__ import annotations

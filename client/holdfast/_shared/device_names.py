@@ -3,7 +3,7 @@
     certificate    the URI holdfast:device:USER:DEVICE among its alternative names
     signed token   holdfast_ID_PROOF_DEVICE, in hex. PROOF: an Ed25519 key, and its signature of the name
 
-This module neither signs nor verifies. See docs/design/access.md#device-credentials.
+This module neither signs nor verifies. See docs/internals/access.md#device-credentials.
 """
 
 from __future__ import annotations

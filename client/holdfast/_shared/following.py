@@ -1,7 +1,7 @@
 """Decides when a client leaves its cluster for the one that has replaced it.
 
 The clients of all languages share this rule, and client/vectors.json has its test vectors. See
-docs/design/client-session.md#which-cluster-a-client-belongs-to.
+docs/internals/clients.md#cluster-identity.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Where jobs are stored. Nodes derive permissions from this layout; see docs/reference/formats.md#jobs."""
+"""Where jobs are stored. Nodes derive permissions from this layout; see docs/internals/formats.md#jobs."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ Invariants:
 `RetryBudget` limits the retries that add load to a busy cluster. Retries that repair the cause cost no
 budget: following a leader hint, using a newer map entry, or waiting for a merge.
 
-Everything here is pure: time and randomness are arguments. See docs/design/client-session.md#retries.
+Everything here is pure: time and randomness are arguments. See docs/internals/clients.md#retries.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The rollout states and verdicts that nodes, workers and clients share. See docs/design/rollouts.md."""
+"""The rollout states and verdicts that nodes, workers and clients share. See docs/internals/rollouts.md."""
 
 from __future__ import annotations
 

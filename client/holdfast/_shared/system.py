@@ -1,6 +1,6 @@
 """What the SDK and a node ask of the operating system, apart from their event loop: time, ids and ports.
 
-A cluster in virtual time (docs/testing.md) replaces this module's variables, so that a seed replays. So
+A cluster in virtual time (docs/internals/testing.md) replaces this module's variables, so that a seed replays. So
 call them as `system.monotonic()`, and do not import them by name. Each holds the standard library's own
 function, which makes the indirection free. Code that waits for real threads, and code that makes secrets,
 uses the standard library directly.

@@ -1,4 +1,4 @@
-"""Manages a cluster's namespaces, nodes, shards and plans from a program. See docs/guide/sdk.md.
+"""Manages a cluster's namespaces, nodes, shards and plans from a program. See docs/clients/python.md.
 
 ```python
 import holdfast.admin

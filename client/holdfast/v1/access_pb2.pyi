@@ -998,7 +998,7 @@ class CreateDeviceTokenRequest(_message.Message):
     """Creates one token for this device. The name has 1..768 bytes and no control characters."""
     public_key: _builtins.bytes
     """Registers a 32-byte Ed25519 public key, whose holder can then sign any number of device tokens
-    (docs/design/access.md). If the key is already registered, all its tokens get the later of the two expiry times.
+    (docs/internals/access.md). If the key is already registered, all its tokens get the later of the two expiry times.
     """
     def __init__(
         self,

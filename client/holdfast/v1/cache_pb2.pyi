@@ -3006,7 +3006,7 @@ class Welcome(_message.Message):
     restricted: _builtins.bool
     """True if shard maps list only the namespaces in which you have a permission."""
     direct_address: _builtins.str
-    """The HOST:PORT at which the node serves this stream without gRPC (docs/design/direct-path.md). Empty if it does not."""
+    """The HOST:PORT at which the node serves this stream without gRPC (docs/internals/clients.md). Empty if it does not."""
     takes_tags: _builtins.bool
     """Whether the node supports StreamRequest.tag and StreamRequest.session."""
     takes_traces: _builtins.bool

@@ -159,7 +159,7 @@ class CacheServicer(object):
         0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
         In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
-        directly, you must make the checks listed in docs/design/jobs.md yourself.
+        directly, you must make the checks listed in docs/internals/jobs.md yourself.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -63,7 +63,7 @@ class CacheStub:
     0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
     In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
-    directly, you must make the checks listed in docs/design/jobs.md yourself.
+    directly, you must make the checks listed in docs/internals/jobs.md yourself.
     """
     CompareAndSet: _grpc.UnaryUnaryMultiCallable[_cache_pb2.CompareAndSetRequest, _cache_pb2.CompareAndSetResponse]
     """Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
@@ -142,7 +142,7 @@ class CacheAsyncStub(CacheStub):
     0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
     In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
-    directly, you must make the checks listed in docs/design/jobs.md yourself.
+    directly, you must make the checks listed in docs/internals/jobs.md yourself.
     """
     CompareAndSet: _aio.UnaryUnaryMultiCallable[_cache_pb2.CompareAndSetRequest, _cache_pb2.CompareAndSetResponse]  # type: ignore[assignment]
     """Writes one key only if it still has the given revision. Otherwise the call fails with CONDITION_FAILED, and the
@@ -236,7 +236,7 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
 
         In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
-        directly, you must make the checks listed in docs/design/jobs.md yourself.
+        directly, you must make the checks listed in docs/internals/jobs.md yourself.
         """
 
     @_abc_1.abstractmethod

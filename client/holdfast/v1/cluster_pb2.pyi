@@ -1045,7 +1045,7 @@ Global___ListJobsResponse: _TypeAlias = ListJobsResponse  # noqa: Y015
 
 @_typing.final
 class Job(_message.Message):
-    """A long-running task that a worker executes. See docs/design/jobs.md."""
+    """A long-running task that a worker executes. See docs/internals/jobs.md."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

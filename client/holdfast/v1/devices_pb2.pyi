@@ -192,7 +192,7 @@ Global___DeviceRow: _TypeAlias = DeviceRow  # noqa: Y015
 
 @_typing.final
 class DeviceConnectionNote(_message.Message):
-    """What an MQTT bridge has seen of a device's connection. See docs/design/devices.md."""
+    """What an MQTT bridge has seen of a device's connection. See docs/internals/devices.md."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -3,7 +3,7 @@
 isort:skip_file
 Replication between clusters, for disaster recovery. A mirror is a read-only namespace that follows a source
 namespace in another cluster. After a failover, the mirror's cluster is the source's successor. See
-docs/design/mirror.md.
+docs/internals/mirror.md.
 """
 
 from collections import abc as _abc

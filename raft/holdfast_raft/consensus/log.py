@@ -4,7 +4,7 @@ The log is two lists, of commands and of terms. Their first item is the *base*: 
 first entry, with its true term and a command that is never applied. Every change appends a WAL record and
 does not wait for it. Whether an entry is durable depends on the LSN of the last record that wrote it, not on
 its index: after a truncation the same index belongs to another record
-(docs/design/replication.md#commit-and-durability).
+(docs/internals/replication.md#commit-and-durability).
 
 Invariants:
 - Item i of both lists belongs to the entry `base_index + i`.

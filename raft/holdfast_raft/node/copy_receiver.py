@@ -16,7 +16,7 @@ Invariants:
 
 The copy keeps its own log short with snapshots of what it has applied, as a group does.
 
-Source: docs/design/placement.md#splits-merges-and-moves.
+Source: docs/internals/placement.md#splits-merges-and-moves.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ Invariants:
 - They only read, and run before the WAL is opened. So a start that was refused is refused again, and
   succeeds once the right files are back.
 
-Source: docs/design/replication.md#a-log-that-has-become-shorter.
+Source: docs/internals/replication.md#a-log-that-has-become-shorter.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Messages and callbacks that wait until a WAL record is durable.
 
-Invariants (docs/design/replication.md#commit-and-durability):
+Invariants (docs/internals/replication.md#commit-and-durability):
 - They leave in the order in which they were queued, and none before the sync that covers its LSN.
 - Messages that wait for a peer are dropped when its connection ends.
 - While the disk has a fault, at most HELD_MAX messages wait. Further ones are lost, which Raft tolerates.

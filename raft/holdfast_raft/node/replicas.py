@@ -10,7 +10,7 @@ Invariants:
   it are answered with `ReplicaRetired`.
 
 The owner decides when replicas are created and retired. Source:
-docs/design/replication.md#replicas-and-connections, docs/design/placement.md#splits-merges-and-moves.
+docs/internals/replication.md#replicas-and-connections, docs/internals/placement.md#splits-merges-and-moves.
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ start.
 
 `begin`, `add` and `write_job` run on the loop thread and do no I/O. The jobs, `finish` and `abort` block, and
 run one after the other on a file thread. The state machine defines the content of a chunk.
-Source: docs/design/replication.md#commit-and-durability (order),
-docs/decisions/0002-pysyncobj-behind-a-guard.md D7.
+Source: docs/internals/replication.md#commit-and-durability (order),
+docs/internals/decisions.md D7.
 """
 
 from __future__ import annotations

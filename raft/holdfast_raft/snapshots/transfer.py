@@ -2,7 +2,7 @@
 
 One step handles at most one chunk, so that even a large state does not stall the loop. Files are written on
 the file thread. The order on disk is: write the file, sync it, rename it, sync the directory, and only then
-append the BASE record to the WAL (docs/design/replication.md#commit-and-durability).
+append the BASE record to the WAL (docs/internals/replication.md#commit-and-durability).
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ queue is full, a stream breaks or bytes are malformed, it ends the link; it neve
 It ends a link without any input, but it does not decide whether a peer is alive: the driver's heartbeats do.
 Encryption and certificates are in tls.py.
 
-Source: docs/design/replication.md#replicas-and-connections; PySyncObj PR #194 (two live sockets for one
+Source: docs/internals/replication.md#replicas-and-connections; PySyncObj PR #194 (two live sockets for one
 node).
 """
 

@@ -2,7 +2,7 @@
 
 Invariants:
 - Records above the highest mark may exist only in the page cache
-  (docs/design/replication.md#commit-and-durability). They are written again at the same offset and synced
+  (docs/internals/replication.md#commit-and-durability). They are written again at the same offset and synced
   before anything depends on them.
 - Bytes below the highest mark are not touched.
 - Bytes after the last valid record are replaced by zeros, so that they can never continue a later record.

@@ -17,7 +17,7 @@ Invariants:
 - LSNs within a segment have no gap. There may be a gap between two segments.
 
 This module only converts bytes. `replay.py` decides whether unreadable bytes are damage.
-Source: docs/design/replication.md#commit-and-durability; Alagappan et al., "Protocol-Aware Recovery", FAST
+Source: docs/internals/replication.md#commit-and-durability; Alagappan et al., "Protocol-Aware Recovery", FAST
 2018.
 """
 

@@ -11,7 +11,7 @@ Invariants:
   although the marks that would prove it are gone too.
 
 This module only reads. `wal.py` decides which files to keep, replace or delete.
-Source: docs/design/replication.md#commit-and-durability; Alagappan et al., "Protocol-Aware Recovery", FAST
+Source: docs/internals/replication.md#commit-and-durability; Alagappan et al., "Protocol-Aware Recovery", FAST
 2018.
 """
 

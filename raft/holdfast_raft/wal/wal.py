@@ -20,7 +20,7 @@ owner ends the process. A write that found no space can be retried (`postpone`),
 it.
 
 The class starts no thread. It keeps no entries in memory, except those read at open (`recovered`).
-Source: docs/design/replication.md#commit-and-durability; docs/decisions/0002-pysyncobj-behind-a-guard.md D11,
+Source: docs/internals/replication.md#commit-and-durability; docs/internals/decisions.md D11,
 D12, D26; Rebello et al., ATC 2020.
 """
 

@@ -1,1 +1,1 @@
-"""The kind of job `rollout`. See docs/design/rollouts.md."""
+"""The kind of job `rollout`. See docs/internals/rollouts.md."""

@@ -1,1 +1,1 @@
-"""The job that stores the changes of a prefix in a table. See docs/design/write-behind.md."""
+"""The job that stores the changes of a prefix in a table. See docs/internals/write-behind.md."""

@@ -5,7 +5,7 @@ Invariants:
 - No verdict waits for that of another job, only for its tries. So jobs that need each other come to an end.
 - A row that was written before the removal of its parent is not stored under a new parent of that key.
 
-See docs/design/write-behind.md.
+See docs/internals/write-behind.md.
 """
 
 from __future__ import annotations

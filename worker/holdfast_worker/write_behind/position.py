@@ -5,7 +5,7 @@ Invariants:
 - The table keeps its five columns, as a worker may have no right to alter it. `Notes` follow the writer's id
   in its column. So the claim of a worker of 0.3.0, which would not keep them true, erases them.
 
-See docs/design/positions.md.
+See docs/internals/write-behind.md.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ Invariants:
 - A step takes effect in all of its range up to `next`, in one revision, or not at all.
 - A step has an effect only if its sender and the shard agree about the namespace's part in the mirror.
 
-See docs/design/mirror.md.
+See docs/internals/mirror.md.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ Invariants:
 - A page has every queued change of its range, so a range and the shard's revision identify exactly what the
   consumer has seen. This also holds after splits and merges, because revisions only grow.
 
-See docs/design/change-queues.md.
+See docs/internals/queues.md.
 """
 
 from __future__ import annotations

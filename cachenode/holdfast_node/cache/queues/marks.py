@@ -1,7 +1,7 @@
 """Defines the marks that tell a storing consumer about the changes that a queued write has replaced.
 
 Invariant: a mark ends only when a page that had it is confirmed, or when a later change makes it pointless.
-change_queue.py keeps the marks. See docs/design/change-queues.md#marks.
+change_queue.py keeps the marks. See docs/internals/queues.md#marks.
 """
 
 from __future__ import annotations

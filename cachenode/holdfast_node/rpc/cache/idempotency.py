@@ -3,7 +3,7 @@
 The user decides the session, so no user can get another's answer. The idempotency key and the key that is
 written decide the sequence. So the record is always in the shard of that key, however shards are cut.
 
-See docs/design/state-machine.md#idempotency-keys.
+See docs/internals/state-machine.md#idempotency-keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""GetUpgrade and FinalizeUpgrade: the feature levels of the cluster (docs/design/feature-levels.md).
+"""GetUpgrade and FinalizeUpgrade: the feature levels of the cluster (docs/internals/feature-levels.md).
 
 Invariant: a level is proposed only after every member has reported that its data directory has stored it. No
 program below the level can run as that node afterwards, so a report stays true however old it is.

@@ -10,7 +10,7 @@ Invariants:
   it covers exactly what a reader was given.
 - The time in which a reader holds the feed back does not count against a replica.
 
-See docs/design/prefix-watch.md#feeds.
+See docs/internals/watches.md#feeds.
 """
 
 from __future__ import annotations

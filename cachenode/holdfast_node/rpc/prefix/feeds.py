@@ -5,7 +5,7 @@ Invariants:
   new feed covers more than half of those in the same shards, so these are nested.
 - However many calls have something to send, a pass of the event loop wakes only WAKES_A_PASS of them.
 
-See docs/design/prefix-watch.md#feeds.
+See docs/internals/watches.md#feeds.
 """
 
 from __future__ import annotations

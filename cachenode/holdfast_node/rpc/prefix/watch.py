@@ -11,7 +11,7 @@ Invariants:
 - A call holds back only its own feed. On a shared one a slow client is ended.
 - A client that does not know the places of its keys gets only snapshots of the whole prefix.
 
-See docs/design/prefix-watch.md.
+See docs/internals/watches.md.
 """
 
 from __future__ import annotations

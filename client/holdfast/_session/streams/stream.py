@@ -9,7 +9,7 @@ Invariants:
 - Forwarded calls have frames of their own, without columns.
 
 The connection is in `_shared/link/link.py`. Routing, retries and tokens are in `session.py`.
-See docs/design/client-session.md#frames.
+See docs/internals/clients.md#frames.
 """
 
 from __future__ import annotations

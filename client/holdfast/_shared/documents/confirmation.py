@@ -1,7 +1,7 @@
 """Decides whether a device has confirmed a field, for verdicts, later writes and searches.
 
 A field is *confirmed* if the device's report agrees with its value, and no mark doubts that report. A deleted
-field is confirmed if the report lacks it, or has got another value since. See docs/design/rollouts.md.
+field is confirmed if the report lacks it, or has got another value since. See docs/internals/rollouts.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What an MQTT bridge has noted in a document: whether the device is connected, and its last rejection.
 
 Invariant: a note about a connection counts only while BRIDGE_KEY names the run of the bridge that made it,
-and only in the home where it was made. Otherwise the state is unknown. See docs/design/devices.md.
+and only in the home where it was made. Otherwise the state is unknown. See docs/internals/devices.md.
 """
 
 from __future__ import annotations

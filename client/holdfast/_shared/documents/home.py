@@ -1,7 +1,7 @@
 """Distinguishes a document that Devices has written at its key from a copy of its bytes.
 
 A stored document ends with its *seal*: a number for its home and name, and the revision of its key, which the
-shard fills in. Any other way of writing the bytes changes one of the two. See docs/design/devices.md.
+shard fills in. Any other way of writing the bytes changes one of the two. See docs/internals/devices.md.
 """
 
 from __future__ import annotations

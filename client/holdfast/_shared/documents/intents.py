@@ -1,7 +1,7 @@
 """Records what a write means for a database row, where the document's fields cannot show it.
 
 A row may have settings that its document lacks. Deleting one of them changes no field, and a replacement
-looks like a patch. See docs/design/write-behind.md#devices.
+looks like a patch. See docs/internals/write-behind.md#devices.
 """
 
 from __future__ import annotations

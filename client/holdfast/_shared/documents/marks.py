@@ -5,7 +5,7 @@ Invariants:
 - A rollout holds a field until it is set by hand, and except while a later rollout holds it.
 - A step of a rollout changes a document only if its number is above that of the mark.
 
-What the marks mean for a rollout is in holdfast_node/rollouts. See docs/design/rollouts.md.
+What the marks mean for a rollout is in holdfast_node/rollouts. See docs/internals/rollouts.md.
 """
 
 from __future__ import annotations

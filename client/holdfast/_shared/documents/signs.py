@@ -7,7 +7,7 @@ Invariants:
 - Only events between the sending of the values and the end of their soak time are recorded.
 - A device that may only have gone to sleep never gets a *grave* signal, and only a grave signal makes it bad.
 
-See docs/design/rollouts.md.
+See docs/internals/rollouts.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A connection of the direct path: the messages of Cache.Stream over TCP, for the SDK and for nodes.
 
-It has the methods of a gRPC stream, so the same code serves both. See docs/design/direct-path.md.
+It has the methods of a gRPC stream, so the same code serves both. See docs/internals/clients.md.
 
 Invariants:
 - At most READ_AHEAD_BYTES and one message wait to be read. What a node has not read, it cannot refuse.

@@ -1,7 +1,7 @@
 """The gRPC channel of the SDK. It is written in Python, and never starts grpcio, whose state is process-wide.
 
 It implements `channel_pool.Channel`. The library `h2` does HTTP/2. The thin layer of gRPC above it follows
-`doc/PROTOCOL-HTTP2.md` of the gRPC project. See docs/decisions/0010-grpc-in-python.md.
+`doc/PROTOCOL-HTTP2.md` of the gRPC project. See docs/internals/decisions.md.
 
 Invariant: a call counts as sent from the moment it takes a stream, which is after the node has accepted the
 connection. Only the peer can take that back, by REFUSED_STREAM or GOAWAY (RFC 9113, 8.7).

@@ -1,1 +1,1 @@
-"""The read and write paths of `Cached` and `@cached`. See docs/design/caching.md."""
+"""The read and write paths of `Cached` and `@cached`. See docs/internals/caching.md."""

@@ -1,1 +1,1 @@
-"""Loads each missing value once, and stores it as a cache entry. See docs/design/caching.md."""
+"""Loads each missing value once, and stores it as a cache entry. See docs/internals/caching.md."""

@@ -1,1 +1,1 @@
-"""Keeps a program running during an outage of its cluster. See docs/design/caching.md."""
+"""Keeps a program running during an outage of its cluster. See docs/internals/caching.md."""

@@ -1,4 +1,4 @@
-// Resolves one miss: asks the node who loads, runs the loader, and stores its result. See docs/design/caching.md.
+// Resolves one miss: asks the node who loads, runs the loader, and stores its result. See docs/internals/caching.md.
 import { performance } from "node:perf_hooks";
 import { VALUE_BYTES_MAX } from "../arguments";
 import { HoldfastError, isUnimplemented } from "../errors";

@@ -1,4 +1,4 @@
-// What get-or-load stores in a key besides values. See docs/reference/formats.md#cached-values.
+// What get-or-load stores in a key besides values. See docs/internals/formats.md#cached-values.
 import type { Binary } from "../wire/protobuf";
 
 const RESERVED = "\0holdfast:";

@@ -1,4 +1,4 @@
-// Answers BOUNDED reads from memory. docs/design/near-cache.md explains the rules.
+// Answers BOUNDED reads from memory. docs/internals/caching.md explains the rules.
 //
 // Invariant: each entry was read while the present watch of its prefix was in place, so that watch's proof covers it.
 import { LRUCache } from "lru-cache";

@@ -1,5 +1,5 @@
 // Decides when a client leaves its cluster for the one that has replaced it. The clients of all languages share this
-// rule: see docs/design/client-session.md, and the test vectors in client/vectors.json.
+// rule: see docs/internals/clients.md, and the test vectors in client/vectors.json.
 import type { Origin } from "../wire/messages";
 
 /** A cluster that has been out of reach for so long is no longer assumed to be restarting. */

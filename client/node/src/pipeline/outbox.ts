@@ -1,4 +1,4 @@
-// The runs that wait for one stream, and the frames that it has not answered. See docs/design/packages.md.
+// The runs that wait for one stream, and the frames that it has not answered. See docs/internals/clients.md.
 //
 // No timer collects calls: whatever waits when a frame may leave goes into it. Each shard has a lane of its own, so
 // that a stuck one holds up no other.

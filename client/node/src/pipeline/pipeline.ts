@@ -1,4 +1,4 @@
-// Takes each call from its start to its result. See docs/design/packages.md.
+// Takes each call from its start to its result. See docs/internals/clients.md.
 //
 //   order of its key -> route -> a node's outbox, or the queue of unary calls -> result, or the next attempt
 //

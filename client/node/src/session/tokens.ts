@@ -1,4 +1,4 @@
-// What a client has seen, so that its SESSION reads never go back in time. See docs/design/packages.md.
+// What a client has seen, so that its SESSION reads never go back in time. See docs/internals/clients.md.
 //
 // What nodes have told it is true. What it has imported is only claimed, and is kept apart until a linearizable read
 // makes it needless. So a false token costs one slow read.

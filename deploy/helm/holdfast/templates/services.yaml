@@ -18,7 +18,7 @@ spec:
     {{- end }}
     - {name: shared, port: 7300, appProtocol: tcp}
 ---
-# Leads to any ready node. Clients connect here first, and it serves the console (see docs/operations/web.md).
+# Leads to any ready node. Clients connect here first, and it serves the console (see docs/operations/security.md).
 apiVersion: v1
 kind: Service
 metadata:

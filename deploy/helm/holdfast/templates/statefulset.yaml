@@ -104,7 +104,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 12
           # No CPU limit: throttling delays heartbeats. The node stays below its memory limit, of which
-          # about half is for keys: docs/operations/memory.md. A new volume gets a process for each 1.5 GiB, as
+          # about half is for keys: docs/operations/capacity.md. A new volume gets a process for each 1.5 GiB, as
           # far as the machine has cores: request a CPU for each.
           resources:
             {{- toYaml .Values.resources | nindent 12 }}

@@ -2,7 +2,7 @@
 
 A heartbeat names the groups that want a promise. A follower that accepts it for such a group neither votes
 nor campaigns there for PROMISE_S, whatever happens to the connection. Only a transfer overrides that.
-docs/design/leases.md has the argument.
+docs/internals/replication.md has the argument.
 
 Invariants:
 - A lease counts from the sending of the heartbeat, and ends earlier than its promises by DRIFT.

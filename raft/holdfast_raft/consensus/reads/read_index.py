@@ -7,7 +7,7 @@ round is in flight for each peer. Reads that arrive meanwhile wait for the next,
 A group takes part with one attempt at a time, and leaves the round by itself: one that gets no answer holds
 up no other. A leader asks as few peers as make a majority, and the others only when these are silent.
 
-Rules (docs/design/replication.md#reads; etcd issues 20418 and 21399 show what happens without them):
+Rules (docs/internals/replication.md#reads; etcd issues 20418 and 21399 show what happens without them):
 - The reads of an attempt, its term and a leader's index are fixed when the attempt starts.
 - Nonces only grow. A reply counts for an attempt only if its round was sent at or after that start.
 - A peer counts once for a group.

@@ -7,7 +7,7 @@
    Once the follower has applied it, its state is at most that old.
 
 The age is counted from the follower's own clock. So a pause, or a leader that is cut off with a minority,
-never makes a state look newer than it is. Arrival times would (docs/design/replication.md#reads).
+never makes a state look newer than it is. Arrival times would (docs/internals/replication.md#reads).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-//! The driver of a stub of tonic, which has no service config: the loop of docs/guide/grpc.md.
+//! The driver of a stub of tonic, which has no service config: the loop of docs/clients/grpc.md.
 
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

@@ -234,7 +234,7 @@ def test_the_wal_stays_short_while_groups_snapshot() -> None:
 
 
 def test_a_node_with_a_full_disk_refuses_writes_transfers_its_leadership_and_still_votes() -> None:
-    """docs/design/replication.md#commit-and-durability"""
+    """docs/internals/replication.md#commit-and-durability"""
     options = WalOptions(segment_bytes=8 << 10, segments_max=3)
     cluster = Cluster(seed=50, wal_options=options)
     full = cluster.elect()

@@ -1,4 +1,4 @@
-"""Decides from revisions alone whether a key or its row is newer. See docs/design/positions.md."""
+"""Decides from revisions alone whether a key or its row is newer. See docs/internals/write-behind.md."""
 
 from __future__ import annotations
 

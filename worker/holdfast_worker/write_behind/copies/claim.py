@@ -1,4 +1,4 @@
-"""Makes a job the writer of its table, and keeps the position's notes true. See docs/design/positions.md.
+"""Makes a job the writer of its table, and keeps the position's notes true. See docs/internals/write-behind.md.
 
 Invariants:
 - A table that another job may still write is taken only with `Settings.takes_over`.

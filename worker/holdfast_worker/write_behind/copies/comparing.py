@@ -1,4 +1,4 @@
-"""Compares the keys of a job with the rows of a table that has a past. See docs/design/positions.md.
+"""Compares the keys of a job with the rows of a table that has a past. See docs/internals/write-behind.md.
 
 Invariant: nothing is stored during a comparison, and no deletion begins while a key is unclear.
 """

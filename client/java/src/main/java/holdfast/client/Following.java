@@ -10,7 +10,7 @@ import java.util.function.Predicate;
 
 /**
  * Decides when a client leaves its cluster for the one that has replaced it. The clients of all languages share this
- * rule: see docs/design/client-session.md, and the test vectors in client/vectors.json.
+ * rule: see docs/internals/clients.md, and the test vectors in client/vectors.json.
  *
  * <p>In the lists of clusters, null stands for an address at which no node answers.
  */

@@ -10,7 +10,7 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
 /**
- * Hides what get-or-load stores in a key: see docs/reference/formats.md. It remembers the keys that it has reported as
+ * Hides what get-or-load stores in a key: see docs/internals/formats.md. It remembers the keys that it has reported as
  * missing, because a loop of get and compare-and-set would never end while their markers stay. All threads may use it.
  */
 final class Markers {

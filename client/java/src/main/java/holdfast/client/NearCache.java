@@ -17,7 +17,7 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.LongAdder;
 
 /**
- * Answers BOUNDED reads from memory, by the rules in docs/design/near-cache.md. Any thread may read it, but only tasks
+ * Answers BOUNDED reads from memory, by the rules in docs/internals/caching.md. Any thread may read it, but only tasks
  * of the {@link Guard} change it. It holds immutable messages, which each caller decodes for itself.
  */
 final class NearCache {
