@@ -92,9 +92,9 @@ def attempted(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
         if rows[0] in SHARED:
             return SHARED[rows[0]](bench, rows)
         return [SINGLE[row](bench) for row in rows]
-    except Exception as problem:  # noqa: BLE001 - any error: the other rows must not be lost
+    except Exception as error:  # noqa: BLE001 - any error: the other rows must not be lost
         traceback.print_exc()
-        return [RowResult(row, [], skipped=f"it failed: {problem}") for row in rows]
+        return [RowResult(row, [], skipped=f"it failed: {error}") for row in rows]
 
 
 def options_of(arguments: Sequence[str]) -> argparse.Namespace:
@@ -185,8 +185,8 @@ def main() -> None:
             print("\n".join(table))
             return
         results = measured(bench, options.rows)
-    except PeerAbsentError as problem:
-        sys.exit(f"{problem}. The rows of the standard load need it: choose others with --rows")
+    except PeerAbsentError as error:
+        sys.exit(f"{error}. The rows of the standard load need it: choose others with --rows")
     finally:
         shutil.rmtree(place, ignore_errors=True)
     facts["how"] = {

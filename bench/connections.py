@@ -30,8 +30,8 @@ async def run(address: str, count: int) -> None:
             kept.append(stream := FrameStream(address, lambda *_: None))
             try:
                 await stream.begin(os.urandom(SESSION_BYTES), "bench device")
-            except (TransportError, ConnectionError) as problem:
-                failed.append(describe(problem))
+            except (TransportError, ConnectionError) as error:
+                failed.append(describe(error))
 
     await asyncio.gather(*(connect() for _ in range(count)))
     settle()

@@ -144,8 +144,8 @@ async def mirror(client, *, or_snapshot):
                         return known
                 elif item.kind is holdfast.MarkKind.SNAPSHOT_BEGINS:
                     known = {key: value for key, value in known.items() if not item.holds(key)}
-    except holdfast.HoldfastError as problem:
-        return problem.reason
+    except holdfast.HoldfastError as error:
+        return error.reason
 
 
 async def scenario(client, old, new, place, keys):

@@ -121,7 +121,7 @@ class Stream:
         rows = FRAME_OPERATIONS_MAX if self._as_columns else 1
         self._left[frame] -= rows * len(results)
         failed = [result.error.reason for result in results if result.HasField("error")] * rows
-        failed += [problem.reason for problem in results[0].many.errors]
+        failed += [error.reason for error in results[0].many.errors]
         answered.good += rows * len(results) - len(failed)
         answered.reasons.update({Reason(reason).name: count for reason, count in Counter(failed).items()})
         (answered.refused_after if failed else answered.took).append(after)

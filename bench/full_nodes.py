@@ -110,8 +110,8 @@ class Run:
         """Puts the keys, counts the outcomes, and returns the keys that were acknowledged."""
         try:
             outcomes = list(await client.put_many({key: value_of(key) for key in keys}, timeout_s=TIMEOUT_S))
-        except SomeFailedError as problem:
-            outcomes = list(problem.outcomes)
+        except SomeFailedError as error:
+            outcomes = list(error.outcomes)
         names = [each.reason.name if isinstance(each, HoldfastError) else "written" for each in outcomes]
         self.outcomes.update(f"{client.namespace} {name}" for name in names)
         return [key for key, name in zip(keys, names, strict=True) if name == "written"]
@@ -133,8 +133,8 @@ class Run:
                     found = await client.get(key, timeout_s=TIMEOUT_S)
                     assert found.value == value_of(key), f"{key} is lost"
                     self.outcomes["read"] += 1
-                except HoldfastError as problem:
-                    self.outcomes[f"read {problem.reason.name}"] += 1
+                except HoldfastError as error:
+                    self.outcomes[f"read {error.reason.name}"] += 1
                 self.slowest_read_s = max(self.slowest_read_s, time.monotonic() - began)
 
     async def disturb(self, node: NodeProcess) -> None:

@@ -58,8 +58,8 @@ def built(name: str = "goload") -> Path:
         subprocess.run(["go", "build", "-o", program, PACKAGES[name]], cwd=SOURCES, check=True)
     except FileNotFoundError:
         raise PeerAbsentError("Go is not installed: see https://go.dev/doc/install") from None
-    except subprocess.CalledProcessError as problem:
-        raise PeerAbsentError(f"{name} does not build: {problem}") from None
+    except subprocess.CalledProcessError as error:
+        raise PeerAbsentError(f"{name} does not build: {error}") from None
     return program
 
 

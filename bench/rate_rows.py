@@ -53,8 +53,8 @@ def against_etcd(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     skipped = ""
     try:
         found = turns.compared(bench.schedule, {"etcd": bench.etcd, "Holdfast": bench.ours}, chosen)
-    except PeerAbsentError as problem:
-        skipped = str(problem)
+    except PeerAbsentError as error:
+        skipped = str(error)
         found = turns.compared(bench.schedule._replace(rounds=1), {"Holdfast": bench.ours}, chosen)
     return [(sessions if row == SESSIONS else paired)(row, found[row], skipped) for row in rows]
 

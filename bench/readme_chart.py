@@ -146,8 +146,8 @@ def main(files: Sequence[str], docs: Path = DOCS) -> None:
         sys.exit("name a result file of `make bench ROWS=standard`, such as .cache/bench/latest.json")
     try:
         results = read([json.loads(Path(file).read_text()) for file in files])
-    except (OSError, ValueError) as problem:
-        sys.exit(str(problem))
+    except (OSError, ValueError) as error:
+        sys.exit(str(error))
     page, tables = TABLE.subn(table(results), (docs / "measurements.md").read_text())
     if tables != 1:
         sys.exit(f"measurements.md must have one table that starts with `| row | load |`, but has {tables}")

@@ -83,8 +83,8 @@ class Load:
         key = f"key/{self._rng.randrange(self._keys):09d}"
         try:
             item = await self._client.get(key)
-        except holdfast.HoldfastError as problem:
-            self.errors.append(f"get {key}: {problem}")
+        except holdfast.HoldfastError as error:
+            self.errors.append(f"get {key}: {error}")
             return
         self.reads += 1
         if item is None:
@@ -95,8 +95,8 @@ class Load:
         began = time.monotonic()
         try:
             await self._client.increment(counter(self._keys, number))
-        except holdfast.HoldfastError as problem:
-            self.errors.append(f"increment {number}: {problem}")
+        except holdfast.HoldfastError as error:
+            self.errors.append(f"increment {number}: {error}")
             return
         self.writes.append(Span(began, time.monotonic()))
         self.added[number] += 1

@@ -39,8 +39,8 @@ async def tallied(
     async def operate(counts_from: float, _is_counted: bool) -> None:
         try:
             await call(next(numbers))
-        except holdfast.HoldfastError as problem:
-            tally.reasons[f"{problem.reason.name} {problem.outcome.name}"] += 1
+        except holdfast.HoldfastError as error:
+            tally.reasons[f"{error.reason.name} {error.outcome.name}"] += 1
         else:
             take(clock() - counts_from)
 

@@ -92,9 +92,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             config = nodes[options.process - 1]
         reporter = systemd.reporter(options.process)
         _run(config, reporter)
-    except (ConfigError, StartRefusedError) as problem:
-        print(redact(f"holdfast: {problem}"), file=sys.stderr)  # noqa: T201 - the error message of the program
-        (reporter or systemd.reporter(options.process)).report(Stage.FAILED, str(problem))
+    except (ConfigError, StartRefusedError) as error:
+        print(redact(f"holdfast: {error}"), file=sys.stderr)  # noqa: T201 - the error message of the program
+        (reporter or systemd.reporter(options.process)).report(Stage.FAILED, str(error))
         return 1
     return 0
 

@@ -178,11 +178,11 @@ class BuilderAdapter:
     def feed(self, chunk: bytes) -> None:
         try:
             self.inner.feed(chunk)
-        except CorruptImageError as problem:
-            raise CorruptImage(str(problem)) from problem
+        except CorruptImageError as error:
+            raise CorruptImage(str(error)) from error
 
     def finish(self) -> None:
         try:
             self.inner.finish()
-        except CorruptImageError as problem:
-            raise CorruptImage(str(problem)) from problem
+        except CorruptImageError as error:
+            raise CorruptImage(str(error)) from error

@@ -204,6 +204,6 @@ def check_record(record: Record, budget: Budget | None = None) -> tuple[CheckRes
 def _run_checker(name: str, case: Case) -> CheckResult:
     try:
         return CHECKERS[name].check(case)._replace(checker=name)
-    except Exception as problem:  # noqa: BLE001 - any failure means that the record was not checked
-        question = Finding("broken checker", f"{type(problem).__name__}: {problem}")
+    except Exception as error:  # noqa: BLE001 - any failure means that the record was not checked
+        question = Finding("broken checker", f"{type(error).__name__}: {error}")
         return conclude(name, undecided=[question])

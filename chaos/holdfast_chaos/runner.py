@@ -245,9 +245,9 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
             try:
                 parts = _parts_of(options, cluster, recorder)
                 await Run(options, cluster, recorder, plan, parts, say).execute()
-            except Exception as problem:  # noqa: BLE001 - the record so far is checked all the same
-                recorder.note("broken-off", {"text": f"{type(problem).__name__}: {problem}"})
-                say(f"the run was cut off by an error: {problem!r}")
+            except Exception as error:  # noqa: BLE001 - the record so far is checked all the same
+                recorder.note("broken-off", {"text": f"{type(error).__name__}: {error}"})
+                say(f"the run was cut off by an error: {error!r}")
         for node in cluster.nodes.values():
             shutil.copyfile(node.spec.log, folder / f"node-{node.number}.log")
     return path
@@ -369,14 +369,14 @@ class Run:
         """
         try:
             count = await note_changes(client, beginning, lambda: self._mark(client), self._recorder)
-        except holdfast.RefusedError as problem:
-            if problem.reason is not holdfast.Reason.COMPACTED:
+        except holdfast.RefusedError as error:
+            if error.reason is not holdfast.Reason.COMPACTED:
                 raise
-            self._recorder.note("changes-gone", {"text": str(problem)})
-            self._say(f"watches cannot be judged: {problem}")
-        except TimeoutError as problem:
-            self._recorder.note("changes-stuck", {"text": str(problem)})
-            self._say(str(problem))
+            self._recorder.note("changes-gone", {"text": str(error)})
+            self._say(f"watches cannot be judged: {error}")
+        except TimeoutError as error:
+            self._recorder.note("changes-stuck", {"text": str(error)})
+            self._say(str(error))
         else:
             self._say(f"{count} changes in the shards' history")
 
@@ -434,8 +434,8 @@ class Run:
 
     async def _faults(self) -> None:
         await self._fault_runner.run(self._plan)
-        for problem in self._fault_runner.problems:
-            self._say(f"a fault failed: {problem}")
+        for error in self._fault_runner.errors:
+            self._say(f"a fault failed: {error}")
         await asyncio.sleep(max(QUIET_S, self._options.seconds - self._recorder.now_s))
         self._is_over = True
 

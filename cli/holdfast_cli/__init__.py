@@ -42,12 +42,12 @@ def _command_name(arguments: list[str]) -> str:
     return ""
 
 
-def _print_defect(_kind: object, problem: BaseException, _trace: object) -> None:
+def _print_defect(_kind: object, error: BaseException, _trace: object) -> None:
     import traceback
 
     from holdfast._redaction import redact
 
-    sys.stderr.write(redact("".join(traceback.format_exception(problem))))
+    sys.stderr.write(redact("".join(traceback.format_exception(error))))
 
 
 def main() -> None:
@@ -73,8 +73,8 @@ def main() -> None:
         if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
             signal.signal(signal.SIGINT, signal.default_int_handler)
         root.main(prog_name="holdfast")
-    except ModuleNotFoundError as problem:
-        if (library := (problem.name or "").partition(".")[0]) not in _EXTRAS:
+    except ModuleNotFoundError as error:
+        if (library := (error.name or "").partition(".")[0]) not in _EXTRAS:
             raise
         from holdfast._shared.distribution import install_command
 

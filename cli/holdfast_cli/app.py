@@ -138,21 +138,21 @@ class Root(Noun):
             if sys.stdout is not None:  # it is None if the caller has closed it
                 sys.stdout.flush()  # fails if the disk is full
         except click.Abort:
-            problem: click.ClickException = InterruptedCommandError("aborted")
+            failure: click.ClickException = InterruptedCommandError("aborted")
         except click.ClickException as raised:
-            problem = raised
+            failure = raised
         except BrokenPipeError:
             sys.exit(EXIT_ERROR)
         except OSError as raised:
-            problem = failures.unexpected(raised)
+            failure = failures.unexpected(raised)
         except ModuleNotFoundError as raised:
             if raised.name != "fcntl":
                 raise
-            problem = CommandError("this system cannot lock a data directory: run it on the node's machine")
+            failure = CommandError("this system cannot lock a data directory: run it on the node's machine")
         else:
             sys.exit(code)
-        failures.report(problem, as_json=failures.asks_for_json(words))
-        sys.exit(problem.exit_code)
+        failures.report(failure, as_json=failures.asks_for_json(words))
+        sys.exit(failure.exit_code)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parses the arguments, and saves the original words so that suggestions can quote them."""

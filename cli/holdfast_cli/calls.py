@@ -28,10 +28,10 @@ def open_admin(options: Options) -> Connection:
         return connection.Connection.to(
             options.endpoints, options.timeout_s, pin=options.pin, **options.credentials
         )
-    except InvalidError as problem:
-        if problem.field != "endpoints":
+    except InvalidError as error:
+        if error.field != "endpoints":
             raise
-        raise CommandError(f"--{problem.message}") from None
+        raise CommandError(f"--{error.message}") from None
 
 
 @contextmanager
@@ -42,8 +42,8 @@ def sendable() -> Iterator[None]:
     """
     try:
         yield
-    except ValueError as problem:
-        raise click.UsageError(f"an argument cannot be sent: {problem}") from None
+    except ValueError as error:
+        raise click.UsageError(f"an argument cannot be sent: {error}") from None
 
 
 def ask(

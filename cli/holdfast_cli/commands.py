@@ -93,14 +93,14 @@ class Verb(ExamplesMixin, click.Command):
         count = len(args)
         try:
             return super().parse_args(ctx, args)
-        except click.NoSuchOption as problem:
+        except click.NoSuchOption as error:
             words = ctx.find_root().meta.get(WORDS)
-            if words is None or problem.possibilities:
+            if words is None or error.possibilities:
                 raise
             line = suggestions.with_separator(self, ctx, words, count)
             if not line:
                 raise
-            text = f"{problem.format_message()} If it is a value, write -- before the values: {line}"
+            text = f"{error.format_message()} If it is a value, write -- before the values: {line}"
             raise click.UsageError(text, ctx) from None
 
 
@@ -393,29 +393,29 @@ def dry_run_option(function: Function) -> Function:
 # ---- running -----------------------------------------------------------------------
 
 
-def exit_code_of(problem: HoldfastError) -> int:
+def exit_code_of(error: HoldfastError) -> int:
     """Returns the exit code for an error.
 
     The code is 3 if nothing was changed, 4 if the outcome is unknown, and 1 if the change was applied but its
     result is lost.
     """
-    if problem.outcome is Outcome.REFUSED:
+    if error.outcome is Outcome.REFUSED:
         return EXIT_REFUSED
-    return EXIT_ERROR if isinstance(problem, PreviousNotKeptError) else EXIT_UNKNOWN
+    return EXIT_ERROR if isinstance(error, PreviousNotKeptError) else EXIT_UNKNOWN
 
 
-def explain(problem: HoldfastError) -> str:
+def explain(error: HoldfastError) -> str:
     """Describes an error for the user: what failed, whether anything changed, and when to retry."""
-    parts = [str(problem)]
+    parts = [str(error)]
     # In other errors, `field` is a marker for programs, not something that the user has given.
-    is_argument = problem.reason is Reason.INVALID and not isinstance(problem, MethodNotSupportedError)
-    if is_argument and problem.field not in problem.message:
-        parts.append(f"field {problem.field}")
-    if problem.retry_after_ms:
-        parts.append(f"retry after {problem.retry_after_ms} ms")
-    if problem.outcome is Outcome.UNKNOWN:
+    is_argument = error.reason is Reason.INVALID and not isinstance(error, MethodNotSupportedError)
+    if is_argument and error.field not in error.message:
+        parts.append(f"field {error.field}")
+    if error.retry_after_ms:
+        parts.append(f"retry after {error.retry_after_ms} ms")
+    if error.outcome is Outcome.UNKNOWN:
         parts.append("outcome unknown: it may have been applied, so read before you retry")
-    elif problem.outcome is Outcome.REFUSED:
+    elif error.outcome is Outcome.REFUSED:
         parts.append("nothing was changed")
     return "; ".join(parts)
 
@@ -440,17 +440,17 @@ def run(
         # This is inside the try block because Ctrl-C may arrive while asyncio loads.
         run_coroutine = (options and options.run_coroutine) or asyncio.run
         return run_coroutine(work)  # type: ignore[no-any-return]
-    except HoldfastError as problem:
-        if isinstance(problem, admin_failures.UnansweredError):  # no node saw the request, so exit with 1
-            has_choice = isinstance(problem, admin_failures.UnreachableError)
+    except HoldfastError as error:
+        if isinstance(error, admin_failures.UnansweredError):  # no node saw the request, so exit with 1
+            has_choice = isinstance(error, admin_failures.UnreachableError)
             advice = " Use --endpoints HOST:PORT[,...] to choose other nodes" * has_choice
-            raise CommandError(problem.message + advice) from None
-        text = explain(problem)
-        if next_step and problem.outcome is Outcome.REFUSED and problem.reason is not Reason.NO_QUORUM:
+            raise CommandError(error.message + advice) from None
+        text = explain(error)
+        if next_step and error.outcome is Outcome.REFUSED and error.reason is not Reason.NO_QUORUM:
             text += f"\nNext: {next_step}"
-        elif if_unknown and problem.outcome is Outcome.UNKNOWN:
+        elif if_unknown and error.outcome is Outcome.UNKNOWN:
             text += f"\nNext: {if_unknown}"
-        raise CommandError(text, exit_code_of(problem), problem) from None
+        raise CommandError(text, exit_code_of(error), error) from None
     except KeyboardInterrupt:
         if continues:
             raise InterruptedCommandError(f"interrupted: {continues}", EXIT_UNKNOWN) from None

@@ -124,8 +124,8 @@ def add(
         parse_endpoints(nodes)
         if any(tls.values()):
             find_credentials(Tls(**tls), nodes)
-    except HoldfastError as problem:
-        raise click.UsageError(f"--{problem.message}".replace("--tls.", "--tls-")) from None
+    except HoldfastError as error:
+        raise click.UsageError(f"--{error.message}".replace("--tls.", "--tls-")) from None
     if timeout is not None:
         SECONDS.convert(timeout, None, None)
     wanted = {

@@ -84,9 +84,9 @@ def read() -> Contexts:
 
     try:
         return _parse(path, tomllib.loads(text))
-    except (tomllib.TOMLDecodeError, _WrongContentError) as problem:
+    except (tomllib.TOMLDecodeError, _WrongContentError) as error:
         raise click.ClickException(
-            f"{path} is damaged: {problem}. Correct it, or move it away and add the contexts again"
+            f"{path} is damaged: {error}. Correct it, or move it away and add the contexts again"
             " (`holdfast context add`). Commands with --endpoints do not need it"
         ) from None
 
@@ -119,10 +119,10 @@ def _text(path: Path) -> str:
         return path.read_text(encoding="utf-8-sig")
     except (FileNotFoundError, NotADirectoryError):
         return ""
-    except UnicodeDecodeError as problem:
-        raise click.ClickException(f"{path} is not UTF-8 at byte {problem.start}: save it as UTF-8") from None
-    except OSError as problem:
-        raise click.ClickException(f"cannot read {path}: {problem.strerror}") from None
+    except UnicodeDecodeError as error:
+        raise click.ClickException(f"{path} is not UTF-8 at byte {error.start}: save it as UTF-8") from None
+    except OSError as error:
+        raise click.ClickException(f"cannot read {path}: {error.strerror}") from None
 
 
 def _context(name: str, table: Any) -> Context:
@@ -137,8 +137,8 @@ def _context(name: str, table: Any) -> Context:
     found = Context(name, table["endpoints"], *map(table.get, Context._fields[2:]))
     try:
         found.timeout_s  # noqa: B018 it is parsed here, so that the message names the file
-    except ValueError as problem:
-        raise _WrongContentError(f"contexts.{name}.timeout: {problem}") from None
+    except ValueError as error:
+        raise _WrongContentError(f"contexts.{name}.timeout: {error}") from None
     return found
 
 
@@ -161,5 +161,5 @@ def changing() -> Iterator[Any]:
             document = tomlkit.parse(_text(path))
             yield document
             replace_file(path, tomlkit.dumps(document).encode())
-    except OSError as problem:
-        raise click.ClickException(f"cannot write {path}: {problem.strerror}") from None
+    except OSError as error:
+        raise click.ClickException(f"cannot write {path}: {error.strerror}") from None

@@ -31,23 +31,23 @@ def asks_for_json(words: Sequence[str]) -> bool:
     return chosen == "json"
 
 
-def report(problem: click.ClickException, *, as_json: bool) -> None:
+def report(error: click.ClickException, *, as_json: bool) -> None:
     """Prints the error to stderr, redacting secrets because click echoes what was typed."""
     if as_json:
-        click.echo(json.dumps(failure_fields(problem)), err=True)
+        click.echo(json.dumps(failure_fields(error)), err=True)
     else:
-        problem.show(text := io.StringIO())
+        error.show(text := io.StringIO())
         click.echo(redact(text.getvalue()), err=True, nl=False)
 
 
-def failure_fields(problem: click.ClickException) -> dict[str, Any]:
+def failure_fields(error: click.ClickException) -> dict[str, Any]:
     """Returns the JSON fields that describe a failure."""
-    cause = problem.cause if isinstance(problem, CommandError) else None
+    cause = error.cause if isinstance(error, CommandError) else None
     fields: dict[str, Any] = {
-        "error": redact(problem.format_message()),
+        "error": redact(error.format_message()),
         "reason": cause.reason.name if cause else None,
-        "outcome": _OUTCOMES.get(problem.exit_code),
-        "exit_code": problem.exit_code,
+        "outcome": _OUTCOMES.get(error.exit_code),
+        "exit_code": error.exit_code,
     }
     return fields | (_details(cause) if cause else {})
 
@@ -59,7 +59,7 @@ def _details(cause: HoldfastError) -> dict[str, Any]:
     return revision | {name: value for name, value in known.items() if value}
 
 
-def unexpected(problem: OSError) -> CommandError:
+def unexpected(error: OSError) -> CommandError:
     """Converts an operating system error, such as a full disk under stdout, to a CommandError."""
-    where = f"{problem.filename}: " if problem.filename else "cannot write the output: "
-    return CommandError(f"{where}{problem.strerror or problem}", EXIT_ERROR)
+    where = f"{error.filename}: " if error.filename else "cannot write the output: "
+    return CommandError(f"{where}{error.strerror or error}", EXIT_ERROR)

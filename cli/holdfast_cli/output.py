@@ -57,10 +57,10 @@ def parse_bytes(text: str) -> bytes:
         return raw
     try:
         return base64.b64decode(text.removeprefix(BASE64), validate=True)
-    except (binascii.Error, ValueError) as problem:
+    except (binascii.Error, ValueError) as error:
         itself = BASE64 + base64.b64encode(raw).decode()
         raise click.BadParameter(
-            f"{text!r} is not base64: {problem}. To write this text itself: {itself}"
+            f"{text!r} is not base64: {error}. To write this text itself: {itself}"
         ) from None
 
 

@@ -85,8 +85,8 @@ def parse_ttl(text: str) -> int | None:
         return None
     try:
         ttl_ms = round(parse_duration(text))
-    except ValueError as problem:
-        raise ValueError(f"{problem}; {_NEVER}") from None
+    except ValueError as error:
+        raise ValueError(f"{error}; {_NEVER}") from None
     if ttl_ms == 0:
         raise ValueError(f"{text!r} is not a time to live; {_NEVER}")
     return ttl_ms
@@ -188,8 +188,8 @@ class Parsed(_ParamType):
         """Parses text, and passes other values through because click also converts defaults."""
         try:
             return self.parse(value) if isinstance(value, str) else value
-        except ValueError as problem:
-            self.fail(str(problem), param, ctx)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 SECONDS = Parsed("duration", lambda text: round(parse_duration(text) / 1000, 6))

@@ -134,8 +134,8 @@ def with_separator(command: click.Command, ctx: click.Context, words: Sequence[s
         try:
             found, _, _ = reader.make_parser(ctx).parse_args(list(own))
             break
-        except click.NoSuchOption as problem:
-            place = next((i for i, word in enumerate(own) if word.startswith(problem.option_name)), None)
+        except click.NoSuchOption as error:
+            place = next((i for i, word in enumerate(own) if word.startswith(error.option_name)), None)
             if place is None:
                 return ""
             placeholder = _Word(f"value {len(values)}")

@@ -105,8 +105,8 @@ class WatchRelay:
         try:
             await self._serve()
             failure = error(Reason.STOPPED, "its relay has ended")
-        except HoldfastError as problem:
-            failure = problem.with_traceback(None)
+        except HoldfastError as exc:
+            failure = exc.with_traceback(None)
         if not self.has_taken_over:  # without a pause, the parts would start a new relay immediately
             await asyncio.sleep(max(failure.retry_after_ms, retry.BACKOFF_MS_MAX) / 1000)
         listener, watch = self._listener(), self._watch()
@@ -138,8 +138,8 @@ class WatchRelay:
             async with aclosing(unary.responses(session, address, method, self._request)) as messages:
                 async for data in messages:
                     yield pb.WatchPrefixResponse.FromString(data)
-        except TransportError as problem:
-            failure = unary.note_failure(session, address, problem, is_write=False)
+        except TransportError as exc:
+            failure = unary.note_failure(session, address, exc, is_write=False)
             is_rejected = failure.reason is Reason.UNAUTHENTICATED
             if not (is_rejected and session.channels.has_newer_token(address, method)):
                 raise failure from None

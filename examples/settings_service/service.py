@@ -139,9 +139,9 @@ class Answering(web.RequestHandler):
     def write_error(self, status_code: int, **details: Any) -> None:
         self.set_status(503 if isinstance(details["exc_info"][1], _OUTAGES) else status_code)
 
-    def log_exception(self, kind: Any, problem: BaseException | None, trace: Any) -> None:
-        if not isinstance(problem, _OUTAGES):
-            super().log_exception(kind, problem, trace)
+    def log_exception(self, kind: Any, error: BaseException | None, trace: Any) -> None:
+        if not isinstance(error, _OUTAGES):
+            super().log_exception(kind, error, trace)
 
 
 class StatusHandler(Answering):

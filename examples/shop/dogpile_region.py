@@ -17,8 +17,8 @@ from examples.shop import CACHE_URL, REDIS_TIMEOUT, TTL
 def _attempt(call: Callable[..., Any], *arguments: object) -> Any:
     try:
         return call(*arguments)
-    except RedisError as problem:
-        logging.getLogger(__name__).warning("Redis has failed: %s", problem)
+    except RedisError as error:
+        logging.getLogger(__name__).warning("Redis has failed: %s", error)
         return NO_VALUE
 
 

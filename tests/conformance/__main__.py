@@ -40,12 +40,12 @@ class Matrix:
         except Unable as why:
             outcome = UNABLE
             self.notes[f"{UNABLE} {name}: {why}"] = None
-        except (AssertionError, TimeoutError) as problem:
+        except (AssertionError, TimeoutError) as error:
             outcome = FAILED
-            frames = traceback.extract_tb((problem.__cause__ or problem).__traceback__)
+            frames = traceback.extract_tb((error.__cause__ or error).__traceback__)
             lines = [frame.line for frame in frames if frame.name == name]
-            why = str(problem)[:300] or "".join(lines)
-            self.notes[f"{FAILED} {', '.join(row)}, {name}: {type(problem).__name__}: {why}"] = None
+            why = str(error)[:300] or "".join(lines)
+            self.notes[f"{FAILED} {', '.join(row)}, {name}: {type(error).__name__}: {why}"] = None
         self.rows.setdefault(row, {})[name] = outcome
         return outcome
 

@@ -75,8 +75,8 @@ class Player:
                     await self._run(tasks)
                 finally:
                     await asyncio.gather(*(job.stop() for job in self._jobs.values()))
-        except Exception as problem:  # noqa: BLE001 - the other seeds go on
-            cause = problem.exceptions[0] if isinstance(problem, ExceptionGroup) else problem
+        except Exception as error:  # noqa: BLE001 - the other seeds go on
+            cause = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
             failures = [each for job in self._jobs.values() for each in await job.troubles()]
             stack = "".join(traceback.format_tb(cause.__traceback__, -1))
             self._result.faults.append(f"run: step {self._at}: {cause!r}; jobs: {failures}\n{stack}")
@@ -231,8 +231,8 @@ class Player:
         for row in rows:
             try:
                 await self._client.changes.wait(self._key(row), timeout_s=timeout_s)
-            except HoldfastError as problem:
-                if problem.reason is not Reason.NOT_STORED:
+            except HoldfastError as error:
+                if error.reason is not Reason.NOT_STORED:
                     raise
-                refusals[row] = problem.message
+                refusals[row] = error.message
         self._judge.waited(self._at, refusals, self._database.rows(self._program.tables))

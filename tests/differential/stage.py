@@ -145,11 +145,11 @@ class HeldJob:
                 await write_behind.work(
                     Run(self._job, self._client, Database(self._url), self._state, self._save)
                 )
-            except (RetryError, holdfast.HoldfastError) as problem:
-                if isinstance(problem, RetryError) and not self._verdict.done():
-                    self._verdict.set_result(str(problem))
+            except (RetryError, holdfast.HoldfastError) as error:
+                if isinstance(error, RetryError) and not self._verdict.done():
+                    self._verdict.set_result(str(error))
                     return
-                self.failures[str(problem)] += 1
+                self.failures[str(error)] += 1
                 await asyncio.sleep(0.05 * self.failures.total())
 
     async def _save(self, state):

@@ -62,8 +62,8 @@ def servers():
 def outcome(call, *args, **kwargs):
     try:
         return call(*args, **kwargs)
-    except Exception as problem:  # noqa: BLE001 - compared
-        return type(problem).__name__
+    except Exception as error:  # noqa: BLE001 - compared
+        return type(error).__name__
 
 
 @dataclass

@@ -27,7 +27,7 @@ class Placement:
 
     def ask(self, verb: str, request: Any) -> Any:
         """The answer of the first node that responds. Raises its refusal."""
-        problem: grpc.RpcError | None = None
+        error: grpc.RpcError | None = None
         for node in self._cluster.nodes.values():
             if not node.is_running():
                 continue
@@ -35,11 +35,11 @@ class Placement:
             try:
                 return getattr(placement_pb2_grpc.PlacementStub(channel), verb)(request, timeout=5)
             except grpc.RpcError as failure:
-                problem = failure
+                error = failure
                 if failure.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                     raise
-        assert problem is not None, "no node runs"
-        raise problem
+        assert error is not None, "no node runs"
+        raise error
 
     def patiently(self, verb: str, request: Any) -> Any:
         """Retries until the cluster answers: it may have no leader for a while."""

@@ -76,8 +76,8 @@ class SteadyWrites:
                 await self._client.increment(key)
             else:
                 await self._client.put(key, key)
-        except HoldfastError as problem:
-            outcome, error = problem.outcome, problem
+        except HoldfastError as exc:
+            outcome, error = exc.outcome, exc
         record.append(Write(key, began, system.monotonic(), outcome, error))
         if outcome is None:
             async with self._acknowledged:

@@ -85,8 +85,8 @@ class Side:
             return comparable(
                 [each async for each in made] if isinstance(made, AsyncIterator) else await made
             )
-        except (HoldfastError, PatternError) as problem:
-            return comparable(problem)
+        except (HoldfastError, PatternError) as error:
+            return comparable(error)
 
     async def _watch(self, prefix, back, *, or_snapshot=False, point=None, **options):
         """Everything up to a last put. point: changes of the point at which the watch resumes."""

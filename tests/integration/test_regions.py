@@ -92,8 +92,8 @@ class Region:
         with self.client(namespace) as client:
             try:
                 client.delete("probe")
-            except HoldfastError as problem:
-                assert problem.reason is Reason.READ_ONLY, problem  # noqa: PT017 - it may also succeed
+            except HoldfastError as error:
+                assert error.reason is Reason.READ_ONLY, error  # noqa: PT017 - it may also succeed
                 return True
         return False
 
@@ -201,8 +201,8 @@ def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):
             for n in count():
                 try:
                     client.put(f"w{n}", "v")
-                except HoldfastError as problem:
-                    return n, problem.reason
+                except HoldfastError as error:
+                    return n, error.reason
 
     with ThreadPoolExecutor(1) as pool, frozen(us.worker):
         writing = pool.submit(write)

@@ -96,8 +96,8 @@ def paths(collector, trace_id):
 def wait_for(collector, trace_id, *wanted):
     try:
         eventually(lambda: set(wanted) <= set(paths(collector, trace_id)), "the spans arrive", within=20)
-    except AssertionError as problem:
-        problem.add_note(f"{wanted} in {paths(collector, trace_id)}")
+    except AssertionError as error:
+        error.add_note(f"{wanted} in {paths(collector, trace_id)}")
         raise
 
 

@@ -129,8 +129,8 @@ CACHE_BUGS = (
             ),
             Edit(
                 "holdfast_node.shard.shard",
-                "            raise UnknownEntry(str(problem)) from problem\n",
-                "            raise UnknownEntry(str(problem)) from problem\n"
+                "            raise UnknownEntry(str(exc)) from exc\n",
+                "            raise UnknownEntry(str(exc)) from exc\n"
                 "        late, wall_ms = state._space.deadlines, self.clock.wall_ms()\n"
                 "        if late.has_due(wall_ms) and data[0] == EXPIRE:\n"
                 "            state._space.expire(late.take(wall_ms, 1000))\n",

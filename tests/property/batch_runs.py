@@ -309,9 +309,9 @@ async def call(node: Node, rows: list[Asked]) -> None:
     done, _ = await asyncio.wait([made.outcome], timeout=first.timeout_s + 2 * STEP_S)
     assert done, f"no answer in time: {first}"
     if isinstance(outcome := made.outcome.result(), StatusError):
-        problem = wire.failure(types.Error.FromString(dict(outcome.trailers)[wire.ERROR_METADATA]))
+        error = wire.failure(types.Error.FromString(dict(outcome.trailers)[wire.ERROR_METADATA]))
         for row in rows:
-            row.ending, row.shares_error = problem, len(rows) > 1
+            row.ending, row.shares_error = error, len(rows) > 1
         return
     response = getattr(pb, f"{method}Response").FromString(outcome)
     results = response.results if len(rows) > 1 else [result_of(request, response)]
@@ -374,8 +374,8 @@ def run(seed: int) -> Counter[str]:
     random.seed(seed)  # the gateway's pauses
     try:
         return counted_time.run(_run(seed))
-    except AssertionError as problem:
-        problem.add_note(f"repeat with: python -m tests.property.batch_runs {seed} {seed + 1}")
+    except AssertionError as error:
+        error.add_note(f"repeat with: python -m tests.property.batch_runs {seed} {seed + 1}")
         raise
     finally:
         random.setstate(before)

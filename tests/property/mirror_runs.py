@@ -248,8 +248,8 @@ def run(seed: int) -> Counter[str]:
             patch.multiple(pages, PAGE_KEYS_MAX=PAGE_KEYS_MAX),
         ):
             regions.run()
-    except AssertionError as problem:
-        problem.add_note(f"repeat with: python -m tests.property.mirror_runs {seed} {seed + 1}")
+    except AssertionError as error:
+        error.add_note(f"repeat with: python -m tests.property.mirror_runs {seed} {seed + 1}")
         raise
     return regions.counts
 

@@ -315,8 +315,8 @@ def run(seed):
     for story in (Trial.bad, Trial.good, Trial.interrupted, Trial.meddled):
         try:
             counted_time.run(story(trial := Trial(seed)))
-        except AssertionError as problem:
-            problem.add_note(f"repeat with: python -m tests.property.rollout_runs {seed} {seed + 1}")
+        except AssertionError as exc:
+            exc.add_note(f"repeat with: python -m tests.property.rollout_runs {seed} {seed + 1}")
             raise
         counts += trial.counts
     return counts

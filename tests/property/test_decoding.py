@@ -73,8 +73,8 @@ wires = st.builds(
 def outcome(data: bytes, units: Units | None) -> Op | tuple[str, str]:
     try:
         return decode_operation(data, units)
-    except DecodeError as problem:
-        return problem.field, problem.message
+    except DecodeError as error:
+        return error.field, error.message
 
 
 @example(

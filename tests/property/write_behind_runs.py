@@ -97,8 +97,8 @@ def run(seed: int) -> Counter[str]:
             workers = Workers(seed, file, reader)
             try:
                 workers.run()
-            except AssertionError as problem:
-                problem.add_note(f"repeat with: python -m tests.property.write_behind_runs {seed} {seed + 1}")
+            except AssertionError as error:
+                error.add_note(f"repeat with: python -m tests.property.write_behind_runs {seed} {seed + 1}")
                 raise
     return workers.counts
 

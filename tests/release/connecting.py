@@ -21,8 +21,8 @@ def outcome(endpoints: str, tls: holdfast.Tls | bool) -> str:
             while (path := client.get("k").served.path) != "direct" and time.monotonic() < end:
                 pass
             return path
-    except holdfast.TlsError as problem:
-        return str(problem)
+    except holdfast.TlsError as error:
+        return str(error)
 
 
 if __name__ == "__main__":

@@ -136,10 +136,10 @@ def errors_table() -> str:
 
     rows = []
     for name, text in reasons():
-        problem = error(Reason[name], "")
-        status = status_of(problem)
+        exc = error(Reason[name], "")
+        status = status_of(exc)
         http = str(error_response(status).status)
-        rows.append((f"`{name}`", f"`{type(problem).__name__}`", f"`{status.code.name}`", http, text))
+        rows.append((f"`{name}`", f"`{type(exc).__name__}`", f"`{status.code.name}`", http, text))
     return table(("Reason", "Class in the SDK", "gRPC status", "HTTP", "Meaning"), rows)
 
 

@@ -95,10 +95,10 @@ def find(seeds: range, profile: str | None, replicas: int | None) -> None:
         if seed % campaigns.GARBAGE_EVERY == 0:
             gc.collect()
         plan = make_plan(seed, profile, replicas)
-        problem = breaks(plan)
-        if problem is not None:
+        error = breaks(plan)
+        if error is not None:
             found = {"seed": seed, "profile": plan.profile, "replicas": plan.replicas}
-            found |= {"invariant": problem.invariant, "message": str(problem), "ran": seed - seeds.start + 1}
+            found |= {"invariant": error.invariant, "message": str(error), "ran": seed - seeds.start + 1}
             click.echo(json.dumps(found))
             return
     sys.exit(1)
@@ -118,8 +118,8 @@ def replay(seed: int, profile: str | None, replicas: int | None, only: str | Non
         plan = from_words(plan, only)
     try:
         report = schedule_of(plan, _printer(wanted)).run()
-    except Violation as problem:
-        click.echo(f"VIOLATION of {problem}")
+    except Violation as error:
+        click.echo(f"VIOLATION of {error}")
         sys.exit(1)
     click.echo(f"No rule is broken: {report}")
 
@@ -142,14 +142,12 @@ def _printer(wanted: str) -> Callable[[str], None] | None:
 
 def _explain(plan: Plan) -> None:
     """Prints the shortest failing schedule, its trace and the command to replay it."""
-    problem = breaks(plan)
-    if problem is None:
+    error = breaks(plan)
+    if error is None:
         click.echo(f"seed {plan.seed} breaks no rule")
         return
-    short = shrink(plan, problem.invariant)
-    click.echo(
-        f"\n{problem}\nThe shortest failing schedule has {len(short.acts)} of {len(plan.acts)} faults:"
-    )
+    short = shrink(plan, error.invariant)
+    click.echo(f"\n{error}\nThe shortest failing schedule has {len(short.acts)} of {len(plan.acts)} faults:")
     lines: list[str] = []
     try:
         schedule_of(short, lines.append).run()

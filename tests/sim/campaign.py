@@ -100,9 +100,9 @@ def run_seed(seed: int, profile: str | None, replicas: int | None, result: Resul
     result.schedules += 1
     try:
         report = schedule_of(plan).run()
-    except Violation as problem:
+    except Violation as error:
         failure = {"seed": seed, "profile": plan.profile, "replicas": plan.replicas}
-        result.failures.append(failure | {"invariant": problem.invariant, "message": str(problem)})
+        result.failures.append(failure | {"invariant": error.invariant, "message": str(error)})
         return
     if not report.counted:
         result.void.append(seed)

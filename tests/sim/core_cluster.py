@@ -305,8 +305,8 @@ class CoreCluster(ShardCluster):
         """Runs a check. A violation is raised at the end of the event."""
         try:
             act()
-        except Violation as problem:
-            self.oracle.fail(problem)
+        except Violation as error:
+            self.oracle.fail(error)
         except Exception as defect:  # a bug of the oracle: the replica must not handle it as its own
             self.oracle.fail(Violation("a bug of the oracle", traceback.format_exc(limit=-3)))
             raise AssertionError from defect

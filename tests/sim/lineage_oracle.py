@@ -115,8 +115,8 @@ class LineageOracle(Oracle):
                 book.check_start(where, contents, figures, digest)
                 siblings = [each for each in self.shard_books.values() if each.parents == book.parents]
                 book.take_policy(where, policy, siblings)
-            except Violation as problem:
-                self.fail(problem)
+            except Violation as error:
+                self.fail(error)
 
     def _begun(self, entry: MapEntry) -> LineageBook | None:
         """The book of a new target. None: the logs of its sources do not justify it yet."""

@@ -83,10 +83,10 @@ class Oracle:
         self._watched: dict[int, _Watched] = {}
         self._events = 0
 
-    def fail(self, problem: Violation) -> None:
+    def fail(self, error: Violation) -> None:
         """Stores the first violation, which `check` raises."""
         if self.found is None:
-            self.found = problem
+            self.found = error
 
     def check(self, owner: int) -> None:
         """Runs after each event. owner: the node of the event, 0 for the world."""
@@ -267,14 +267,14 @@ class Oracle:
     ) -> None:
         try:
             self.books[group].check_read(where, op, result, index, now_ms, began)
-        except Violation as problem:
-            self.fail(problem)
+        except Violation as error:
+            self.fail(error)
 
     def check_result(self, where: str, group: int, name: Name, result: OpResult) -> None:
         try:
             self.books[group].check_result(where, name, result)
-        except Violation as problem:
-            self.fail(problem)
+        except Violation as error:
+            self.fail(error)
 
     def check_unary(self, where: str, group: int, data: bytes, result: OpResult) -> None:
         executed = self.books[group].unary.get(data)

@@ -89,13 +89,13 @@ class Roamer(Client):
         known = self._leader.get(entry.group) if leader else None
         return known or self._rng.choice(entry.replicas).node
 
-    def _learn(self, problem: HoldfastError, group: int) -> None:
+    def _learn(self, error: HoldfastError, group: int) -> None:
         """Updates the map from an error."""
-        if problem.leader:
-            self._leader[group] = node_at(problem.leader)
-        if problem.reason in (Reason.WRONG_SHARD, Reason.CROSS_SHARD):
+        if error.leader:
+            self._leader[group] = node_at(error.leader)
+        if error.reason in (Reason.WRONG_SHARD, Reason.CROSS_SHARD):
             known = self._router.map
-            self._router.learn_shards(problem.shards, self._world.now)
+            self._router.learn_shards(error.shards, self._world.now)
             if self._router.map is known:
                 self._ask_for_map()
 

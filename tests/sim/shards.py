@@ -74,8 +74,8 @@ class SimShard(Shard):
             )
         try:
             book.applied(self.node, index, term, data, results, self.state, self._world.now)
-        except Violation as problem:
-            self._oracle.fail(problem)
+        except Violation as error:
+            self._oracle.fail(error)
         except Exception as defect:  # a bug of the oracle: the replica must not handle it as its own
             self._oracle.fail(Violation("a bug of the oracle", traceback.format_exc(limit=-3)))
             raise AssertionError from defect
@@ -196,8 +196,8 @@ class ShardCluster(Cluster):
             before = node.driver.groups[group].journal.last_term
             try:
                 books[group].appended(index, term, before, data, node.number, self.world.now)
-            except Violation as problem:
-                self.oracle.fail(problem)
+            except Violation as error:
+                self.oracle.fail(error)
             self.note_proposal(node, group)
 
         wal.watcher = watch

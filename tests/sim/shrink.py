@@ -14,8 +14,8 @@ def breaks(plan: Plan) -> Violation | None:
     """The rule that a plan breaks. None: it breaks none."""
     try:
         schedule_of(plan).run()
-    except Violation as problem:
-        return problem
+    except Violation as error:
+        return error
     return None
 
 
@@ -33,8 +33,8 @@ def shrink(
             return False
         if fails is not None:
             return fails(candidate)
-        problem = breaks(candidate)
-        return problem is not None and problem.invariant == invariant
+        error = breaks(candidate)
+        return error is not None and error.invariant == invariant
 
     plan = _fewer_acts(plan, still)
     while plan.clients > 1 and still(plan._replace(clients=plan.clients - 1)):

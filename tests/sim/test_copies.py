@@ -48,14 +48,14 @@ def test_a_copy_knows_how_far_it_is_behind_and_how_much_of_it_is_durable() -> No
     assert copy.behind_bytes() == 0
     assert copy.heard_at > cluster.world.now - 0.2
     assert copy.bytes_copied > 30 * 8
-    assert (copy.problem, copy.failed, copy.ended) == ("", False, False)
+    assert (copy.stall_reason, copy.failed, copy.ended) == ("", False, False)
 
     for number in SOURCE_NODES:
         cluster.network.cut(4, number)
     write(cluster, 10, first=30)
     cluster.world.run_for(2.0)
     assert copy.heard_at < cluster.world.now - 1.0
-    assert "none of the nodes" in copy.problem
+    assert "none of the nodes" in copy.stall_reason
 
 
 def test_a_source_reports_how_many_bytes_are_missing() -> None:
@@ -308,7 +308,7 @@ def test_a_copy_does_not_continue_from_a_state_whose_file_could_not_be_stored() 
     cluster.world.run_for(0.5)
     cluster.nodes[4].disk.fail = fails_at_first("rename", "snapshots/9")
     cluster.network.heal(4, 1)
-    assert cluster.world.run_until(lambda: "could not be stored" in cluster.copies[4].problem, 5)
+    assert cluster.world.run_until(lambda: "could not be stored" in cluster.copies[4].stall_reason, 5)
     cluster.network.cut(4, 1)
     for number in (2, 3):
         cluster.network.heal(4, number)
@@ -384,7 +384,7 @@ def test_an_inconsistent_snapshot_is_refused() -> None:
 
     cluster.network.tamper = spoil
     cluster.order(4)
-    assert cluster.world.run_until(lambda: "refused" in cluster.copies[4].problem, 5)
+    assert cluster.world.run_until(lambda: "refused" in cluster.copies[4].stall_reason, 5)
 
     cluster.run_until_caught_up(4)
 
@@ -397,7 +397,7 @@ def test_a_copy_without_room_for_its_snapshot_continues_when_there_is_room() -> 
     write(cluster, 40)
     cluster.nodes[4].disk.fail = fails_at_first("rename", "snapshots/9", times=3)
     cluster.order(4)
-    assert cluster.world.run_until(lambda: "could not be stored" in cluster.copies[4].problem, 5)
+    assert cluster.world.run_until(lambda: "could not be stored" in cluster.copies[4].stall_reason, 5)
     write(cluster, 10, first=40)
 
     cluster.run_until_caught_up(4)

@@ -29,14 +29,12 @@ def summarize(options: RunOptions) -> Summary:
     seed = options.seed
     try:
         report = schedule.run(options)
-    except Exception as problem:  # noqa: BLE001 - the other seeds go on
-        return Summary(
-            seed, "".join(traceback.format_exception(problem)).partition("The log of")[0], Counter()
-        )
+    except Exception as error:  # noqa: BLE001 - the other seeds go on
+        return Summary(seed, "".join(traceback.format_exception(error)).partition("The log of")[0], Counter())
     finally:
         gc.collect()
-    problem = "" if report.verdict is Verdict.VALID else "\n".join([report.verdict.value, *report.findings])
-    return Summary(seed, problem, report.counts)
+    error = "" if report.verdict is Verdict.VALID else "\n".join([report.verdict.value, *report.findings])
+    return Summary(seed, error, report.counts)
 
 
 @click.group()

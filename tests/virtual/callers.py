@@ -63,8 +63,8 @@ class Callers:
                     await call(key)
             except grpc.RpcError as status:
                 failure = f"{status.code().name}: {status.details()}"
-            except (holdfast.HoldfastError, TimeoutError) as problem:
-                failure = repr(problem)
+            except (holdfast.HoldfastError, TimeoutError) as error:
+                failure = repr(error)
             self.calls[name].append(Ended(began, self._now() - began, failure))
 
         async def repeat() -> None:

@@ -121,15 +121,15 @@ class VirtualNode:
                 disk=self.disk,
                 ready=ready,
                 stop=self._stop,
-                fatal=lambda problem: exit_soon(server.EXIT_DISK_FAILED, problem),
+                fatal=lambda error: exit_soon(server.EXIT_DISK_FAILED, error),
                 machine=machine,
             )
         except server.StartRefusedError as refusal:
             exit_soon(1, refusal)
         except MachineGone:
             pass  # it was killed, and has touched its disk while it was unwound
-        except Exception as problem:  # noqa: BLE001 - the world fails the run
-            loop.call_exception_handler({"message": "the node has crashed", "exception": problem})
+        except Exception as error:  # noqa: BLE001 - the world fails the run
+            loop.call_exception_handler({"message": "the node has crashed", "exception": error})
         else:
             exit_soon(0)
 

@@ -160,8 +160,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
             if not done.cancelled():
                 try:
                     done.set_result(function(*args))
-                except Exception as problem:  # noqa: BLE001 - the caller receives it
-                    done.set_exception(problem)
+                except Exception as error:  # noqa: BLE001 - the caller receives it
+                    done.set_exception(error)
 
         self.call_later(self.rng.uniform(*self.job_seconds), run)
         return done

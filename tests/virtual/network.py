@@ -371,8 +371,8 @@ class _Transport(asyncio.Transport):
         buffer = protocol.get_buffer(-1) if isinstance(protocol, asyncio.BufferedProtocol) else None
         try:
             data = self._connection.recv(READ_BYTES if buffer is None else len(buffer))
-        except OSError as problem:
-            self._end(problem)
+        except OSError as error:
+            self._end(error)
             return
         if not data:
             self._has_eof = True
@@ -432,8 +432,8 @@ class _Transport(asyncio.Transport):
 
     abort = close
 
-    def _end(self, problem: OSError | None) -> None:
+    def _end(self, error: OSError | None) -> None:
         if not self._is_closing:
             self._is_closing = True
             self._connection.close()
-            self._loop.call_soon(self._protocol.connection_lost, problem)
+            self._loop.call_soon(self._protocol.connection_lost, error)

@@ -99,8 +99,8 @@ async def refusal(call):
     """The error of a call of the SDK or of a stub."""
     with pytest.raises((grpc.RpcError, holdfast.HoldfastError)) as raised:
         await asyncio.wait_for(call, 60)
-    problem = raised.value
-    return problem if isinstance(problem, holdfast.HoldfastError) else wire.failure(error_in(problem))
+    error = raised.value
+    return error if isinstance(error, holdfast.HoldfastError) else wire.failure(error_in(error))
 
 
 @with_cluster()

@@ -162,8 +162,8 @@ def run(
         try:
             with _in_place_of_the_system(world):
                 return world.run(scenario(world))
-        except Exception as problem:
-            problem.add_note("\n".join([f"The log of seed {seed} ends:", *world.log[-LOG_LINES_SHOWN:]]))
+        except Exception as error:
+            error.add_note("\n".join([f"The log of seed {seed} ends:", *world.log[-LOG_LINES_SHOWN:]]))
             raise
 
 

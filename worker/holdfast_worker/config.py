@@ -83,8 +83,8 @@ class Config:
                 if name in bindings:
                     raise ConfigError("it is defined twice: give each its own name, as in NAME=URL")  # noqa: TRY301
                 bindings[name] = self._binding(table, folder)
-            except (ConfigError, HoldfastError) as problem:
-                why = problem.message if isinstance(problem, HoldfastError) else problem
+            except (ConfigError, HoldfastError) as error:
+                why = error.message if isinstance(error, HoldfastError) else error
                 raise ConfigError(self.hide(f"destination {name[:80]!r}: {why}")) from None
         self.bindings = bindings
 
@@ -103,8 +103,8 @@ class Config:
                     f"{file}: unknown setting {min(unknown)[:80]!r}: it has only [destinations.NAME]"
                 )
             return msgspec.convert(document.get("destinations", {}), dict[str, dict[str, Any]])
-        except (tomllib.TOMLDecodeError, RecursionError) as problem:
-            raise ConfigError(f"{file} is not TOML: {problem}") from None
+        except (tomllib.TOMLDecodeError, RecursionError) as error:
+            raise ConfigError(f"{file} is not TOML: {error}") from None
         except msgspec.ValidationError:
             raise ConfigError(f"{file}: each destination must be a table [destinations.NAME]") from None
 
@@ -242,10 +242,10 @@ class Config:
             return self._pipes[file]
         try:
             text = read_text(file)
-        except OSError as problem:
-            raise ConfigError(f"cannot read {file}: {problem.strerror}") from None
-        except ValueError as problem:
-            raise ConfigError(f"cannot read {file}: {problem}") from None
+        except OSError as error:
+            raise ConfigError(f"cannot read {file}: {error.strerror}") from None
+        except ValueError as error:
+            raise ConfigError(f"cannot read {file}: {error}") from None
         if not file.is_file():
             self._pipes[file] = text
         return text

@@ -188,8 +188,8 @@ class Holder:
             try:
                 await self._attempt()
                 failure = None
-            except (Exception, asyncio.CancelledError, BaseExceptionGroup) as problem:  # noqa: BLE001 - see `_fail`
-                failure = _cause(problem)
+            except (Exception, asyncio.CancelledError, BaseExceptionGroup) as error:  # noqa: BLE001 - see `_fail`
+                failure = _cause(error)
             has_worked = self._end_run()
             if self._leaving.is_set():
                 return
@@ -286,8 +286,8 @@ class Holder:
         self._published = status
 
 
-def _cause(problem: BaseException) -> BaseException:
+def _cause(error: BaseException) -> BaseException:
     """Unwraps exception groups to a single cause, preferring a StoppedError."""
-    while isinstance(problem, BaseExceptionGroup):
-        problem = (problem.subgroup(StoppedError) or problem).exceptions[0]
-    return problem
+    while isinstance(error, BaseExceptionGroup):
+        error = (error.subgroup(StoppedError) or error).exceptions[0]
+    return error

@@ -30,8 +30,8 @@ async def run_until_signal(worker: WorkerProcess, http: tuple[str, int] | None) 
     async with contextlib.AsyncExitStack() as stack:
         try:
             await monitoring.serve(worker, host, port, stack)
-        except OSError as problem:
-            cause = str(problem.strerror or problem).rpartition(": ")[2]  # asyncio repeats the address
+        except OSError as error:
+            cause = str(error.strerror or error).rpartition(": ")[2]  # asyncio repeats the address
             text = f"cannot serve health and metrics on {host}:{port}: {cause}; choose another --http"
             if http:
                 raise ConfigError(text) from None

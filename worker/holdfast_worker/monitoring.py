@@ -63,7 +63,7 @@ class _Figures:
         yield GaugeMetricFamily(
             "holdfast_worker_config_valid",
             "0 while the worker is still using an earlier configuration.",
-            not worker.config_problem,
+            not worker.config_error,
         )
         for figure in JOB_FIGURES:
             form = CounterMetricFamily if figure.name.endswith("_total") else GaugeMetricFamily

@@ -121,8 +121,8 @@ class Tracker:
     async def restarted(self, job: Job) -> Entry:
         """Waits until a changed job has been tried again, and raises ProcedureError if it fails."""
         if (entry := await self.settled(job)).phase in FAILING:
-            problem = await self.problem_of(entry)
-            raise ProcedureError(f"the change is saved, but job {job.path} is {entry.phase}: {problem}")
+            reason = await self.problem_of(entry)
+            raise ProcedureError(f"the change is saved, but job {job.path} is {entry.phase}: {reason}")
         return entry
 
     async def pause(self, job: Job, wait_s: float) -> Entry:
@@ -164,9 +164,9 @@ class Tracker:
                 await asyncio.shield(resuming)
             finally:
                 await resuming
-        except HoldfastError as problem:
+        except HoldfastError as error:
             advice = f"The job may still be paused: run `holdfast job resume {job.path}`"
-            raise UnfinishedError(f"{problem}. {advice}", problem) from None
+            raise UnfinishedError(f"{error}. {advice}", error) from None
 
     async def problem_of(self, entry: Entry) -> str:
         """Returns why the job is not running, or an empty string if nothing is wrong.

@@ -72,10 +72,8 @@ class Run:
         """Returns the job's settings as a dataclass or Struct. Raises StoppedError if they do not fit."""
         try:
             return msgspec.convert(self.job.settings, form)
-        except msgspec.ValidationError as problem:
-            raise StoppedError(
-                f"its settings are invalid: {problem}. Delete it and create it again"
-            ) from None
+        except msgspec.ValidationError as error:
+            raise StoppedError(f"its settings are invalid: {error}. Delete it and create it again") from None
 
     async def save(self, state: dict[str, Any]) -> None:
         """Replaces the saved state, JSON of at most 512 KiB, if this worker still holds the job.

@@ -61,7 +61,7 @@ class WorkerProcess:
     Attributes:
         holders: The holder of each job, by the job's path.
         problem: Why the worker cannot take jobs, or an empty string if it can.
-        config_problem: Why the worker still uses an earlier configuration, or an empty string.
+        config_error: Why the worker still uses an earlier configuration, or an empty string.
     """
 
     def __init__(self, config: Config, connect: Callable[..., AbstractAsyncContextManager[Client]]) -> None:
@@ -71,7 +71,7 @@ class WorkerProcess:
         """
         self.name = f"{socket.gethostname()}:{os.getpid()}"
         self.holders: dict[str, Holder] = {}
-        self.problem, self.config_problem = "it is starting", ""
+        self.problem, self.config_error = "it is starting", ""
         self._config, self._connect = config, connect
         self._key = WORKERS + secrets.token_hex(8)
         self._me = Worker(name=self.name, version=holdfast.__version__, ttl_ms=REMEMBERED_MS)
@@ -93,10 +93,10 @@ class WorkerProcess:
                 async with self._connect(name=f"worker {self.name}") as client:
                     has_connected = True
                     await self._serve(Jobs(client))
-            except HoldfastError as problem:
-                if isinstance(problem, InvalidError | UnauthenticatedError) and not has_connected:
+            except HoldfastError as error:
+                if isinstance(error, InvalidError | UnauthenticatedError) and not has_connected:
                     raise
-                self._set_problem(str(problem))
+                self._set_problem(str(error))
             await asyncio.sleep(POLL_S)
 
     async def _serve(self, jobs: Jobs) -> None:
@@ -112,13 +112,10 @@ class WorkerProcess:
                     entries = await jobs.entries_of(self._me.namespaces)
                     self._follow(jobs, entries)
                     answered_at = time.monotonic()
-                except HoldfastError as problem:
-                    if (
-                        isinstance(problem, ClientUnusableError)
-                        or time.monotonic() > answered_at + RECONNECT_S
-                    ):
+                except HoldfastError as error:
+                    if isinstance(error, ClientUnusableError) or time.monotonic() > answered_at + RECONNECT_S:
                         raise
-                    self._set_problem(str(problem))
+                    self._set_problem(str(error))
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(POLL_S + POLL_S_PER_JOB * len(entries)):
                         await self._look_again.wait()
@@ -150,17 +147,17 @@ class WorkerProcess:
         try:
             await jobs.client.put(self._key, msgspec.json.encode(self._me), ttl_ms=REMEMBERED_MS)
             self._set_problem("")
-        except HoldfastError as problem:  # the jobs that it holds continue, and may free space
-            self._set_problem(str(problem))
+        except HoldfastError as error:  # the jobs that it holds continue, and may free space
+            self._set_problem(str(error))
 
     def _reload(self) -> None:
         try:
             self._config.reload()
-            self.config_problem = ""
-        except ConfigError as problem:
-            if str(problem) != self.config_problem:
-                log.warning("worker.keeps_earlier_configuration problem=%r", str(problem))
-            self.config_problem = str(problem)
+            self.config_error = ""
+        except ConfigError as error:
+            if str(error) != self.config_error:
+                log.warning("worker.keeps_earlier_configuration problem=%r", str(error))
+            self.config_error = str(error)
 
     def _set_problem(self, problem: str) -> None:
         if problem and problem != self.problem:
@@ -214,8 +211,8 @@ class WorkerProcess:
     async def _hold(self, holder: Holder, after_s: float) -> None:
         try:
             await holder.hold(after_s)
-        except HoldfastError as problem:
-            log.warning("job.not_taken job=%s problem=%r", holder.job.path, str(problem))
+        except HoldfastError as error:
+            log.warning("job.not_taken job=%s problem=%r", holder.job.path, str(error))
         except Exception:
             log.exception("job.failed job=%s", holder.job.path)
         else:

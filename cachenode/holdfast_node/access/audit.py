@@ -43,12 +43,12 @@ class AuditLog:
     """Buffers audit records and appends them to the log file.
 
     Attributes:
-        problem: The error message of the last write, or an empty string if it succeeded.
+        write_error: The error message of the last write, or an empty string if it succeeded.
         dropped: The number of records lost since the process started.
     """
 
     def __init__(self, config: AuditConfig, node: int) -> None:
-        self.problem = ""
+        self.write_error = ""
         self.dropped = 0
         self._config = config
         self._node = node
@@ -66,7 +66,7 @@ class AuditLog:
         """
         if self._config.when_full != "refuse":
             return
-        if self.problem:
+        if self.write_error:
             message = (
                 f"node {self._node} cannot write its audit log, and this call must be audited: free space on"
                 " its disk"
@@ -113,22 +113,22 @@ class AuditLog:
         self._has_work.set()
 
     async def _flush(self) -> None:
-        if self._left_out and not self.problem:
+        if self._left_out and not self.write_error:
             self._waiting.append((system.wall(), "left_out", {"counts": dict(self._left_out)}))
             self._left_out.clear()
-        records = self._waiting[: 100 if self.problem else None]
+        records = self._waiting[: 100 if self.write_error else None]
         if not records:
             return
         try:
             await asyncio.to_thread(self._append, records)
-        except OSError as problem:
-            if not self.problem:
-                log.error("audit.write_failed file=%s: %s", self._config.file, problem)  # noqa: TRY400 - no defect
-            self.problem = f"the audit log {self._config.file} cannot be written: {problem.strerror}"
+        except OSError as exc:
+            if not self.write_error:
+                log.error("audit.write_failed file=%s: %s", self._config.file, exc)  # noqa: TRY400 - no defect
+            self.write_error = f"the audit log {self._config.file} cannot be written: {exc.strerror}"
         else:
-            if self.problem:
+            if self.write_error:
                 log.info("audit.resumed file=%s", self._config.file)
-            self.problem = ""
+            self.write_error = ""
             del self._waiting[: len(records)]
         if self._waiting or self._left_out:
             self._has_work.set()

@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from holdfast._redaction import redact
-from holdfast._shared.device_names import USER_NAME, id_of, name_problem, revocation_key
+from holdfast._shared.device_names import USER_NAME, device_name_error, id_of, revocation_key
 from holdfast._shared.network.x509 import fields_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KEY_BYTES_MAX
@@ -248,8 +248,8 @@ class Change:
             return self._with_secret(self._new_token(name, request))
         if USER_NAME.fullmatch(name) or USER + name in self._table.rows:
             raise _invalid("user", f"{name[:80]!r} is not a user: create it, and give a name without *")
-        if problem := name_problem(name):
-            raise _invalid("user", problem)
+        if name_error := device_name_error(name):
+            raise _invalid("user", name_error)
         user = self._table.user_of_device(name)
         if user is None or not self._table.device_rights_of(user):
             raise _invalid(
@@ -271,8 +271,8 @@ class Change:
             )
         if request.HasField("public_key"):
             return self._for_key(self._new_token(request.user, request), request.public_key)
-        if problem := name_problem(request.device, request.user):
-            raise _invalid("device", problem)
+        if name_error := device_name_error(request.device, request.user):
+            raise _invalid("device", name_error)
         return self._with_secret(self._new_token(request.user, request, device=request.device))
 
     def _new_token(self, user: str, request: Any, device: str = "") -> pb.ApiToken:
@@ -326,8 +326,8 @@ class Change:
         elif bool(device) == request.all_devices:
             raise _refused(f"many devices share the id {token.id}: give --device NAME or --all-devices")
         elif device:
-            if problem := name_problem(device, token.user):
-                raise _invalid("device", problem)
+            if name_error := device_name_error(device, token.user):
+                raise _invalid("device", name_error)
             self._revoke(revocation_key(device, token.id), f"token {token.id} of {device}")
             token.device = device
         else:

@@ -86,7 +86,7 @@ class Identity(NamedTuple):
     """The result of verifying a claim.
 
     Attributes:
-        grants: The caller's permissions, or None if the claim is rejected, in which case `problem` says why.
+        grants: The caller's permissions, or None if the claim is rejected, in which case `error_message` says why.
         until: When the identity expires, in Unix time.
         device: The device that the credential names.
         is_shut_out: Whether the caller's certificate is revoked.
@@ -96,7 +96,7 @@ class Identity(NamedTuple):
 
     name: str
     grants: Grants | None
-    problem: str = ""
+    error_message: str = ""
     until: float = math.inf
     device: str = ""
     is_shut_out: bool = False
@@ -241,8 +241,8 @@ class Gate:
     def _checked(self, claim: Claim) -> Identity:
         found = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
         if key := self.revoked.find(claim.keys.split(",")):
-            problem = f"the certificate is revoked (key {key}): connect with another one"
-            return found._replace(grants=None, problem=problem, is_shut_out=True)
+            message = f"the certificate is revoked (key {key}): connect with another one"
+            return found._replace(grants=None, error_message=message, is_shut_out=True)
         return found if self.enabled else found._replace(grants=EVERYTHING)
 
     def _by_name(self, name: str, device: str) -> Identity:
@@ -252,8 +252,8 @@ class Gate:
         # locked out.
         is_device = grants is not None and grants.is_device and not grants.is_admin
         if is_device and revocation_key(device or name) in self.revoked.keys:
-            problem = f"device {device or name!r} is revoked: ask an administrator"
-            return found._replace(grants=None, problem=problem)
+            message = f"device {device or name!r} is revoked: ask an administrator"
+            return found._replace(grants=None, error_message=message)
         return found
 
     def _as_user(self, name: str) -> Identity:
@@ -265,27 +265,27 @@ class Gate:
         if user is not None:
             return Identity(name, Grants(name, self.table.rights_of(user)))
         if name == ANONYMOUS:
-            problem = (
+            message = (
                 "the cluster needs an API token: set HOLDFAST_TOKEN, or send `authorization: Bearer TOKEN`"
             )
         else:
-            problem = (
+            message = (
                 f"the certificate of {name} does not belong to a user: use an API token, or ask an"
                 " administrator"
             )
-        return Identity(name, None, problem)
+        return Identity(name, None, message)
 
     def _as_device(self, name: str, device: str) -> Identity:
         """Identifies a device. `name` is the user that the credential names, or ANONYMOUS."""
         user = self.table.user_of_device(device, "" if name == ANONYMOUS else name)
         if user is None:
-            problem = f"the credential of device {device!r} belongs to no user: ask an administrator"
-            return Identity(name, None, problem, device="" if name == ANONYMOUS else device)
+            message = f"the credential of device {device!r} belongs to no user: ask an administrator"
+            return Identity(name, None, message, device="" if name == ANONYMOUS else device)
         name = user.name if name == ANONYMOUS else name
         if rights := self.table.device_rights_of(user):
             return Identity(name, Grants(device, rights), device=device)
-        problem = f"user {name} of device {device!r} lacks the device permission: ask an administrator"
-        return Identity(name, None, problem, device=device)
+        message = f"user {name} of device {device!r} lacks the device permission: ask an administrator"
+        return Identity(name, None, message, device=device)
 
     def _is_shown(self, token: pb.ApiToken, claim: Claim) -> bool:
         """Returns whether the claim proves possession of the token and is not revoked."""
@@ -305,8 +305,8 @@ class Gate:
         until, device = token.expires_ms / 1000 or math.inf, claim.device if token.signs else token.device
         if until <= system.wall():
             when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(until))
-            problem = f"the API token expired at {when}: ask an administrator for one"
-            return Identity(token.user, None, problem, device=device, since=until)
+            message = f"the API token expired at {when}: ask an administrator for one"
+            return Identity(token.user, None, message, device=device, since=until)
         return self._by_name(token.user, device)._replace(until=until)
 
     # ---- namespaces ----
@@ -368,6 +368,6 @@ class Gate:
             self.is_stale
             and f"no contact with the placement leader: permissions stay at version {self.table.version}",
             closed and f"closed until `holdfast backup restore` has finished or is aborted: {closed}",
-            self.audit is not None and self.audit.problem,
+            self.audit is not None and self.audit.write_error,
         )
         return [text for text in found if text]

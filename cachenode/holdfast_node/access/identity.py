@@ -15,7 +15,7 @@ from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared import system
-from holdfast._shared.device_names import URI_START, USER_NAME, name_problem, named_in
+from holdfast._shared.device_names import URI_START, USER_NAME, device_name_error, named_in
 from holdfast._shared.network.revoked import Revoked, keys_of
 from holdfast._shared.network.x509 import Fields
 
@@ -56,7 +56,7 @@ class Holder(NamedTuple):
 
     Attributes:
         name: A user name, NODE or ANONYMOUS, or JOINING for a node certificate that matches no member.
-        problem: Why the holder is neither a user nor a node, phrased to follow the words "the certificate".
+        error_message: Why the holder is neither a user nor a node, phrased to follow the words "the certificate".
         is_shut_out: Whether all calls are refused, regardless of access control and of any token. A JOINING
             holder may still ask for its id.
         device: The device that the certificate names. If `name` is ANONYMOUS, the device belongs to the user
@@ -64,7 +64,7 @@ class Holder(NamedTuple):
     """
 
     name: str = ANONYMOUS
-    problem: str = ""
+    error_message: str = ""
     is_shut_out: bool = False
     device: str = ""
 
@@ -135,13 +135,13 @@ class Trust(NamedTuple):
 def identify(certificate: Certificate, members: Mapping[int, str], revoked: Revoked) -> Holder:
     """Returns the holder of a certificate. `members` maps node ids to their advertised addresses."""
     if key := revoked.find(certificate.keys):
-        return Holder(problem=f"is revoked (key {key}): get one with a new key", is_shut_out=True)
+        return Holder(error_message=f"is revoked (key {key}): get one with a new key", is_shut_out=True)
     if system.wall() > certificate.valid_until:
-        return Holder(problem="or its CA has expired: renew it", is_shut_out=True)
+        return Holder(error_message="or its CA has expired: renew it", is_shut_out=True)
     if certificate.ids and not certificate.why_no_node:
         return _as_node(certificate, members)
     if certificate.why_no_user:
-        return Holder(problem=certificate.why_no_user, is_shut_out=True)
+        return Holder(error_message=certificate.why_no_user, is_shut_out=True)
     if certificate.device_uris:
         return _as_device(certificate.device_uris)
     return _as_named(certificate.common_name)
@@ -152,9 +152,9 @@ def _as_named(name: str) -> Holder:
         return Holder(name)
     found = f"the common name {name[:80]!r}" if name else "no common name"
     return Holder(
-        problem=f"has {found}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -: get one with such a"
+        error_message=f"has {found}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -: get one with such a"
         " common name, or use an API token. A device needs a user with * that covers its name",
-        device="" if name_problem(name) else name,
+        device="" if device_name_error(name) else name,
     )
 
 
@@ -164,8 +164,8 @@ def _as_device(uris: Sequence[str]) -> Holder:
     The common name is ignored even if the URI is invalid, because it might grant more permissions.
     """
     user, device = named_in(uris[0])
-    if problem := "there are several" if len(uris) > 1 else name_problem(device, user):
-        return Holder(problem=f"needs one URI {URI_START}USER:DEVICE, but {problem}")
+    if uri_error := "there are several" if len(uris) > 1 else device_name_error(device, user):
+        return Holder(error_message=f"needs one URI {URI_START}USER:DEVICE, but {uri_error}")
     return Holder(user or ANONYMOUS, device=device)
 
 
@@ -175,10 +175,10 @@ def _as_node(certificate: Certificate, members: Mapping[int, str]) -> Holder:
     if any(covers(certificate.hosts, address) for address in addresses):
         return Holder(NODE)
     if not addresses:
-        problem = (
+        message = (
             f"belongs to node {max(ids)}, which is not a member of the cluster: use a client certificate"
         )
-        return Holder(JOINING, problem, is_shut_out=True)
+        return Holder(JOINING, message, is_shut_out=True)
     hosts = " or ".join(sorted({repr(host_of(address)) for address in addresses})[:3])
     return Holder(JOINING, f"is not valid for {hosts}, the host that the node advertises: issue one for it")
 

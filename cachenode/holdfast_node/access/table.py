@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.device_names import USER_NAME, name_problem
+from holdfast._shared.device_names import USER_NAME, device_name_error
 from holdfast._shared.network.revoked import Revoked
 from holdfast.v1 import access_pb2 as pb
 from holdfast.v1 import backup_pb2
@@ -111,7 +111,7 @@ class AccessTable(NamedTuple):
 
     def user_of_device(self, device: str, user: str = "") -> pb.User | None:
         """Returns the user that a device's credential names, or else the user that covers `device`."""
-        if name_problem(device, user):
+        if device_name_error(device, user):
             return None
         return self.user_named(user) if user else self._covering(device)
 

@@ -180,8 +180,8 @@ class CatalogCalls:
                 message += " `holdfast backup restore --abort`"
                 raise error(Reason.CONDITION_FAILED, message)
             for name in sorted((names - set(restore.staged)) & leading.state.namespaces.keys()):
-                if problem := namespaces.consumers_problem(leading.state.namespaces[name]):
-                    raise convert.refusal(problem)
+                if refusal := namespaces.consumers_refusal(leading.state.namespaces[name]):
+                    raise convert.refusal(refusal)
             self._writer.check_nodes(need_tls=request.access_enabled)
             if restore.id != request.id:
                 del restore.replaced[:]

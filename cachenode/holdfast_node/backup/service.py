@@ -162,10 +162,10 @@ class BackupService:
         timeout_s = max(COUNT_S, call.deadline - self._context.now())
         try:
             return int((await call_any(addresses, send, Policy(), timeout_s)).keys)
-        except HoldfastError as problem:  # NOT_LEADER would seem to come from the placement group
-            if problem.reason is Reason.CONDITION_FAILED:
+        except HoldfastError as exc:  # NOT_LEADER would seem to come from the placement group
+            if exc.reason is Reason.CONDITION_FAILED:
                 raise
-            message = f"cannot tell whether namespace {entry.namespace} is empty: {problem.message}"
+            message = f"cannot tell whether namespace {entry.namespace} is empty: {exc.message}"
             raise error(Reason.BUSY, message) from None
 
     async def _write_records(self, request: pb.WriteRecordsRequest, call: Call) -> Any:
@@ -192,8 +192,8 @@ class BackupService:
             raise messages.invalid("group", f"is of namespace {entry.namespace}, which is not being restored")
         try:
             keys.checked()
-        except ValueError as problem:
-            raise messages.invalid("records", str(problem)) from None
+        except ValueError as exc:
+            raise messages.invalid("records", str(exc)) from None
         if keys.places and not (min(keys.places) in entry.range and max(keys.places) in entry.range):
             raise messages.invalid("records", "has keys of another shard")
         if not shard.is_leader:

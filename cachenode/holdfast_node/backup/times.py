@@ -34,5 +34,5 @@ class BackupTimes:
         self.whole, self.partial = (self.whole, now_s) if is_partial else (now_s, self.partial)
         try:
             self._directory.hints.write(BACKUP_TIMES, b"%d %d\n" % (self.whole, self.partial))
-        except OSError as problem:
-            log.warning("backup.time_not_stored: a restart will forget it: %s", problem)
+        except OSError as error:
+            log.warning("backup.time_not_stored: a restart will forget it: %s", error)

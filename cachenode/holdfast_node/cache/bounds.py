@@ -33,7 +33,7 @@ class DecodeError(ValueError):
         self.reason = reason
 
 
-def key_problem(field: str, key: bytes) -> DecodeError:
+def key_error(field: str, key: bytes) -> DecodeError:
     """Returns the error for a key that is missing or too long."""
     if not key:
         return DecodeError(field, "is required")

@@ -213,7 +213,7 @@ class Policy(NamedTuple):
             f" `holdfast namespace set --max-{name}`"
         )
 
-    def problem(self) -> str:
+    def validation_error(self) -> str:
         """Returns why the policy is invalid, or '' if it is valid."""
         if not 1 <= self.budget_bytes < 2**63:
             return f"budget_bytes is {self.budget_bytes}; it must be at least 1"

@@ -33,7 +33,7 @@ class Target(NamedTuple):
     end: bytes
     replicas: tuple[int, ...]
 
-    def problem(self) -> str:
+    def validation_error(self) -> str:
         """Returns why the target is invalid, or '' if it is valid."""
         if not self.group:
             return "a target's group is 0"
@@ -67,7 +67,7 @@ class Seal(NamedTuple):
     others: tuple[OtherSource, ...] = ()
     ahead_ms: int = 0
 
-    def problem(self) -> str:
+    def validation_error(self) -> str:
         """Returns why the seal is invalid, or '' if it is valid."""
         if not self.plan:
             return "plans are numbered from 1"
@@ -80,7 +80,7 @@ class Seal(NamedTuple):
         groups = [target.group for target in self.targets] + [other.group for other in self.others]
         if 0 in groups or len(set(groups)) != len(groups):
             return f"the groups must be different: {groups}"
-        return next(filter(None, (target.problem() for target in self.targets)), "")
+        return next(filter(None, (target.validation_error() for target in self.targets)), "")
 
 
 class Abort(NamedTuple):

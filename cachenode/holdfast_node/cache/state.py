@@ -187,12 +187,12 @@ class State:
     def _apply_seal_command(self, entry: Entry, position: tuple[int, int]) -> list[Sequence[OpResult]]:
         if entry.kind == commands.SEAL:
             assert entry.seal is not None, "decode_entry gives every SEAL a seal"
-            problem = self._seal_state.seal(entry.seal, position)
+            refusal = self._seal_state.seal(entry.seal, position)
         elif entry.kind == commands.ABORT:
-            problem = self._seal_state.abort(entry.plan)
+            refusal = self._seal_state.abort(entry.plan)
         else:
-            problem = self._seal_state.unseal(entry.plan)
-        return [[OpResult(int(Reason.CONDITION_FAILED), message=problem) if problem else OpResult()]]
+            refusal = self._seal_state.unseal(entry.plan)
+        return [[OpResult(int(Reason.CONDITION_FAILED), message=refusal) if refusal else OpResult()]]
 
     def _apply_own(self, entry: Entry) -> None:
         """Applies an entry that the leader has proposed on its own."""

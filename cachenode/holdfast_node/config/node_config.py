@@ -27,7 +27,7 @@ from holdfast_node.config.addresses import (
     split_address,
 )
 from holdfast_node.config.names import LISTS, TABLES, is_table, unknown_key
-from holdfast_node.config.problems import ConfigError, Problems
+from holdfast_node.config.problems import ConfigError, ErrorCollector
 from holdfast_node.config.settings import settings_of
 from holdfast_node.config.values import checked
 from holdfast_node.feature_levels import ACCESS_LEVEL, LEASES_LEVEL, LIMITS_LEVEL
@@ -187,20 +187,20 @@ class Config:
 
 def from_mapping(raw: Mapping[str, Any]) -> Config:
     """Validates a parsed TOML document, and raises one ConfigError that lists all errors."""
-    problems = Problems()
-    top = _values("", "", {name: raw[name] for name in raw if name not in (*TABLES, *LISTS)}, problems)
-    raft = _table(raw, "raft", problems)
-    wal = _table(raw, "wal", problems)
-    tls, auth, audit, web = (_table(raw, name, problems) for name in ("tls", "auth", "audit", "web"))
-    nodes = [NodeEntry(**row) for row in _rows(raw, "nodes", problems) if len(row) == _FIELDS["nodes"]]
-    namespaces = _namespaces(_rows(_FIRST if raw.get("seeds") else raw, "namespaces", problems), problems)
+    errors = ErrorCollector()
+    top = _values("", "", {name: raw[name] for name in raw if name not in (*TABLES, *LISTS)}, errors)
+    raft = _table(raw, "raft", errors)
+    wal = _table(raw, "wal", errors)
+    tls, auth, audit, web = (_table(raw, name, errors) for name in ("tls", "auth", "audit", "web"))
+    nodes = [NodeEntry(**row) for row in _rows(raw, "nodes", errors) if len(row) == _FIELDS["nodes"]]
+    namespaces = _namespaces(_rows(_FIRST if raw.get("seeds") else raw, "namespaces", errors), errors)
     for key in ("cluster_id",) if raw.get("seeds") else ("cluster_id", "node"):
         if not raw.get("join") and not top.get(key, "given but wrong"):
-            problems.add(ConfigError(key, f"is required: {settings_of('')[key].text}"))
-    problems.raise_all()
+            errors.add(ConfigError(key, f"is required: {settings_of('')[key].text}"))
+    errors.raise_all()
 
-    own = _check_kind(top, raw, nodes, problems) or NodeEntry(0, "", "", "")
-    problems.raise_all()
+    own = _check_kind(top, raw, nodes, errors) or NodeEntry(0, "", "", "")
+    errors.raise_all()
 
     address = top["address"] or own.address
     config = Config(
@@ -229,11 +229,11 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         join_token=top["join_token"],
         **auth,
         web_mode=web["mode"],
-        web_hosts=_web_hosts(web["hosts"], problems),
+        web_hosts=_web_hosts(web["hosts"], errors),
         audit=_audit(audit, top["data_dir"]),
         initial_level=top["initial_level"],
         connections_max=top["connections_max"],
-        tls=_tls(tls, problems) if raw.get("tls") else None,
+        tls=_tls(tls, errors) if raw.get("tls") else None,
         log_level=top["log_level"],
         log_format=top["log_format"],
         election_min_ms=raft["election_min_ms"],
@@ -244,8 +244,8 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         nodes=tuple(nodes),
         namespaces=namespaces,
     )
-    _check_whole(config, problems)
-    problems.raise_all()
+    _check_whole(config, errors)
+    errors.raise_all()
     if not top["insecure"]:
         _check_encrypted(config)
     return config
@@ -256,42 +256,42 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
 _FIELDS = {name: len(settings_of(f"{name}[].")) for name in LISTS}
 
 
-def _values(where: str, prefix: str, given: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
+def _values(where: str, prefix: str, given: Mapping[str, Any], errors: ErrorCollector) -> dict[str, Any]:
     """Validates the values of one table, and returns the valid ones."""
     fields = settings_of(prefix)
     unknown = [name for name, value in given.items() if name not in fields or is_table(value)]
     found = {}
     for name in unknown:
-        problems.add(unknown_key(where, name, given[name], fields))
+        errors.add(unknown_key(where, name, given[name], fields))
     for name, setting in fields.items():
         if name not in unknown:
-            with problems:
+            with errors:
                 found[name] = checked(where + name, given.get(name), setting)
     return found
 
 
-def _table(raw: Mapping[str, Any], name: str, problems: Problems) -> dict[str, Any]:
+def _table(raw: Mapping[str, Any], name: str, errors: ErrorCollector) -> dict[str, Any]:
     table = raw.get(name, {})
-    with problems:
+    with errors:
         if not isinstance(table, Mapping):
             raise ConfigError(name, f"must be a table [{name}]")
-        return _values(f"{name}.", f"{name}.", table, problems)
+        return _values(f"{name}.", f"{name}.", table, errors)
     return {}
 
 
-def _rows(raw: Mapping[str, Any], name: str, problems: Problems) -> list[dict[str, Any]]:
+def _rows(raw: Mapping[str, Any], name: str, errors: ErrorCollector) -> list[dict[str, Any]]:
     rows = raw.get(name, [])
-    with problems:
+    with errors:
         if not isinstance(rows, list) or not all(isinstance(row, Mapping) for row in rows):
             raise ConfigError(name, f"must be tables: write [[{name}]] in double brackets above each of them")
-        return [_values(f"{name}[{i}].", f"{name}[].", row, problems) for i, row in enumerate(rows)]
+        return [_values(f"{name}[{i}].", f"{name}[].", row, errors) for i, row in enumerate(rows)]
     return []
 
 
-def _tls(values: dict[str, Any], problems: Problems) -> TlsConfig:
+def _tls(values: dict[str, Any], errors: ErrorCollector) -> TlsConfig:
     for name in ("cert_file", "key_file", "ca_file"):
         if not values[name]:
-            problems.add(ConfigError(f"tls.{name}", "is required for TLS; `holdfast certs` makes the files"))
+            errors.add(ConfigError(f"tls.{name}", "is required for TLS; `holdfast certs` makes the files"))
     names = tuple(name.strip() for name in values.pop("node_names").split(","))
     return TlsConfig(node_names=names, **values)
 
@@ -301,13 +301,13 @@ def _audit(values: dict[str, Any], data_dir: str) -> AuditConfig:
     return AuditConfig(Path(file or Path(data_dir, "audit.jsonl")).expanduser(), bool(file), **values)
 
 
-def _namespaces(rows: list[dict[str, Any]], problems: Problems) -> tuple[NamespaceConfig, ...]:
+def _namespaces(rows: list[dict[str, Any]], errors: ErrorCollector) -> tuple[NamespaceConfig, ...]:
     found = []
-    rows = rows or [_values("", "namespaces[].", {"name": DEFAULT_NAMESPACE}, problems)]
+    rows = rows or [_values("", "namespaces[].", {"name": DEFAULT_NAMESPACE}, errors)]
     for i, row in enumerate(rows):
         if len(row) < _FIELDS["namespaces"]:
             continue
-        with problems:
+        with errors:
             found.append(_namespace(f"namespaces[{i}].", row))
     return tuple(found)
 
@@ -331,8 +331,8 @@ def _split(key: str, text: object) -> bytes:
     if text.startswith(BASE64_PREFIX):
         try:
             cut = base64.b64decode(text.removeprefix(BASE64_PREFIX), validate=True)
-        except (binascii.Error, ValueError) as problem:
-            raise ConfigError(key, f"is not base64: {problem}") from None
+        except (binascii.Error, ValueError) as error:
+            raise ConfigError(key, f"is not base64: {error}") from None
     else:
         cut = text.encode()
     if not 1 <= len(cut) <= KEY_BYTES_MAX:
@@ -344,15 +344,15 @@ def _split(key: str, text: object) -> bytes:
 
 
 def _check_kind(
-    top: Mapping[str, Any], raw: Mapping[str, Any], nodes: list[NodeEntry], problems: Problems
+    top: Mapping[str, Any], raw: Mapping[str, Any], nodes: list[NodeEntry], errors: ErrorCollector
 ) -> NodeEntry | None:
     """Checks the settings by which the node finds its cluster. Returns its entry of [[nodes]], if any."""
     if top["seeds"]:
-        _check_seeded(top, raw, problems)
+        _check_seeded(top, raw, errors)
     elif top["join"]:
-        _check_joining(top, raw, problems)
+        _check_joining(top, raw, errors)
     else:
-        return _check_listed(top, nodes, problems)
+        return _check_listed(top, nodes, errors)
     return None
 
 
@@ -360,14 +360,14 @@ def _seeds(text: str) -> tuple[str, ...]:
     return tuple(sorted(set(text.replace(",", " ").split())))
 
 
-def _check_seeded(top: Mapping[str, Any], raw: Mapping[str, Any], problems: Problems) -> None:
+def _check_seeded(top: Mapping[str, Any], raw: Mapping[str, Any], errors: ErrorCollector) -> None:
     seeds = _seeds(top["seeds"])
-    with problems:
+    with errors:
         if not 1 <= len(seeds) <= NODES_MAX:
             raise ConfigError("seeds", f"must name 1..{NODES_MAX} addresses, not {len(seeds)}")
         for seed in seeds:
             check_reachable("seeds", seed)
-    with problems:
+    with errors:
         if not top["address"]:
             raise ConfigError("address", "is required with `seeds`: where this node will serve, HOST:PORT")
     for key in ("node", "join", "init", "restore", *LISTS):
@@ -375,20 +375,20 @@ def _check_seeded(top: Mapping[str, Any], raw: Mapping[str, Any], problems: Prob
             message = (
                 "cannot be combined with `seeds`: remove it. `holdfast cluster init` bootstraps the cluster"
             )
-            problems.add(ConfigError(key, message))
+            errors.add(ConfigError(key, message))
 
 
-def _check_listed(top: Mapping[str, Any], nodes: list[NodeEntry], problems: Problems) -> NodeEntry | None:
+def _check_listed(top: Mapping[str, Any], nodes: list[NodeEntry], errors: ErrorCollector) -> NodeEntry | None:
     """Checks a node of the list [[nodes]], and returns its entry."""
-    with problems:
+    with errors:
         if top["advertise"]:
             raise ConfigError(
                 "advertise", "is only for nodes that join; the address of this node is its nodes[].address"
             )
-    with problems:
+    with errors:
         if not 1 <= len(nodes) <= NODES_MAX:
             raise ConfigError("nodes", f"must name 1..{NODES_MAX} nodes, [[nodes]], not {len(nodes)}")
-        _check_entries(nodes, problems)
+        _check_entries(nodes, errors)
         found = next((entry for entry in nodes if entry.id == top["node"]), None)
         if found is None and top["node"]:
             ids = ", ".join(str(entry.id) for entry in sorted(nodes, key=lambda entry: entry.id))
@@ -397,82 +397,82 @@ def _check_listed(top: Mapping[str, Any], nodes: list[NodeEntry], problems: Prob
     return None
 
 
-def _check_entries(nodes: list[NodeEntry], problems: Problems) -> None:
+def _check_entries(nodes: list[NodeEntry], errors: ErrorCollector) -> None:
     ids = [entry.id for entry in nodes]
     addresses = [entry.address for entry in nodes]
     for i, entry in enumerate(nodes):
-        with problems:
+        with errors:
             if ids.index(entry.id) != i:
                 raise ConfigError(f"nodes[{i}].id", f"{entry.id} is listed twice")
-        with problems:
+        with errors:
             if addresses.index(entry.address) != i:
                 raise ConfigError(f"nodes[{i}].address", f"{entry.address} is listed twice")
             check_reachable(f"nodes[{i}].address", entry.address)
-        with problems:
+        with errors:
             if entry.http:
                 split_address(f"nodes[{i}].http", entry.http)
 
 
-def _check_joining(top: Mapping[str, Any], raw: Mapping[str, Any], problems: Problems) -> None:
+def _check_joining(top: Mapping[str, Any], raw: Mapping[str, Any], errors: ErrorCollector) -> None:
     """Checks a node that joins a running cluster."""
-    with problems:
+    with errors:
         split_address("join", top["join"])
-    with problems:
+    with errors:
         if not top["address"]:
             raise ConfigError("address", "is required to join: where this node will serve, HOST:PORT")
     for key, given in (("node", top["node"]), *((name, raw.get(name)) for name in LISTS)):
-        with problems:
+        with errors:
             if given:
                 raise ConfigError(
                     key, "is provided by the cluster when a node joins: remove it, or remove `join`"
                 )
 
 
-def _web_hosts(text: str, problems: Problems) -> tuple[str, ...]:
+def _web_hosts(text: str, errors: ErrorCollector) -> tuple[str, ...]:
     names = tuple(name.removesuffix(".") for name in text.lower().replace(",", " ").split())
     for name in names:
         if not re.fullmatch(r"(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*", name):
             advice = "write cache.example.com or *.example.com, without scheme and port"
-            problems.add(ConfigError("web.hosts", f"{name!r} is not a host name: {advice}"))
+            errors.add(ConfigError("web.hosts", f"{name!r} is not a host name: {advice}"))
     return names
 
 
-def _check_whole(config: Config, problems: Problems) -> None:
-    with problems:
+def _check_whole(config: Config, errors: ErrorCollector) -> None:
+    with errors:
         if (config.cluster_id or not config.join) and not _CLUSTER_ID.match(config.cluster_id):
             raise ConfigError(
                 "cluster_id",
                 f"{config.cluster_id!r} is not 1..64 characters of [A-Za-z0-9._-]"
                 ", beginning and ending with a letter or digit",
             )
-    with problems:
+    with errors:
         if not str(config.data_dir) or str(config.data_dir) == ".":
             raise ConfigError("data_dir", "must name a directory")
-    with problems:
+    with errors:
         check_grpc_address("address", config.address)
-    with problems:
+    with errors:
         check_reachable("advertise", config.advertise)
-    problems.raise_all()
-    with problems:
+    errors.raise_all()
+    with errors:
         _check_http_address(config)
-    with problems:
+    with errors:
         if peer_address(config.address, config.peer_port) == config.address:
             raise ConfigError("peer_port", f"{config.peer_port} is also the gRPC port")
-    with problems:
+    with errors:
         if config.shared_port and config.shared_port in config.own_ports():
             message = f"{config.shared_port} is also another port of this node: choose a free one"
             raise ConfigError("shared_port", message)
-    with problems:
+    with errors:
         _check_timing(config)
-    with problems:
+    with errors:
         if config.restore and (config.join or config.initial_level < ACCESS_LEVEL):
             raise ConfigError(
                 "restore", "is for the first nodes of a cluster, without `join` and `initial_level`"
             )
-    with problems:
+    with errors:
         if config.wal_segment_bytes * 4 > config.wal_total_bytes_max:
             raise ConfigError("wal.total_bytes_max", "must hold at least four segments of wal.segment_bytes")
-    with problems:
+    with errors:
         _check_namespaces(config)
 
 

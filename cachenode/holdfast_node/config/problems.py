@@ -37,7 +37,7 @@ class ConfigError(ValueError):
         return ConfigError(self.key, self.message, others, place_of(self.key))
 
 
-class Problems:
+class ErrorCollector:
     """Collects the ConfigErrors raised in `with` blocks, so that the user can fix them all at once."""
 
     def __init__(self) -> None:

@@ -18,7 +18,7 @@ from holdfast._shared.text_files import TextFileError, read_text
 
 from holdfast_node.config.names import BY_VARIABLE, nearest, unknown_variable
 from holdfast_node.config.node_config import Config, from_mapping
-from holdfast_node.config.problems import ConfigError, Problems
+from holdfast_node.config.problems import ConfigError, ErrorCollector
 from holdfast_node.config.settings import ENVIRONMENT_PREFIX
 from holdfast_node.config.toml_mistakes import explain
 
@@ -38,9 +38,9 @@ def load(
     read = TomlFile.read(file) if file is not None else None
     raw = read.document if read is not None else {}
     places: dict[str, str] = {}
-    problems = Problems()
+    errors = ErrorCollector()
     for name, text in (environ or {}).items():
-        with problems:
+        with errors:
             key = _key_of(name)
             if key is not None and text.strip():
                 _put(raw, key, text)
@@ -53,11 +53,11 @@ def load(
             raise ConfigError(key, f"no such setting{f'; did you mean {found!r}?' if found else ''}")
         _put(raw, key, value)
         places[key] = ""
-    problems.raise_all()
+    errors.raise_all()
     try:
         return from_mapping(raw)
-    except ConfigError as problem:
-        raise problem.placed(
+    except ConfigError as error:
+        raise error.placed(
             lambda key: places[key] if key in places else read.place_of(key) if read is not None else ""
         ) from None
 
@@ -67,8 +67,8 @@ def _key_of(variable: str) -> str | None:
     if not variable.startswith(ENVIRONMENT_PREFIX):
         return None
     key = BY_VARIABLE.get(variable)
-    if key is None and (problem := unknown_variable(variable)) is not None:
-        raise problem
+    if key is None and (error := unknown_variable(variable)) is not None:
+        raise error
     return key
 
 
@@ -93,12 +93,12 @@ class TomlFile:
         try:
             text = read_text(path)
             return cls(path, tomllib.loads(text), _lines_of_keys(text))
-        except OSError as problem:
-            raise ConfigError("", f"cannot read {path}: {problem.strerror or problem}") from None
-        except tomllib.TOMLDecodeError as problem:
-            raise ConfigError("", f"{path} is not valid TOML: {explain(text, str(problem))}") from None
-        except TextFileError as problem:
-            raise ConfigError("", f"cannot read {path}: {problem}") from None
+        except OSError as error:
+            raise ConfigError("", f"cannot read {path}: {error.strerror or error}") from None
+        except tomllib.TOMLDecodeError as error:
+            raise ConfigError("", f"{path} is not valid TOML: {explain(text, str(error))}") from None
+        except TextFileError as error:
+            raise ConfigError("", f"cannot read {path}: {error}") from None
         except ValueError:
             raise ConfigError("", f"cannot read {path}: a number has thousands of digits") from None
         except RecursionError:

@@ -21,14 +21,14 @@ _PARSED_CHARACTERS_MAX = 2_000_000
 _SHOWN_MAX = 60
 
 
-def explain(text: str, problem: str) -> str:
+def explain(text: str, parser_message: str) -> str:
     """Turns the parser's message into two lines: the location with its text, and the cause."""
     lines = text.split("\n")
-    place = _PLACE.search(problem)
+    place = _PLACE.search(parser_message)
     number, column = (int(place[1]), int(place[2])) if place and place[1] else (len(lines), 0)
     begin = _begin(lines, number)
     line = lines[begin - 1]
-    reason = problem[: place.start()] if place else problem
+    reason = parser_message[: place.start()] if place else parser_message
     where = f"line {begin}, column {column}" if column and begin == number else f"line {begin}"
     cause = _cause_in_file(text, reason) or _cause_in_line(line) or reason
     shown = line.strip() if len(line.strip()) <= _SHOWN_MAX else f"{line.strip()[:_SHOWN_MAX]}..."

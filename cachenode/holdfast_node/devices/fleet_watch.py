@@ -50,10 +50,10 @@ async def watch_fleet(
     )
     try:
         await watch_prefix(keys, call, _Fleet(request.point, now).responses)
-    except HoldfastError as problem:
-        if problem.reason is Reason.COMPACTED:
+    except HoldfastError as exc:
+        if exc.reason is Reason.COMPACTED:
             raise error(Reason.COMPACTED, _COMPACTED) from None
-        if problem.field == "point":
+        if exc.field == "point":
             raise invalid("point", _WRONG_POINT) from None
         raise
 

@@ -26,8 +26,8 @@ def options_of(request: pb.DevicesGetRequest, context: NodeContext) -> Asked:
     """Returns the read options that say how fresh the document must be. Raises INVALID or BAD_TOKEN."""
     try:
         level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
-    except DecodeError as problem:
-        raise messages.refusal_of(problem) from None
+    except DecodeError as exc:
+        raise messages.refusal_of(exc) from None
     encoded = request.token if level == Level.SESSION else b""
     if level == Level.SESSION:
         messages.check_token_size(encoded)

@@ -51,12 +51,12 @@ def accept(request: Any) -> None:
         request.waited_ms, request.first_attempt = max(request.waited_ms, ASSUMED_WAIT_MS), False
 
 
-def status_of(request: Any, call: Call, problem: HoldfastError) -> StatusError:
+def status_of(request: Any, call: Call, error: HoldfastError) -> StatusError:
     """Returns the gRPC status of a failed write. Its outcome covers the policy's earlier attempts too."""
-    code = errors.code_of(problem)
-    if call.is_repeated and problem.reason is not Reason.INVALID:
-        problem = problem.under(Outcome.UNKNOWN)
-    return errors.status_of(problem, code, may_repeat=not lacking_field(request))
+    code = errors.code_of(error)
+    if call.is_repeated and error.reason is not Reason.INVALID:
+        error = error.under(Outcome.UNKNOWN)
+    return errors.status_of(error, code, may_repeat=not lacking_field(request))
 
 
 def finish(request: Any, call: Call, done: Done, outcome: bytes | Exception) -> None:

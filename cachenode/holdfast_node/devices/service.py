@@ -266,8 +266,8 @@ class DevicesService:
             if is_device and method != "Sync":
                 _hide_from_device(response)
             done(response, store.origin(is_narrow=is_device))
-        except Exception as problem:  # noqa: BLE001 - `done` logs defects
-            done(problem, store.origin(is_narrow=is_device) if store else None)
+        except Exception as exc:  # noqa: BLE001 - `done` logs defects
+            done(exc, store.origin(is_narrow=is_device) if store else None)
         finally:
             del self._tasks[ticket]
             queue.leave(ticket)
@@ -392,8 +392,8 @@ class DevicesService:
                             await signal.wait()
                             signal.clear()  # before the read, so that no later change is missed
                             await send()
-                except HoldfastError as problem:
-                    if problem.reason is not Reason.WRONG_SHARD:
+                except HoldfastError as exc:
+                    if exc.reason is not Reason.WRONG_SHARD:
                         raise
                     await send()
                 await asyncio.sleep(REOPEN_S * random.uniform(0.5, 1.5))

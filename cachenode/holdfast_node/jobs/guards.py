@@ -111,11 +111,11 @@ class JobGuards:
         """Returns the jobs left under a namespace name that is about to be reused."""
         try:
             return await self._entries(name, call, with_remains=True)
-        except HoldfastError as problem:
+        except HoldfastError as exc:
             if not self._context.gate.enabled:
                 return []
             risk = f"the administrators of {name} could read those of an earlier one"
-            raise _unreadable(risk, problem) from None
+            raise _unreadable(risk, exc) from None
 
     async def _set(self, proceed: Handler, request: pb.SetNamespaceRequest, call: Call) -> Any:
         if request.name == JOBS_NAMESPACE:
@@ -128,9 +128,9 @@ class JobGuards:
             return await proceed(request, call)
         try:
             entries = await self._entries(name, call)
-        except HoldfastError as problem:
+        except HoldfastError as exc:
             if name == JOBS_NAMESPACE:
-                raise _unreadable(f"{name} may have some, whose queues would fill up", problem) from None
+                raise _unreadable(f"{name} may have some, whose queues would fill up", exc) from None
             response = await proceed(request, call)
             response.explanation += (
                 ". The jobs cannot be read now: see `holdfast job list` for any of its own"
@@ -191,8 +191,8 @@ class JobGuards:
                 home = next((each.home for each in spaces if each.name == before.name), before.home)
                 for entry in entries if home != before.home else ():
                     await set_home(self._store(JOBS_NAMESPACE, call), entry, home)
-        except HoldfastError as problem:  # the jobs will stop, and say what to do
-            log.warning("jobs.not_moved namespace=%s: %s", before.name, problem)
+        except HoldfastError as exc:  # the jobs will stop, and say what to do
+            log.warning("jobs.not_moved namespace=%s: %s", before.name, exc)
         return response
 
     async def _entries(self, namespace: str, call: Call, *, with_remains: bool = False) -> list[Entry]:
@@ -267,8 +267,8 @@ def _deleted_text(count: int) -> str:
     return f"This also deletes {count} job{'s' * (count != 1)}"
 
 
-def _unreadable(risk: str, problem: HoldfastError) -> HoldfastError:
-    message = f"the jobs cannot be read now ({problem.message}), and {risk}: see `holdfast cluster health`"
+def _unreadable(risk: str, exc: HoldfastError) -> HoldfastError:
+    message = f"the jobs cannot be read now ({exc.message}), and {risk}: see `holdfast cluster health`"
     return error(Reason.CONDITION_FAILED, message, field="jobs")
 
 

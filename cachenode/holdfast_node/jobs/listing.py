@@ -63,8 +63,8 @@ async def _scan(store: Store, prefix: str) -> list[Any]:
     while True:
         try:
             page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
-        except HoldfastError as problem:
-            if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+        except HoldfastError as error:
+            if error.reason is not Reason.UNKNOWN_NAMESPACE:
                 raise
             return []
         found += page.items

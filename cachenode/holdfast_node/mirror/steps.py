@@ -93,10 +93,10 @@ class Steps:
             operation.mirror_step.changes.extend(changes[low:high])
             try:
                 result = pb.MirrorStepResult.FromString((await self._ask(operation)).value)
-            except HoldfastError as problem:
-                if problem.reason is not Reason.CROSS_SHARD or not problem.shards:
+            except HoldfastError as error:
+                if error.reason is not Reason.CROSS_SHARD or not error.shards:
                     raise
-                end = rest.intersect(problem.shards[0].range).end
+                end = rest.intersect(error.shards[0].range).end
                 continue
             following = result.next or (b"" if end == rest.end else end)
             yield result, following

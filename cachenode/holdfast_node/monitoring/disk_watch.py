@@ -66,10 +66,10 @@ class DirectoryCheck:
                 if folder.name == wal.FOLDER and folder != self.path and not any(folder.iterdir()):
                     raise DirectoryLostError(f"the files in {folder} are gone")
             self._identity_file.stat()
-        except OSError as problem:
-            if problem.errno in _GONE:
-                raise DirectoryLostError(f"{problem.filename or self.path} is gone") from None
-            if problem.errno not in _NOT_THE_DISK:
+        except OSError as error:
+            if error.errno in _GONE:
+                raise DirectoryLostError(f"{error.filename or self.path} is gone") from None
+            if error.errno not in _NOT_THE_DISK:
                 raise
         for folder in self._folders:
             if not os.access(folder, os.W_OK | os.X_OK):
@@ -91,20 +91,20 @@ async def watch_directory(
     loop = asyncio.get_running_loop()
     ends: asyncio.Queue[BaseException | None] = asyncio.Queue()
 
-    async def next_problem() -> BaseException | None:
+    async def next_error() -> BaseException | None:
         await asyncio.sleep(CHECK_S)
         disk.probe(check.run, ends.put_nowait)
         return await ends.get()
 
-    while not isinstance(problem := await next_problem(), DirectoryLostError):
-        if isinstance(problem, OSError):
-            disk.suspend(f"the data directory cannot be written: {explain(problem, str(check.path))}")
+    while not isinstance(error := await next_error(), DirectoryLostError):
+        if isinstance(error, OSError):
+            disk.suspend(f"the data directory cannot be written: {explain(error, str(check.path))}")
         else:
             disk.resume()
-    lost = DirectoryLostError(f"the data directory is lost: {problem}")
+    lost = DirectoryLostError(f"the data directory is lost: {error}")
     disk.suspend(str(lost))
     end = loop.time() + END_AFTER_S
-    while loop.time() < end and await next_problem() is not None:
+    while loop.time() < end and await next_error() is not None:
         pass
     fatal(lost)
 

@@ -188,10 +188,8 @@ class _Watch(logging.Handler):
                 os._exit(EXIT_OUT_OF_MEMORY)
 
 
-def _is_failed_allocation(problem: object) -> bool:
-    return isinstance(problem, MemoryError) or (
-        isinstance(problem, OSError) and problem.errno == errno.ENOMEM
-    )
+def _is_failed_allocation(error: object) -> bool:
+    return isinstance(error, MemoryError) or (isinstance(error, OSError) and error.errno == errno.ENOMEM)
 
 
 def _is_short() -> bool:

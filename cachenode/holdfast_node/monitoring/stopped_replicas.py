@@ -73,8 +73,8 @@ class StoppedReplicas:
             return ""
         try:
             self._mark.touch(mode=0o600)
-        except OSError as problem:  # without the mark it could restart for ever
-            return self._stay(stopped, f"{self._mark} cannot be written ({problem.strerror})")
+        except OSError as error:  # without the mark it could restart for ever
+            return self._stay(stopped, f"{self._mark} cannot be written ({error.strerror})")
         return f"the node ends to be restarted, because shard/{stopped.id} has stopped: {stopped.stopped}"
 
     def _was_restarted(self) -> bool:

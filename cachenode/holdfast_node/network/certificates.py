@@ -79,8 +79,8 @@ class NodeCertificates:
         try:
             files = Tls(tls.ca_file, tls.cert_file, tls.key_file)
             self._files = CredentialFiles(files, self._adopt, tls.client_ca_file)
-        except CredentialsError as problem:
-            raise ConfigError(f"tls.{problem.field}_file", str(problem)) from None
+        except CredentialsError as error:
+            raise ConfigError(f"tls.{error.field}_file", str(error)) from None
 
     def _adopt(self, files: CredentialFiles, credentials: Credentials) -> None:
         """Uses new files if they pass the checks. Raises CredentialsError."""
@@ -96,8 +96,8 @@ class NodeCertificates:
         trust = Trust(self.settings.node_names, _ends(pem.ca), _ends(pem.client_ca or pem.ca))
         try:
             chain = try_openssl(credentials.client_context, for_peers, host)
-        except ssl.SSLError as problem:
-            raise CredentialsError("cert", failures.explain(problem, name)) from None
+        except ssl.SSLError as error:
+            raise CredentialsError("cert", failures.explain(error, name)) from None
         own = trust.read(chain.decoded, _fields_of(chain))
         if own is None or (objection := self._mismatch(own, config.node, config.advertise)):
             raise CredentialsError("cert", f"{name} {objection if own else _UNREADABLE}")
@@ -120,8 +120,8 @@ class NodeCertificates:
         try:
             if self._tried[0] != pem:
                 self._tried = pem, try_grpc(pem, serving, host)
-        except OSError as problem:
-            raise CredentialsError("cert", f"{name} could not be tried with gRPC: {problem}") from None
+        except OSError as error:
+            raise CredentialsError("cert", f"{name} could not be tried with gRPC: {error}") from None
         if cause := self._tried[1]:
             raise CredentialsError(
                 "cert",
@@ -163,13 +163,13 @@ class NodeCertificates:
         return self._loaded.valid_until
 
     @property
-    def reload_problem(self) -> str:
+    def reload_error(self) -> str:
         """The reason why the files on disk are not in use, or an empty string if they are."""
-        return self._files.problem
+        return self._files.reload_error
 
     def warnings(self) -> list[str]:
         """Returns the warnings that an operator should act on."""
-        unused = self.reload_problem and f"the new certificate files are not in use: {self.reload_problem}"
+        unused = self.reload_error and f"the new certificate files are not in use: {self.reload_error}"
         revoked = self.revoked.find(self.own.keys) and "the certificate is revoked: replace it"
         return [text for text in (self._expiry_warning(), unused, revoked) if text]
 
@@ -198,15 +198,15 @@ class NodeCertificates:
     def dialling_context(self) -> ssl.SSLContext | None:
         return self.credentials().client_context if self.dials_tls else None
 
-    def explain(self, problem: ssl.SSLError) -> str:
-        return failures.explain(problem)
+    def explain(self, error: ssl.SSLError) -> str:
+        return failures.explain(error)
 
-    def log_refusal(self, peer: str, problem: ssl.SSLCertVerificationError) -> None:
+    def log_refusal(self, peer: str, error: ssl.SSLCertVerificationError) -> None:
         """Logs why a client's handshake failed, in more detail than the TLS alert gives."""
         now = system.monotonic()
-        if now >= self._logged_at.get(problem.verify_code, -REFUSAL_LOG_S) + REFUSAL_LOG_S:
-            self._logged_at[problem.verify_code] = now
-            log.warning("tls.refused peer=%s: the client's certificate: %s", peer, problem.verify_message)
+        if now >= self._logged_at.get(error.verify_code, -REFUSAL_LOG_S) + REFUSAL_LOG_S:
+            self._logged_at[error.verify_code] = now
+            log.warning("tls.refused peer=%s: the client's certificate: %s", peer, error.verify_message)
 
     # ---- identities ----
 
@@ -251,7 +251,7 @@ class NodeCertificates:
                 f"has the names {names}, and this node needs {' or '.join(patterns)}: issue one with"
                 f" `holdfast certs node{f' --id {node}' if node else ''}`, or set tls.node_names"
             )
-        return certificate.why_no_node or holder.problem
+        return certificate.why_no_node or holder.error_message
 
 
 def _fields_of(chain: Chain) -> list[x509.Fields]:

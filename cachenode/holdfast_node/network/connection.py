@@ -168,9 +168,9 @@ class Connection(asyncio.BufferedProtocol):
                 self._tls.receive(encrypted, data)
             except ssl.SSLZeroReturnError:
                 asyncio.get_running_loop().call_soon(self._on_close_notify)  # after the data before it
-            except ssl.SSLError as problem:
-                if isinstance(problem, ssl.SSLCertVerificationError) and self._port.certificates:
-                    self._port.certificates.log_refusal(self.credentials.peer, problem)
+            except ssl.SSLError as error:
+                if isinstance(error, ssl.SSLCertVerificationError) and self._port.certificates:
+                    self._port.certificates.log_refusal(self.credentials.peer, error)
                 self.close()  # after the alert that names the cause
                 return
             if self._tls.chain is not None:

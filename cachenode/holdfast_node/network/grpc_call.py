@@ -209,14 +209,14 @@ class GrpcCall(Call, Divisible):
         message = "the node has no memory for more requests: retry, with fewer at a time"
         self.refuse(error(Reason.BUSY, message, retry_after_ms=500))
 
-    def refuse(self, problem: HoldfastError) -> None:
+    def refuse(self, exc: HoldfastError) -> None:
         """Fails the call with an error before it has run.
 
         If the gRPC client is retrying, the outcome may be unknown, because the refusal proves nothing about
         the earlier attempt.
         """
         outcome = Outcome.UNKNOWN if self.is_repeated and self.method.refusal else Outcome.REFUSED
-        self.fail(self._owner.port.methods.status_of(problem.under(outcome)))
+        self.fail(self._owner.port.methods.status_of(exc.under(outcome)))
 
     def _start_if_complete(self) -> None:
         assert self._buffer is not None
@@ -281,8 +281,8 @@ class GrpcCall(Call, Divisible):
         )
         try:
             plain = inflater.decompress(data, size_max + 1)
-        except zlib.error as problem:
-            raise self._invalid(f"a compressed message is damaged: {problem}", Code.INTERNAL) from None
+        except zlib.error as exc:
+            raise self._invalid(f"a compressed message is damaged: {exc}", Code.INTERNAL) from None
         if len(plain) > size_max:
             raise self._too_large("more after decompression")
         if not inflater.eof or inflater.unused_data:

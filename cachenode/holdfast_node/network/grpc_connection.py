@@ -123,12 +123,12 @@ class GrpcConnection:
                     self.flush_soon()
             if h2.unsolicited > limits.PINGS_MAX:
                 raise h2.broken("too_many_pings", ENHANCE_YOUR_CALM)  # gRPC clients know this text
-        except BrokenError as problem:
-            self._break(problem)
+        except BrokenError as exc:
+            self._break(exc)
 
-    def _break(self, problem: BrokenError) -> None:
-        log.debug("rpc.connection_broken peer=%s: %s", self.socket.credentials.peer, problem)
-        self.socket.write(problem.farewell)
+    def _break(self, exc: BrokenError) -> None:
+        log.debug("rpc.connection_broken peer=%s: %s", self.socket.credentials.peer, exc)
+        self.socket.write(exc.farewell)
         self.h2.release()
         self.flush_soon()
 
@@ -306,8 +306,8 @@ class GrpcConnection:
             self.socket.write(self.h2.output())
             for call in list(self.blocked):
                 call.wake_writer()
-        except BrokenError as problem:
-            self._break(problem)
+        except BrokenError as exc:
+            self._break(exc)
         except Exception:  # the other connections of this pass must still be flushed
             log.exception("rpc.connection_failed peer=%s", self.socket.credentials.peer)
             self.socket.abort()

@@ -147,8 +147,8 @@ class Http1Connection:
         try:
             if all(self._read_one() for _ in range(STEP_ITEMS)):  # a body in tiny chunks
                 self.go_on_soon()
-        except BadRequestError as problem:
-            self._reject(problem.status, error(Reason.INVALID, str(problem)))
+        except BadRequestError as exc:
+            self._reject(exc.status, error(Reason.INVALID, str(exc)))
         if self._is_lost:
             return
         exchange, is_ahead = self._exchange, len(self.framing.unread) > limits.HEADER_BYTES_MAX
@@ -182,10 +182,10 @@ class Http1Connection:
         self._reads, self.framing.is_last = False, True
         self.framing.unread.clear()
 
-    def _reject(self, status: int, problem: HoldfastError) -> None:
+    def _reject(self, status: int, exc: HoldfastError) -> None:
         self._stop_reading()
         self._exchange = self._exchange or Http1Exchange(self, Request("GET", "", "", {}))
-        self._exchange.refuse(status, problem)
+        self._exchange.refuse(status, exc)
 
     # ---- output ----
 
@@ -251,13 +251,13 @@ class Http1Connection:
         """
         self.framing.is_leaving = True
 
-    def end_stream(self, problem: HoldfastError) -> None:
+    def end_stream(self, exc: HoldfastError) -> None:
         """Ends a streaming response with an error.
 
         A unary call is left alone, because it may have taken effect, which the error would deny.
         """
         if self._exchange is not None and self._exchange.gives_stream:
-            self._exchange.refuse(503, problem)
+            self._exchange.refuse(503, exc)
 
     def on_lost(self) -> None:
         """Ends the current exchange after the socket has closed."""

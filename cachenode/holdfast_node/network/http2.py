@@ -100,9 +100,9 @@ class Http2:
         """Handles the events of these bytes. Returns whether there is output. Raises BrokenError."""
         try:
             self._h2.receive_data(data)
-        except ngh2.NGH2Error as problem:  # the library sends nothing any more
-            is_flood = isinstance(problem, ngh2.DenialOfServiceError)
-            raise self.broken(str(problem), ENHANCE_YOUR_CALM if is_flood else PROTOCOL_ERROR) from None
+        except ngh2.NGH2Error as error:  # the library sends nothing any more
+            is_flood = isinstance(error, ngh2.DenialOfServiceError)
+            raise self.broken(str(error), ENHANCE_YOUR_CALM if is_flood else PROTOCOL_ERROR) from None
         self._handle_events()
         return bool(self._h2.want_write)
 
@@ -119,8 +119,8 @@ class Http2:
         """Returns the whole frames that flow control allows to be sent, or raises BrokenError."""
         try:
             data: bytes = self._h2.data_to_send()
-        except ngh2.NGH2Error as problem:
-            raise BrokenError(str(problem)) from None
+        except ngh2.NGH2Error as error:
+            raise BrokenError(str(error)) from None
         self._handle_events()
         return data
 

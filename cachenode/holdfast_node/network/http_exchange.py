@@ -240,13 +240,13 @@ class HttpExchange:
 
     # ---- the response ----
 
-    def refuse(self, status: int, problem: HoldfastError) -> None:
+    def refuse(self, status: int, exc: HoldfastError) -> None:
         if self.is_finished:
             return
         if self.interrupt is not None:
-            self.interrupt(problem)
+            self.interrupt(exc)
         if not self.has_head:
-            self.respond(self._site.refusal(self.request, status, problem))
+            self.respond(self._site.refusal(self.request, status, exc))
         self.finish()
 
     def respond(self, response: Response) -> None:

@@ -70,15 +70,15 @@ def bind(
                     )
                 )
                 sockets[-1].setblocking(False)
-            except OSError as problem:  # a name can have addresses that this machine lacks; one is enough
-                if problem.errno not in _NOT_HERE or not (left or sockets):
+            except OSError as error:  # a name can have addresses that this machine lacks; one is enough
+                if error.errno not in _NOT_HERE or not (left or sockets):
                     raise
-    except OSError as problem:
+    except OSError as error:
         for each in sockets:
             each.close()
         where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         raise PortInUseError(
-            f"cannot listen on {where} for {purpose}: {str(problem.strerror).partition(' (')[0]}. Use a free"
+            f"cannot listen on {where} for {purpose}: {str(error.strerror).partition(' (')[0]}. Use a free"
             " port and an address of this machine, or 0.0.0.0 for all"
         ) from None
     return sockets
@@ -151,12 +151,12 @@ class Listener:
                 self._accepted(*listening.accept())
         except (BlockingIOError, ConnectionAbortedError):  # none is waiting, or this one has given up
             self._has_warned = False
-        except OSError as problem:  # the socket stays readable, so the loop would spin
+        except OSError as error:  # the socket stays readable, so the loop would spin
             if not self._has_warned:
                 log.warning(
                     "node.cannot_accept address=%s: %s. New connections wait; check the limit for open files",
                     listening.getsockname(),
-                    problem.strerror,
+                    error.strerror,
                 )
             self._has_warned = True
             self._loop.remove_reader(listening.fileno())

@@ -96,5 +96,5 @@ def _complete(done: asyncio.Future[_T], work: Callable[[], _T]) -> None:
     if not done.cancelled():
         try:
             done.set_result(work())
-        except Exception as problem:  # noqa: BLE001 - the task gets it
-            done.set_exception(problem.with_traceback(None))
+        except Exception as error:  # noqa: BLE001 - the task gets it
+            done.set_exception(error.with_traceback(None))

@@ -191,9 +191,9 @@ class AccessSync:
             try:
                 if table.version != self._stored:
                     await asyncio.to_thread(store_table, self._directory, table)
-            except OSError as problem:  # tried again after the next poll
+            except OSError as error:  # tried again after the next poll
                 if not has_failed:
-                    log.warning("access.not_stored version=%d: %s", table.version, problem)
+                    log.warning("access.not_stored version=%d: %s", table.version, error)
                 has_failed = True
             else:
                 self._stored, has_failed = table.version, False

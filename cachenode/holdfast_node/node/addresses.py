@@ -129,8 +129,8 @@ class AddressBook:
             return False
         try:
             check_grpc_address("address", address)
-        except ConfigError as problem:
-            log.warning("node.address_unreadable node=%d: %s", node, problem)
+        except ConfigError as error:
+            log.warning("node.address_unreadable node=%d: %s", node, error)
             return False
         known, published = self.address(node), self._nodes[node].address
         if node in self._moves and not self._moves[node].before:
@@ -172,8 +172,8 @@ def load_metadata(directory: DataDirectory, config: Config) -> tuple[ClusterMeta
     data = directory.hints.read(METADATA)
     try:
         metadata = node_messages.decode(data) if data is not None else None
-    except node_messages.UnreadableMessage as problem:
-        log.warning("node.news_unreadable: %s", problem)
+    except node_messages.UnreadableMessage as error:
+        log.warning("node.news_unreadable: %s", error)
         metadata = None
     if not isinstance(metadata, ClusterMetadata):
         return None, {entry.id: Move("", entry.address) for entry in config.nodes}

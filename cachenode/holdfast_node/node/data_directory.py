@@ -221,8 +221,8 @@ class DataDirectory:
         """
         try:
             replace_durably(self._to_change(REMOVED), b"")  # empty, so a full disk has room for it
-        except OSError as problem:
-            log.warning("node.removal_not_stored: %s", problem)
+        except OSError as error:
+            log.warning("node.removal_not_stored: %s", error)
         return RemovedError(self.identity.node, self.path)
 
     def _update(self, level: int = 0, **changes: Any) -> None:
@@ -256,8 +256,8 @@ class DataDirectory:
         active = {"active_level": max(level, self.active_level)} if is_active else {}
         try:
             self._update(level, **active)
-        except OSError as problem:
-            log.warning("node.level_not_stored level=%d: %s", level, problem)
+        except OSError as error:
+            log.warning("node.level_not_stored level=%d: %s", level, error)
 
     def record_cluster(self, level: int, incarnation: int) -> None:
         """Stores the cluster's active feature level and its incarnation durably. Raises OSError."""
@@ -377,9 +377,9 @@ class DataDirectory:
             if init:
                 path.mkdir(mode=0o700, parents=True, exist_ok=True)
             lock = _take_lock(path)
-        except OSError as problem:
+        except OSError as error:
             raise DirectoryRefusedError(
-                f"data directory {path} cannot be used: {problem.strerror or problem}{_remedy(path, problem)}"
+                f"data directory {path} cannot be used: {error.strerror or error}{_remedy(path, error)}"
             ) from None
         try:
             found = _read(path / NODE)
@@ -403,11 +403,9 @@ class DataDirectory:
         document = {"format": FORMAT, "incarnations": {str(n): f"{i:016x}" for n, i in members.items()}}
         try:
             _write_durably(self._to_change(MEMBERS), document)
-        except OSError as problem:  # for example a full disk: it is admitted once there is space
+        except OSError as error:  # for example a full disk: it is admitted once there is space
             if node not in self._unwritten:
-                log.warning(
-                    "node.peer_not_admitted node=%d: its identity cannot be stored: %s", node, problem
-                )
+                log.warning("node.peer_not_admitted node=%d: its identity cannot be stored: %s", node, error)
             self._unwritten.add(node)
             return False
         self._unwritten.discard(node)
@@ -428,7 +426,7 @@ class DataDirectory:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, problem: BaseException | None, trace: TracebackType | None
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
 
@@ -448,14 +446,14 @@ def shape_of(shards: ShardMap) -> list[Any]:
     ]
 
 
-def _remedy(path: Path, problem: OSError) -> str:
+def _remedy(path: Path, error: OSError) -> str:
     """Returns advice for a directory or file that cannot be opened, or '' if there is none."""
-    if isinstance(problem, FileNotFoundError):
+    if isinstance(error, FileNotFoundError):
         return (
             ". Is its disk mounted, and `data_dir` right? --init is only for a node that never had data."
             f" {_AFTER_RESET}"
         )
-    if isinstance(problem, PermissionError):
+    if isinstance(error, PermissionError):
         with contextlib.suppress(OSError):
             return f". It belongs to user {path.stat().st_uid}, this process runs as user {os.geteuid()}"
     return ""
@@ -492,10 +490,8 @@ def _keep_private(path: Path) -> None:
     try:
         if mode & 0o077:
             path.chmod(mode & 0o7700)
-    except OSError as problem:  # for example the root of a volume, which belongs to another user
-        log.warning(
-            "node.directory_shared: other users can list %s (%s): chmod 700 it", path, problem.strerror
-        )
+    except OSError as error:  # for example the root of a volume, which belongs to another user
+        log.warning("node.directory_shared: other users can list %s (%s): chmod 700 it", path, error.strerror)
 
 
 def _check_identity(
@@ -608,9 +604,9 @@ def _read(file: Path) -> dict[str, Any] | None:
         document = json.loads(file.read_text(encoding="utf-8"))
     except FileNotFoundError:
         return None
-    except OSError as problem:
+    except OSError as error:
         raise DirectoryRefusedError(
-            f"{file} cannot be read: {problem.strerror or problem}{_remedy(file, problem)}"
+            f"{file} cannot be read: {error.strerror or error}{_remedy(file, error)}"
         ) from None
     except ValueError:
         raise DirectoryRefusedError(f"{file} is damaged: {RESTORE_OR_RESET}") from None

@@ -197,14 +197,14 @@ async def _ask(
         answer = await _until_confirmed(
             partial(call_any, [config.join], send, _POLICY, PATIENCE_S), open_port
         )
-    except HoldfastError as problem:
-        why = str(problem)
-        if problem.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
+    except HoldfastError as error:
+        why = str(error)
+        if error.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
             why = (
                 "the cluster has access control enabled: set HOLDFAST_JOIN_TOKEN to an administrator's API"
                 " token"
             )
-        elif may_pass(problem.reason) and not config.seeds:
+        elif may_pass(error.reason) and not config.seeds:
             why += ". If no node serves there, correct --join, or start that node first"
         raise JoinRefusedError(f"{refusal}: {why}") from None
     finally:

@@ -31,8 +31,8 @@ class LearnerStateMachine:
     def apply(self, index: int, term: int, data: bytes, context: object | None) -> object:  # noqa: ARG002 - part of StateMachine
         try:
             return self.state.apply_entry(data, (index, term))
-        except UnknownEntryError as problem:
-            raise UnknownEntry(str(problem)) from problem
+        except UnknownEntryError as error:
+            raise UnknownEntry(str(error)) from error
 
     def freeze(self) -> Image:
         return self.state.freeze()

@@ -290,7 +290,7 @@ class PlacementAgent:
         for group, copy in self._local_replicas.copies.items():
             is_recent = now - copy.heard_at <= HEARD_WITHIN
             durable = is_recent and copy.durable_index > 0
-            yield CopyReport(group, durable, copy.behind_bytes(), copy.bytes_copied, copy.problem)
+            yield CopyReport(group, durable, copy.behind_bytes(), copy.bytes_copied, copy.stall_reason)
         for group in self._driver.unfinished_copies():
             if group not in self._local_replicas.copies:
                 yield CopyReport(group, started=False)
@@ -300,8 +300,8 @@ class PlacementAgent:
     def _received(self, sender: int, data: bytes) -> None:
         try:
             message = node_messages.decode(data)
-        except node_messages.UnreadableMessage as problem:
-            logger.warning("node %d: %s", sender, problem)
+        except node_messages.UnreadableMessage as error:
+            logger.warning("node %d: %s", sender, error)
             return
         self.receive(sender, message)
 

@@ -1,6 +1,6 @@
 """Turns an operator's split, merge or move into a `Shape`, or refuses it with a reason and advice.
 
-Conditions on the replicated state are checked again when the plan starts (`plans.shape_problem`). Conditions
+Conditions on the replicated state are checked again when the plan starts (`plans.shape_refusal`). Conditions
 on reports (a node is down or full, a shard has no majority) are checked only here, because reports are not
 replicated. The host rule is also checked only here, because older releases lack it. policies/planner.py makes
 the automatic proposals.
@@ -16,11 +16,11 @@ from holdfast.keys import KeyRange
 
 from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ShardRow, ids
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.namespaces import cut_problem
+from holdfast_node.placement.namespaces import cut_refusal
 from holdfast_node.placement.nodes import unknown_node
 from holdfast_node.placement.plan import Kind, Part, Shape
-from holdfast_node.placement.plans import merge_problem, shape_problem, source_problem, why_cordons_forbid
-from holdfast_node.placement.policies.disk_space import disk_problem
+from holdfast_node.placement.plans import merge_refusal, shape_refusal, source_refusal, why_cordons_forbid
+from holdfast_node.placement.policies.disk_space import disk_obstacle
 from holdfast_node.placement.policies.reported_loads import Loads, ShardLoad
 
 
@@ -68,9 +68,9 @@ class AdminPlanner:
                 " position after its start and before its end",
                 field,
             )
-        problem = cut_problem(self._content.namespaces[row.namespace], cut)
-        if problem is not None:
-            return problem._replace(field=field)
+        refusal = cut_refusal(self._content.namespaces[row.namespace], cut)
+        if refusal is not None:
+            return refusal._replace(field=field)
         left = self._led_as_now(row)
         others = [node for node in row.replicas if node != left[0] and self._loads.node(node).is_up]
         # Another node leads the right part, which divides the load.
@@ -126,9 +126,9 @@ class AdminPlanner:
         if group == other:
             return Refusal(Reason.INVALID, f"shard {group} cannot be merged with itself", "other")
         left, right = sorted(rows, key=lambda row: (row.namespace, row.start))
-        problem = merge_problem(left, right)
-        if problem is not None:
-            return problem
+        refusal = merge_refusal(left, right)
+        if refusal is not None:
+            return refusal
         lost = [node for node in left.replicas if self._loads.node(node).down_ms]
         if lost:
             return Refusal(
@@ -148,9 +148,9 @@ class AdminPlanner:
         if isinstance(row, Refusal):
             return row
         for node in nodes:
-            problem = self._newcomer_problem(row, node, "nodes")
-            if problem is not None:
-                return problem
+            refusal = self._newcomer_refusal(row, node, "nodes")
+            if refusal is not None:
+                return refusal
         return self._checked(Kind.MOVE, (group,), (Part(row.start, row.end, tuple(nodes)),))
 
     def move_one(self, group: int, from_node: int, to_node: int) -> Shape | Refusal:
@@ -171,13 +171,13 @@ class AdminPlanner:
                 f" {ids(row.replicas)}",
                 "to_node",
             )
-        problem = self._newcomer_problem(row, to_node, "to_node")
-        if problem is not None:
-            return problem
+        refusal = self._newcomer_refusal(row, to_node, "to_node")
+        if refusal is not None:
+            return refusal
         wanted = tuple(to_node if node == from_node else node for node in self._led_as_now(row))
         return self._checked(Kind.MOVE, (group,), (Part(row.start, row.end, wanted),))
 
-    def _newcomer_problem(self, row: ShardRow, number: int, field: str) -> Refusal | None:
+    def _newcomer_refusal(self, row: ShardRow, number: int, field: str) -> Refusal | None:
         """Returns why the node cannot take a replica of the shard now, or None if it can."""
         if number in row.replicas:
             return None
@@ -202,11 +202,11 @@ class AdminPlanner:
     # ---- shared checks ---------------------------------------------------------------------------------
 
     def _shard(self, group: int, kind: Kind, field: str = "group") -> ShardRow | Refusal:
-        problem = source_problem(self._content, group, kind, field)
+        refusal = source_refusal(self._content, group, kind, field)
         row = self._content.row_of(group)
-        if problem is not None or row is None:
-            assert problem is not None, "a source without a problem exists"
-            return problem
+        if refusal is not None or row is None:
+            assert refusal is not None, "a source without a problem exists"
+            return refusal
         load = self._loads.shards.get(group)
         if (load is not None and not load.has_quorum) or self._loads.lacks_majority(row.replicas):
             return Refusal(
@@ -241,18 +241,18 @@ class AdminPlanner:
 
     def _checked(self, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]) -> Shape | Refusal:
         shape = Shape(kind, sources, parts, self._content.epoch)
-        if problem := shape_problem(self._content, shape, self._now_ms):
-            return problem
-        if kind is Kind.MOVE and (problem := self._host_problem(sources[0], parts[0].replicas)):
-            return problem
+        if refusal := shape_refusal(self._content, shape, self._now_ms):
+            return refusal
+        if kind is Kind.MOVE and (refusal := self._host_refusal(sources[0], parts[0].replicas)):
+            return refusal
         if why := why_cordons_forbid(self._content, shape, self._now_ms):
             return Refusal(Reason.CONDITION_FAILED, f"{why}: wait until the cordons have ended", "nodes")
-        if why := disk_problem(self._content, self._loads, shape):
+        if why := disk_obstacle(self._content, self._loads, shape):
             advice = "wait for other plans and for nodes that are down, delete keys, or enlarge the disk"
             return Refusal(Reason.CONDITION_FAILED, f"{why}: {advice}", "group")
         return shape
 
-    def _host_problem(self, group: int, replicas: tuple[int, ...]) -> Refusal | None:
+    def _host_refusal(self, group: int, replicas: tuple[int, ...]) -> Refusal | None:
         hosts = self._content.host_rule()
         if hosts.allows(self._content.source(group).replicas, replicas):
             return None

@@ -212,7 +212,7 @@ class Planning(NamedTuple):
     idle_percent: int = 50
     skew_percent: int = 10
 
-    def problem(self) -> Refusal | None:
+    def refusal(self) -> Refusal | None:
         """Returns why the settings are invalid, or None if they are valid."""
         for name, (least, most) in PLANNING_BOUNDS.items():
             if not least <= getattr(self, name) <= most:

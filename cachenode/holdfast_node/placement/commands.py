@@ -205,8 +205,8 @@ def encode(command: Command) -> bytes:
     """Encodes a command as a log entry. Equal commands produce equal bytes."""
     number, form = _KINDS[type(command)]
     if isinstance(command, Seal):
-        if problem := command.problem():  # replicas could not decode it, and would stop
-            raise ValueError(problem)
+        if error := command.validation_error():  # replicas could not decode it, and would stop
+            raise ValueError(error)
         message = form(seal=seal_message(command))
     elif isinstance(command, StartPlan):  # its message has the fields of the shape beside the others
         message = write(form, command, shape=None)
@@ -260,10 +260,8 @@ def decode(data: bytes) -> Command:
     reader = _READERS.get(data[0]) if len(data) >= _HEAD_BYTES else None
     try:
         command = reader(data[_HEAD_BYTES:]) if reader is not None else None
-    except (WireError, ValueError) as problem:
-        raise UnknownEntryError(
-            f"payload of an entry of kind {data[0]} cannot be read: {problem}"
-        ) from problem
+    except (WireError, ValueError) as error:
+        raise UnknownEntryError(f"payload of an entry of kind {data[0]} cannot be read: {error}") from error
     if command is None or data[1] != _version_of(command):
         raise UnknownEntryError(
             f"unknown kind or version of an entry that starts with {data[:_HEAD_BYTES]!r}"

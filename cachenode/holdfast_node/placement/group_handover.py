@@ -34,15 +34,15 @@ from holdfast_node.placement.plans import update_map
 def seal(content: Content, c: Seal, position: tuple[int, int]) -> Result:
     """Applies a Seal: ends this group for a plan, unless an earlier entry forbids it."""
     seals = SealState(content.sealed, content.max_aborted_plan)
-    problem = ("" if content.sealed is not None else _seal_problem(content, c)) or seals.seal(c, position)
-    if problem:
-        return Refusal(Reason.CONDITION_FAILED, problem)
+    error = ("" if content.sealed is not None else _seal_error(content, c)) or seals.seal(c, position)
+    if error:
+        return Refusal(Reason.CONDITION_FAILED, error)
     changed = content.sealed is None
     content.sealed = seals.sealed
     return Answer(content.epoch, f"the placement group is sealed by plan {c.plan}", changed=changed)
 
 
-def _seal_problem(content: Content, c: Seal) -> str:
+def _seal_error(content: Content, c: Seal) -> str:
     plan = content.plans.get(c.plan)
     if plan is None or plan.phase is not Phase.SEAL:
         return f"plan {c.plan} is not in SEAL"
@@ -63,9 +63,9 @@ def _targets_in(c: Seal) -> set[tuple[int, frozenset[int]]]:
 def abort(content: Content, c: Abort) -> Result:
     """Applies an Abort: this log will never accept the plan's Seal. Refused if it already has."""
     seals = SealState(content.sealed, content.max_aborted_plan)
-    problem = seals.abort(c.plan)
-    if problem:
-        return Refusal(Reason.CONDITION_FAILED, problem)
+    error = seals.abort(c.plan)
+    if error:
+        return Refusal(Reason.CONDITION_FAILED, error)
     content.max_aborted_plan = seals.max_aborted_plan
     return Answer(content.epoch, f"plan {c.plan} can no longer seal the placement group")
 

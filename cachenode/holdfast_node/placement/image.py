@@ -134,8 +134,8 @@ class Builder:
         """Reads the next chunk, and raises CorruptImageError if it is invalid."""
         try:
             self._take(pb.PlacementChunk.FromString(chunk))
-        except (WireError, ValueError) as problem:
-            raise CorruptImageError(f"snapshot chunk refused: {problem}") from problem
+        except (WireError, ValueError) as error:
+            raise CorruptImageError(f"snapshot chunk refused: {error}") from error
         self._whole.update(_SIZE.pack(len(chunk)) + chunk)
 
     def finish(self) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Sequence
 
-from holdfast._shared.consumers import drop_advice, has_consumers_text, settings_problem
+from holdfast._shared.consumers import drop_advice, has_consumers_text, settings_error
 from holdfast.errors import Reason
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 from holdfast.units import HASH_BYTES
@@ -35,9 +35,9 @@ _BOUNDS = {"budget_bytes": (MIB, BUDGET_BYTES_MAX), "replicas": (1, REPLICAS_MAX
 def create(content: Content, c: CreateNamespace) -> Result:
     """Creates a namespace with its first shards."""
     rest = without(content, c.namespace.name) if c.replace else content
-    problem = rest if isinstance(rest, Refusal) else creation_problem(rest, c.namespace, c.shards)
-    if problem is not None:
-        return problem
+    refusal = rest if isinstance(rest, Refusal) else creation_refusal(rest, c.namespace, c.shards)
+    if refusal is not None:
+        return refusal
     namespace = _with_new_consumers(c.namespace, content.epoch + 1) if c.replace else c.namespace
     if isinstance(namespace, Refusal):
         return namespace
@@ -78,23 +78,23 @@ def without(content: Content, name: str) -> Content | Refusal:
     return result if isinstance(result, Refusal) else rest
 
 
-def creation_problem(content: Content, namespace: Namespace, parts: Sequence[Part]) -> Refusal | None:
+def creation_refusal(content: Content, namespace: Namespace, parts: Sequence[Part]) -> Refusal | None:
     """Returns why a namespace with these shards cannot be created, or None if it can."""
-    problem = namespace_problem(namespace)
-    if problem is not None:
-        return problem
+    refusal = namespace_refusal(namespace)
+    if refusal is not None:
+        return refusal
     if namespace.name in content.namespaces:
         return _invalid("namespace.name", f"the namespace {namespace.name!r} already exists")
     if len(content.namespaces) >= NAMESPACES_MAX:
         return _invalid("namespace.name", f"there are {NAMESPACES_MAX} namespaces, which is the limit")
     return (
-        shard_count_problem(content, len(parts))
-        or tiling_problem(namespace, parts, b"", b"")
-        or _replicas_problem(content, parts)
+        shard_count_refusal(content, len(parts))
+        or tiling_refusal(namespace, parts, b"", b"")
+        or _replicas_refusal(content, parts)
     )
 
 
-def shard_count_problem(content: Content, more: int) -> Refusal | None:
+def shard_count_refusal(content: Content, more: int) -> Refusal | None:
     """Returns a refusal if `more` shards would exceed the cluster's limit."""
     if len(content.shards) + more <= SHARDS_MAX:
         return None
@@ -104,7 +104,7 @@ def shard_count_problem(content: Content, more: int) -> Refusal | None:
     )
 
 
-def tiling_problem(namespace: Namespace, parts: Sequence[Part], start: bytes, end: bytes) -> Refusal | None:
+def tiling_refusal(namespace: Namespace, parts: Sequence[Part], start: bytes, end: bytes) -> Refusal | None:
     """Returns a refusal unless the parts cover [start, end) exactly, in order, without dividing a unit."""
     if not parts or parts[0].start != start or parts[-1].end != end:
         return _invalid("cuts", "the parts must start and end with the whole range")
@@ -114,13 +114,13 @@ def tiling_problem(namespace: Namespace, parts: Sequence[Part], start: bytes, en
             return _invalid(
                 "cuts", "cuts must be inside the range, different, and in ascending order of their bytes"
             )
-        problem = cut_problem(namespace, cut)
-        if problem is not None:
-            return problem
+        refusal = cut_refusal(namespace, cut)
+        if refusal is not None:
+            return refusal
     return None
 
 
-def cut_problem(namespace: Namespace, cut: bytes) -> Refusal | None:
+def cut_refusal(namespace: Namespace, cut: bytes) -> Refusal | None:
     """Returns why no shard can start at `cut`, or None if one can."""
     if len(cut) > KEY_BYTES_MAX:
         return _invalid("cuts", f"a cut has at most {KEY_BYTES_MAX} bytes, not {len(cut)}")
@@ -137,7 +137,7 @@ def cut_problem(namespace: Namespace, cut: bytes) -> Refusal | None:
     )
 
 
-def _replicas_problem(content: Content, parts: Sequence[Part]) -> Refusal | None:
+def _replicas_refusal(content: Content, parts: Sequence[Part]) -> Refusal | None:
     for part in parts:
         known = all(node in content.members() for node in part.replicas)
         if not part.replicas or len(set(part.replicas)) != len(part.replicas) or not known:
@@ -145,7 +145,7 @@ def _replicas_problem(content: Content, parts: Sequence[Part]) -> Refusal | None
     return None
 
 
-def namespace_problem(namespace: Namespace) -> Refusal | None:
+def namespace_refusal(namespace: Namespace) -> Refusal | None:
     """Returns why a namespace's settings are invalid, or None if they are valid."""
     name = namespace.name
     if not NAMESPACE.match(name):
@@ -182,9 +182,9 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     if isinstance(consumers, Refusal):
         return consumers
     changed = found._replace(limits=found.limits._replace(**limits), consumers=consumers, **wanted)
-    problem = namespace_problem(changed) or _mirror_problem(found, changed)
-    if problem is not None:
-        return problem
+    refusal = namespace_refusal(changed) or _mirror_refusal(found, changed)
+    if refusal is not None:
+        return refusal
     if changed == found:
         return Answer(content.epoch, "no change", changed=False, namespace=found)
     content.namespaces[c.name] = changed
@@ -204,7 +204,7 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     return Answer(content.step_epoch(), f"namespace {c.name}: {'; '.join(changes)}", namespace=changed)
 
 
-def _mirror_problem(found: Namespace, changed: Namespace) -> Refusal | None:
+def _mirror_refusal(found: Namespace, changed: Namespace) -> Refusal | None:
     """Returns a refusal if the change would leave a mirror with consumers.
 
     They could not tell how old the mirror's changes are, or which were only cached.
@@ -241,8 +241,8 @@ def _changed_consumers(
         bytes_max=asked.bytes_max or (old.bytes_max if old else QUEUE_BYTES_DEFAULT),
     )
     kept[asked.name] = asked
-    if problem := settings_problem(asked):
-        field, message = problem
+    if error := settings_error(asked):
+        field, message = error
         return Refusal(Reason.INVALID, message, field)
     if old is not None and old._replace(bytes_max=asked.bytes_max) != asked:
         message = f"consumer {old.name} has other settings, and only bytes_max can change: drop it first"
@@ -260,10 +260,10 @@ def delete(content: Content, c: DeleteNamespace) -> Result:
     found = content.namespaces.get(c.name)
     if found is None:
         return unknown_namespace(content, c.name)
-    return consumers_problem(found) or _remove(content, c.name)
+    return consumers_refusal(found) or _remove(content, c.name)
 
 
-def consumers_problem(namespace: Namespace) -> Refusal | None:
+def consumers_refusal(namespace: Namespace) -> Refusal | None:
     """Returns a refusal if the namespace has consumers, and so cannot be deleted or replaced."""
     if not namespace.consumers:
         return None

@@ -450,8 +450,8 @@ def decode(data: bytes) -> NodeMessage:
         if name is not None:
             message: NodeMessage = read(_KINDS[name], getattr(envelope, name))
             return message
-    except (WireError, ValueError) as problem:
-        raise UnreadableMessage(f"cannot read a message between nodes: {problem}") from None
+    except (WireError, ValueError) as error:
+        raise UnreadableMessage(f"cannot read a message between nodes: {error}") from None
     raise UnreadableMessage("a message between nodes has a kind that this version does not know")
 
 
@@ -464,8 +464,8 @@ def decode_descriptor(data: bytes) -> ReplicaDescriptor:
     """Decodes the descriptor in a replica's creation record, or raises UnreadableMessage."""
     try:
         return read(ReplicaDescriptor, pb.ReplicaDescriptor.FromString(data))
-    except (WireError, ValueError) as problem:
-        raise UnreadableMessage(f"cannot read the creation record of a replica: {problem}") from None
+    except (WireError, ValueError) as error:
+        raise UnreadableMessage(f"cannot read the creation record of a replica: {error}") from None
 
 
 @lru_cache(maxsize=1)

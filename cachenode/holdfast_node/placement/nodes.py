@@ -30,13 +30,13 @@ TEXT_BYTES_MAX = 256
 
 def join(content: Content, c: JoinNode) -> Result:
     """Applies JoinNode. A returning node keeps its id, and a new node is assigned one."""
-    problem = _text_problem(c.address, c.zone, c.labels, c.weight)
-    if problem is None and not c.incarnation:
-        problem = Refusal(
+    refusal = _fields_refusal(c.address, c.zone, c.labels, c.weight)
+    if refusal is None and not c.incarnation:
+        refusal = Refusal(
             Reason.INVALID, "the node has no incarnation, which means no data directory", "incarnation"
         )
-    if problem is not None:
-        return problem
+    if refusal is not None:
+        return refusal
     known = _known(content, c)
     if isinstance(known, Refusal):
         return known
@@ -164,7 +164,7 @@ def _no_room(content: Content) -> Refusal | None:
     return None
 
 
-def _text_problem(
+def _fields_refusal(
     address: str, zone: str, labels: tuple[tuple[str, str], ...], weight: int
 ) -> Refusal | None:
     host, _, port = address.rpartition(":")
@@ -188,18 +188,18 @@ def _text_problem(
 def add(content: Content, c: AddNode) -> Result:
     """Registers a node before it joins."""
     there = content.at_address(c.address)
-    problem = _text_problem(c.address, c.zone, c.labels, c.weight)
-    if problem is None and there is not None and not there.expected:
-        problem = Refusal(
+    refusal = _fields_refusal(c.address, c.zone, c.labels, c.weight)
+    if refusal is None and there is not None and not there.expected:
+        refusal = Refusal(
             Reason.CONDITION_FAILED,
             f"{c.address} is node {there.id}'s address; a node that lost its data directory need not be"
             " added: start it empty, and run `holdfast node replace`",
             "address",
         )
-    if problem is None and there is None:
-        problem = _no_room(content)
-    if problem is not None:
-        return problem
+    if refusal is None and there is None:
+        refusal = _no_room(content)
+    if refusal is not None:
+        return refusal
     wanted = Node(0, c.address, "", c.zone, c.labels, c.weight or WEIGHT_USUAL, expected=True)
     if there is not None:
         node = wanted._replace(id=there.id)
@@ -227,9 +227,9 @@ def set_node(content: Content, c: SetNode) -> Result:
         zone=node.zone if c.zone is None else c.zone,
         labels=tuple(sorted(labels.items())),
     )
-    problem = _text_problem(changed.address, changed.zone, changed.labels, changed.weight)
-    if problem is not None:
-        return problem
+    refusal = _fields_refusal(changed.address, changed.zone, changed.labels, changed.weight)
+    if refusal is not None:
+        return refusal
     content.nodes[node.id] = changed
     if changed.zone != node.zone:
         content.step_epoch()
@@ -255,16 +255,16 @@ def _changes(content: Content, before: Node, after: Node) -> str:
 
 def remove(content: Content, c: RemoveNode) -> Result:
     """Removes a node that holds no replica."""
-    problem = removal_problem(content, c.node)
-    if problem is not None:
-        return problem
+    refusal = removal_refusal(content, c.node)
+    if refusal is not None:
+        return refusal
     node = content.nodes.pop(c.node)
     if not node.expected:
         content.step_epoch()
     return Answer(content.epoch, f"node {node.id} is removed; its id is never reused", node=node)
 
 
-def removal_problem(content: Content, node: int, down: Collection[int] = ()) -> Refusal | None:
+def removal_refusal(content: Content, node: int, down: Collection[int] = ()) -> Refusal | None:
     """Returns why a node cannot be removed and what to do first, or None if it can be.
 
     `down` lists the nodes that are known to be down.

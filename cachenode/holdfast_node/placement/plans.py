@@ -1,7 +1,7 @@
 """How plans start, advance and end. RETIRE is the phase that changes the map.
 
 Invariants:
-- A shape becomes a plan only if `shape_problem` accepts it in the state that the command is applied to. The
+- A shape becomes a plan only if `shape_refusal` accepts it in the state that the command is applied to. The
   proposer may have used an older state.
 - Phases change only in the order of plan.py. A retried or late command changes nothing.
 - Entering RETIRE replaces the sources by the targets and increases the epoch, in one step. For a plan over
@@ -21,7 +21,7 @@ from holdfast_node.config import SHARDS_MAX
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, ShardRow, ids
 from holdfast_node.placement.commands import Advance, CancelPlan, StartPlan
 from holdfast_node.placement.content import ENDED_MAX, Answer, Content, Result
-from holdfast_node.placement.namespaces import REPLICAS_MAX, tiling_problem
+from holdfast_node.placement.namespaces import REPLICAS_MAX, tiling_refusal
 from holdfast_node.placement.nodes import unknown_node
 from holdfast_node.placement.plan import Kind, Phase, Plan, Shape
 
@@ -46,9 +46,9 @@ _MAY_FOLLOW = {
 
 def start(content: Content, c: StartPlan) -> Result:
     """Starts a plan for a shape and assigns its ids."""
-    problem = shape_problem(content, c.shape, c.when_ms)
-    if problem is not None:
-        return problem
+    refusal = shape_refusal(content, c.shape, c.when_ms)
+    if refusal is not None:
+        return refusal
     first = content.next_group
     content.next_group += len(c.shape.targets)
     plan = as_plan(content, c.shape, content.next_plan, first, c.reason, c.when_ms)
@@ -83,7 +83,7 @@ def _first(content: Content, shape: Shape) -> ShardRow:
     return row
 
 
-def shape_problem(content: Content, shape: Shape, now_ms: int) -> Refusal | None:
+def shape_refusal(content: Content, shape: Shape, now_ms: int) -> Refusal | None:
     """Returns why the shape cannot become a plan now, or None if it can."""
     if shape.epoch != content.epoch:
         return Refusal(
@@ -92,10 +92,10 @@ def shape_problem(content: Content, shape: Shape, now_ms: int) -> Refusal | None
             " the shards and try again",
         )
     return (
-        _sources_problem(content, shape)
-        or _targets_problem(content, shape)
-        or _newcomers_problem(content, shape, now_ms)
-        or _limit_problem(content, shape)
+        _sources_refusal(content, shape)
+        or _targets_refusal(content, shape)
+        or _newcomers_refusal(content, shape, now_ms)
+        or _limit_refusal(content, shape)
     )
 
 
@@ -114,19 +114,19 @@ def why_cordons_forbid(content: Content, shape: Shape, now_ms: int) -> str:
     return f"nodes {ids(remaining)} are cordoned, and replicas on {ids(after)} have no majority without them"
 
 
-def _sources_problem(content: Content, shape: Shape) -> Refusal | None:
+def _sources_refusal(content: Content, shape: Shape) -> Refusal | None:
     field = _FIELDS[shape.kind]
     wanted = 2 if shape.kind is Kind.MERGE else 1
     if len(shape.sources) != wanted or len(set(shape.sources)) != wanted:
         return Refusal(Reason.INVALID, f"{shape.kind.name} needs {wanted} different shards", field)
     for group in shape.sources:
-        problem = source_problem(content, group, shape.kind)
-        if problem is not None:
-            return problem._replace(field=problem.field or field)
+        refusal = source_refusal(content, group, shape.kind)
+        if refusal is not None:
+            return refusal._replace(field=refusal.field or field)
     return None
 
 
-def source_problem(content: Content, group: int, kind: Kind, field: str = "") -> Refusal | None:
+def source_refusal(content: Content, group: int, kind: Kind, field: str = "") -> Refusal | None:
     """Returns why no plan can end this shard now, or None if one can."""
     if group == content.placement.group and kind is not Kind.MOVE:
         return Refusal(
@@ -157,26 +157,26 @@ def _is_only_target(over: Plan, group: int) -> bool:
     return all(source.group != group for source in over.sources)
 
 
-def _targets_problem(content: Content, shape: Shape) -> Refusal | None:
+def _targets_refusal(content: Content, shape: Shape) -> Refusal | None:
     rows = [row for group in shape.sources if (row := content.row_of(group)) is not None]
     rows.sort(key=lambda row: row.start)
     namespace = content.space_of(rows[0])
     if shape.kind is Kind.MERGE:
-        problem = merge_problem(rows[0], rows[1])
-        if problem is not None:
-            return problem
+        refusal = merge_refusal(rows[0], rows[1])
+        if refusal is not None:
+            return refusal
     wanted = 2 if shape.kind is Kind.SPLIT else 1
     if len(shape.targets) != wanted:
         return Refusal(
             Reason.INVALID, f"{shape.kind.name} creates {wanted} shards, not {len(shape.targets)}", "key"
         )
-    tiling = tiling_problem(namespace, shape.targets, rows[0].start, rows[-1].end)
+    tiling = tiling_refusal(namespace, shape.targets, rows[0].start, rows[-1].end)
     if tiling is not None:
         return tiling._replace(field="key")
-    return _replicas_problem(rows[0], shape)
+    return _replicas_refusal(rows[0], shape)
 
 
-def merge_problem(left: ShardRow, right: ShardRow) -> Refusal | None:
+def merge_refusal(left: ShardRow, right: ShardRow) -> Refusal | None:
     """Returns why two shards cannot be merged, or None if they can."""
     if left.namespace != right.namespace or not left.end or left.end != right.start:
         return Refusal(
@@ -203,7 +203,7 @@ def _where(row: ShardRow) -> str:
     )
 
 
-def _replicas_problem(row: ShardRow, shape: Shape) -> Refusal | None:
+def _replicas_refusal(row: ShardRow, shape: Shape) -> Refusal | None:
     for part in shape.targets:
         if not 1 <= len(part.replicas) <= REPLICAS_MAX:
             return Refusal(
@@ -234,7 +234,7 @@ def _named(row: ShardRow) -> str:
     return f"the placement group ({row.group})" if row.is_placement else f"shard {row.group}"
 
 
-def _newcomers_problem(content: Content, shape: Shape, now_ms: int) -> Refusal | None:
+def _newcomers_refusal(content: Content, shape: Shape, now_ms: int) -> Refusal | None:
     if shape.kind is not Kind.MOVE:
         return None
     held = _first(content, shape).replicas
@@ -248,7 +248,7 @@ def _newcomers_problem(content: Content, shape: Shape, now_ms: int) -> Refusal |
     return None
 
 
-def _limit_problem(content: Content, shape: Shape) -> Refusal | None:
+def _limit_refusal(content: Content, shape: Shape) -> Refusal | None:
     # All plans depend on the placement group, so its own plan does not wait for others. There is at most one.
     if len(content.plans) >= content.planning.plans_max and shape.sources != (content.placement.group,):
         return Refusal(

@@ -110,8 +110,8 @@ class PlacementReplica:
     def apply(self, index: int, term: int, data: bytes, context: object | None) -> object:  # noqa: ARG002 - part of StateMachine
         try:
             result = self.state.apply_entry(data, (index, term))
-        except UnknownEntryError as problem:
-            raise UnknownEntry(str(problem)) from problem
+        except UnknownEntryError as error:
+            raise UnknownEntry(str(error)) from error
         self._report_seal()
         return result
 

@@ -128,9 +128,9 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
         return Answer(content.epoch, "the cluster already has a map", changed=False)
     first = Content()
     first.nodes = {node.id: node for node in c.nodes}
-    problem = _bootstrap_problem(first, c)
-    if problem is not None:
-        return problem
+    refusal = _bootstrap_refusal(first, c)
+    if refusal is not None:
+        return refusal
     content.level, content.incarnation = c.level, c.incarnation
     content.nodes = first.nodes
     content.namespaces = {namespace.name: namespace for namespace in c.namespaces}
@@ -149,7 +149,7 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
     return Answer(content.step_epoch(), "the cluster has its first map")
 
 
-def _bootstrap_problem(first: Content, c: Bootstrap) -> Refusal | None:
+def _bootstrap_refusal(first: Content, c: Bootstrap) -> Refusal | None:
     named = {namespace.name for namespace in c.namespaces}
     groups = {row.group for row in c.shards} - {first.placement.group}
     good = (
@@ -167,9 +167,9 @@ def _bootstrap_problem(first: Content, c: Bootstrap) -> Refusal | None:
     for namespace in c.namespaces:
         rows = sorted((row for row in c.shards if row.namespace == namespace.name), key=lambda row: row.start)
         parts = tuple(Part(row.start, row.end, row.replicas) for row in rows)
-        problem = namespaces.creation_problem(first, namespace, parts)
-        if problem is not None:
-            return problem
+        refusal = namespaces.creation_refusal(first, namespace, parts)
+        if refusal is not None:
+            return refusal
     return None
 
 
@@ -197,9 +197,9 @@ def _set_planning(content: Content, c: SetPlanning) -> Result:
     limits = {name: value for name, value in c.limits._asdict().items() if name != "paused" and value}
     paused = content.planning.paused.difference(c.resume).union(c.pause)
     planning = content.planning._replace(paused=paused, **limits)
-    problem = planning.problem()
-    if problem is not None:
-        return problem
+    refusal = planning.refusal()
+    if refusal is not None:
+        return refusal
     changed, splits_by_size = planning != content.planning, content.splits_by_size()
     content.planning = planning
     if content.splits_by_size() != splits_by_size:

@@ -113,8 +113,8 @@ def _owning_shared_port(config: Config) -> contextlib.ExitStack:
     address = f"{config.address.rpartition(':')[0]}:{config.shared_port}"
     try:
         return reserve_shared(address) if config.shared_port else contextlib.ExitStack()
-    except PortInUseError as problem:
-        raise ConfigError("", str(problem)) from None
+    except PortInUseError as error:
+        raise ConfigError("", str(error)) from None
 
 
 def _status(ended: Process) -> int:

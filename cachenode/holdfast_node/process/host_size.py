@@ -70,8 +70,8 @@ def settle(config: Config, fits: Room, *, shares_certificate: bool) -> Config:
         folders = _folders(config.data_dir)
         if not any((folder / NODE).exists() for folder in (config.data_dir, *folders)):
             return _first_start(config, fits, folders)
-    except OSError as problem:
-        raise ConfigError("data_dir", explain(problem, str(config.data_dir))) from None
+    except OSError as error:
+        raise ConfigError("data_dir", explain(error, str(config.data_dir))) from None
     stored = max(folders.values(), default=1)
     if stored > fits.nodes:
         log.warning(

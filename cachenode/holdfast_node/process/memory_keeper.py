@@ -347,8 +347,8 @@ class MemoryKeeper:
             self._stored[node] = report.limit_bytes
             try:
                 self._store.write_by_node(MEMORY_LIMITS, self._stored)
-            except OSError as problem:
-                log.warning("node.memory_limits_not_kept: %s", problem)
+            except OSError as error:
+                log.warning("node.memory_limits_not_kept: %s", error)
 
     def _of_peer(self, node: int, shards: Sequence[ShardFootprints]) -> MemoryReport:
         """Returns a peer's report, corrected by the sizes of the local replicas that it shares.

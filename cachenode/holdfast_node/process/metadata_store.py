@@ -33,8 +33,8 @@ class MetadataStore:
             self._save_level(metadata)
             self._save_metadata(metadata)
             self._save_known_addresses(addresses)
-        except OSError as problem:
-            log.warning("node.news_not_kept: %s", problem)
+        except OSError as error:
+            log.warning("node.news_not_kept: %s", error)
 
     def _save_level(self, metadata: ClusterMetadata) -> None:
         directory = self._directory

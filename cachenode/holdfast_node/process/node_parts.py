@@ -553,9 +553,9 @@ class NodeParts:
         self._stack.push_async_callback(self._transport.close)
         try:
             await self._transport.listen(*split_address("address", address))
-        except OSError as problem:
+        except OSError as error:
             raise PortInUseError(
-                f"cannot listen on {address} for other nodes: {problem}. The default of `peer_port` is the"
+                f"cannot listen on {address} for other nodes: {error}. The default of `peer_port` is the"
                 f" gRPC port + {limits.PEER_PORT_ABOVE}"
             ) from None
 

@@ -440,9 +440,9 @@ class NodeStats:
             figures["disk_needed_bytes"], figures["disk_limit_bytes"] = disk.needed_bytes, disk.limit_bytes
         if self._tls is not None:
             figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
-            figures["tls_reload_failed"] = float(bool(self._tls.reload_problem))
+            figures["tls_reload_failed"] = float(bool(self._tls.reload_error))
         if self._gate.audit is not None:
-            figures["audit_failing"] = float(bool(self._gate.audit.problem))
+            figures["audit_failing"] = float(bool(self._gate.audit.write_error))
             figures["audit_dropped_records"] = self._gate.audit.dropped
         return figures
 

@@ -193,13 +193,13 @@ def _refusing(config: Config) -> Iterator[None]:
     """Converts the expected errors of a start to StartRefusedError."""
     try:
         yield
-    except _REFUSALS as problem:
-        raise StartRefusedError(str(problem)) from problem
-    except _LOST_DATA as problem:
-        raise StartRefusedError(f"{problem}. {ways_out(config.data_dir)}") from problem
-    except OSError as problem:
-        why = explain(problem, str(config.data_dir))
-        raise StartRefusedError(f"the node cannot start: {why}") from problem
+    except _REFUSALS as error:
+        raise StartRefusedError(str(error)) from error
+    except _LOST_DATA as error:
+        raise StartRefusedError(f"{error}. {ways_out(config.data_dir)}") from error
+    except OSError as error:
+        why = explain(error, str(config.data_dir))
+        raise StartRefusedError(f"the node cannot start: {why}") from error
 
 
 async def _started(
@@ -271,8 +271,8 @@ async def _open_directory(
     config = replace(config, restore=restore, founds_with_rights=directory.founding.with_rights)
 
     @stack.push
-    def undo_refused_start(_kind: object, problem: BaseException | None, _trace: object) -> None:
-        if problem is not None and isinstance(problem.__cause__, ClusterExistsError):
+    def undo_refused_start(_kind: object, error: BaseException | None, _trace: object) -> None:
+        if error is not None and isinstance(error.__cause__, ClusterExistsError):
             with _refusing(config):
                 directory.undo_creation()
 
@@ -310,8 +310,8 @@ async def _is_first(work: Coroutine[Any, Any, None], event: asyncio.Event) -> bo
     return True
 
 
-def _end_process(problem: BaseException) -> None:
+def _end_process(error: BaseException) -> None:
     """Ends the process immediately, because its next messages might depend on data that is not on disk."""
-    log.critical("node.disk_failed: %s", explain(problem) if isinstance(problem, OSError) else problem)
+    log.critical("node.disk_failed: %s", explain(error) if isinstance(error, OSError) else error)
     logging.shutdown()
     os._exit(EXIT_DISK_FAILED)

@@ -140,8 +140,8 @@ def _notify(address: str, message: str) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
             channel.settimeout(SEND_S)
             channel.sendto(message.encode(errors="replace"), address)
-    except OSError as problem:
-        log.warning("host.notify_failed: cannot send %r to NOTIFY_SOCKET %r: %s", message, address, problem)
+    except OSError as error:
+        log.warning("host.notify_failed: cannot send %r to NOTIFY_SOCKET %r: %s", message, address, error)
 
 
 def reporter(process: int | None) -> Reporter:

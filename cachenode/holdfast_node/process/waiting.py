@@ -220,10 +220,10 @@ class _Waiting:
         """Returns why a seed does not answer as a cluster member, or '' if it does, even with a refusal."""
         try:
             await self._channels.ask(seed, pb.GetMapRequest(), ANSWER_S, metadata=())
-        except HoldfastError as problem:
-            if problem.field == "seeds":
+        except HoldfastError as exc:
+            if exc.field == "seeds":
                 return "waits too"
-            if problem.reason in SILENCE:
+            if exc.reason in SILENCE:
                 return await self._channels.diagnose(seed) or "does not answer"
         return ""
 
@@ -260,8 +260,8 @@ class _Waiting:
             return self._method
         return Method(path[:200].decode(errors="replace"), None, None, takes_stream=True, gives_stream=True)
 
-    def status_of(self, problem: HoldfastError, code: Code | None = None) -> StatusError:
-        return errors.status_of(problem, code)
+    def status_of(self, exc: HoldfastError, code: Code | None = None) -> StatusError:
+        return errors.status_of(exc, code)
 
     def start(self, method: Method, data: bytes, call: Call) -> None:
         if method.serve is None:
@@ -275,8 +275,8 @@ class _Waiting:
         try:
             answer = await method.serve(convert.parsed(method.request, data), call)
             call.finish(answer.SerializeToString())
-        except HoldfastError as problem:
-            call.finish(errors.status_of(problem))
+        except HoldfastError as exc:
+            call.finish(errors.status_of(exc))
 
     async def _confirm(self, request: Any, _call: Call) -> pb.JoinClusterResponse:
         """Tells the placement leader whether it has reached the node that asks to join."""
@@ -326,13 +326,13 @@ class _Waiting:
         question = pb.InitClusterRequest(dry_run=True, restore=restore)
         try:
             found = await self._channels.ask(seed, question, ANSWER_S, metadata=())
-        except HoldfastError as problem:
-            if problem.reason in SILENCE:
-                why = await self._channels.diagnose(seed) or problem.message
+        except HoldfastError as exc:
+            if exc.reason in SILENCE:
+                why = await self._channels.diagnose(seed) or exc.message
                 raise error(Reason.STOPPED, f"{self._config.advertise} cannot reach {seed}: {why}") from None
-            if problem.reason is Reason.INVALID:  # it names the host; the command would retry the error below
+            if exc.reason is Reason.INVALID:  # it names the host; the command would retry the error below
                 raise
-            raise error(Reason.CONDITION_FAILED, f"{seed} is not empty: {problem.message}") from None
+            raise error(Reason.CONDITION_FAILED, f"{seed} is not empty: {exc.message}") from None
         own = self._own
         if (found.cluster_id, list(found.seeds), found.address) != (own.cluster_id, list(own.seeds), seed):
             raise error(

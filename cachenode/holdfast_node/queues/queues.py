@@ -118,10 +118,10 @@ class Queues:
         operation.take.places.start, operation.take.places.end = span
         try:
             answer = await self._take_with_lease(namespace, operation, call)
-        except HoldfastError as problem:
-            if problem.field != READER:
+        except HoldfastError as exc:
+            if exc.field != READER:
                 raise
-            raise error(Reason.BUSY, problem.message, field=READER, retry_after_ms=HELD_RETRY_MS) from None
+            raise error(Reason.BUSY, exc.message, field=READER, retry_after_ms=HELD_RETRY_MS) from None
         # A linearizable read has all that was acknowledged before it began, but its stamp is from when it
         # ended.
         complete_ms = max(0, answer.origin.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
@@ -136,8 +136,8 @@ class Queues:
         while True:
             try:
                 return await self._ask(namespace, operation, take.consumer, call)
-            except HoldfastError as problem:
-                if problem.field != NEEDS_LEASE.field:
+            except HoldfastError as exc:
+                if exc.field != NEEDS_LEASE.field:
                     raise
             if entry := self._context.routing.map.at(namespace, take.places.start):  # it may have been split
                 take.places.end = entry.range.intersect(KeyRange(take.places.start, take.places.end)).end
@@ -165,10 +165,10 @@ class Queues:
             operation.confirm.refusals.extend(refusals[place] for place in refused[:OPERATION_REFUSALS_MAX])
             try:
                 result = (await self._ask(namespace, operation, page.consumer, call)).result
-            except HoldfastError as problem:
-                if problem.reason is not Reason.CROSS_SHARD or not problem.shards:
+            except HoldfastError as exc:
+                if exc.reason is not Reason.CROSS_SHARD or not exc.shards:
                     raise
-                part = rest.intersect(problem.shards[0].range)  # its shard was split
+                part = rest.intersect(exc.shards[0].range)  # its shard was split
                 continue
             confirmed += result.deleted
             if not result.more and part.end == rest.end:
@@ -230,12 +230,12 @@ class Queues:
             await self.consumer(namespace, call, number=consumer.id)
             async for _ in self.pages(namespace, take, call):
                 pass
-        except HoldfastError as problem:
+        except HoldfastError as exc:
             message = (
                 f"consumer {consumer.name} exists, but some shards may not keep its changes yet: retry the"
-                f" call ({problem.message})"
+                f" call ({exc.message})"
             )
-            raise error(problem.reason, message, outcome=Outcome.UNKNOWN) from None
+            raise error(exc.reason, message, outcome=Outcome.UNKNOWN) from None
 
 
 def abandon(tasks: list[asyncio.Task[Any]]) -> None:

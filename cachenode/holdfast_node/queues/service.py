@@ -23,7 +23,7 @@ from holdfast.v1 import cache_pb2
 from holdfast.v1 import changes_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.bounds import key_problem
+from holdfast_node.cache.bounds import key_error
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.queues.queues import Queues
 from holdfast_node.queues.waits import QueueWaits
@@ -266,7 +266,7 @@ class ChangesService:
 
     def _place(self, namespace: str, field: str, key: bytes) -> bytes:
         if not 0 < len(key) <= limits.KEY_BYTES_MAX:
-            raise messages.refusal_of(key_problem(field, key))
+            raise messages.refusal_of(key_error(field, key))
         units = self._context.routing.hashed_by(namespace)
         return key if units is None else units.placed(key)
 

@@ -158,11 +158,11 @@ class QueueWaits:
                     return
                 else:
                     raise error(Reason.NO_QUORUM, f"no replica of shard {entry.group} answers")
-            except HoldfastError as problem:
-                if not may_pass(problem.reason) or (call.is_forwarded and self._local(entry) is None):
+            except HoldfastError as exc:
+                if not may_pass(exc.reason) or (call.is_forwarded and self._local(entry) is None):
                     raise
-                if problem.reason is not Reason.DEADLINE or context.now() < call.deadline:
-                    late = problem.with_traceback(None)
+                if exc.reason is not Reason.DEADLINE or context.now() < call.deadline:
+                    late = exc.with_traceback(None)
                 await asyncio.sleep(min(PAUSE_S, max(0.0, call.deadline - context.now())))
         raise late
 

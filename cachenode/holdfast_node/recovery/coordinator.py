@@ -106,13 +106,13 @@ class Coordinator:
         timeout_s = LINKED_S if self._core.driver.is_connected(node) else UNLINKED_S
         try:
             survey = await self._send(address, Step(), timeout_s)
-        except HoldfastError as problem:
+        except HoldfastError as exc:
             if node in self._survivor.latest().lost or not await self._lives(address):
                 return None
-            is_old = isinstance(problem, MethodNotSupportedError)
+            is_old = isinstance(exc, MethodNotSupportedError)
             advice = "Upgrade it" if is_old else "Use it as the endpoint, repair it"
             raise _refusal(
-                f"node {node} at {address} cannot take part: {problem.message}. {advice}, or stop it"
+                f"node {node} at {address} cannot take part: {exc.message}. {advice}, or stop it"
             ) from None
         directory = self._directory
         if met := directory.incarnation_of(node):
@@ -143,9 +143,9 @@ class Coordinator:
             log.warning("recovery.begun plan=%s lost=%s", plan, sorted(outcome.lost))
             try:
                 return await self._carry_out(attempt, first)
-            except HoldfastError as problem:
+            except HoldfastError as exc:
                 message = (
-                    f"the recovery has stopped halfway: {problem.message}. Nothing more is lost by that."
+                    f"the recovery has stopped halfway: {exc.message}. Nothing more is lost by that."
                     " Remove the cause, and run `holdfast recover plan` to continue"
                 )
                 raise error(Reason.STOPPED, message, outcome=CallOutcome.UNKNOWN) from None
@@ -268,7 +268,7 @@ def _refusal(message: str, field: str = "") -> HoldfastError:
 async def _named(node: int, work: Awaitable[T]) -> T:
     try:
         return await work
-    except HoldfastError as problem:
-        raise _refusal(f"node {node}: {problem.message}") from None
-    except OSError as problem:
-        raise _refusal(f"node {node}: {explain(problem)}") from None
+    except HoldfastError as exc:
+        raise _refusal(f"node {node}: {exc.message}") from None
+    except OSError as exc:
+        raise _refusal(f"node {node}: {explain(exc)}") from None

@@ -155,8 +155,8 @@ class Survivor:
         """Stores that the cluster was recovered without this node, which then never starts again."""
         try:
             self._store(pb.RecoveryAttempt(incarnation=incarnation, lost=[self.node]))
-        except OSError as problem:  # the node will exit at each contact instead
-            log.warning("recovery.not_stored: %s", problem)
+        except OSError as exc:  # the node will exit at each contact instead
+            log.warning("recovery.not_stored: %s", exc)
         return GivenUpError(self._directory)
 
     def resume(self) -> None:
@@ -334,8 +334,8 @@ class Survivor:
         finished.MergeFrom(self._attempt)
         try:
             self._store(finished)
-        except OSError as problem:  # the next metadata, or a restart, tries again
-            log.warning("recovery.not_finished: %s", problem)
+        except OSError as exc:  # the next metadata, or a restart, tries again
+            log.warning("recovery.not_finished: %s", exc)
             return
         self._core.agent.obeys = True
         self._retire_closed()
@@ -361,8 +361,8 @@ class Survivor:
     async def _on_file_thread(self, job: Callable[[], object]) -> None:
         ends: asyncio.Queue[BaseException | None] = asyncio.Queue()
         self._driver.files(job, ends.put_nowait)
-        if problem := await ends.get():
-            raise problem
+        if error := await ends.get():
+            raise error
 
 
 def facts_of(replica: LocalReplica, driver: Driver) -> pb.SurvivingReplica:
@@ -384,8 +384,8 @@ def facts_of(replica: LocalReplica, driver: Driver) -> pb.SurvivingReplica:
             facts.chunks.extend(state.freeze().chunks() if state.epoch else ())
             return facts
         entries = [decode_entry(data) for _, _, data in rest if data[0] in (SEAL, SET_POLICY)]
-    except UnknownEntryError as problem:
-        facts.stopped = f"its log has an entry that cannot be applied: {problem}"
+    except UnknownEntryError as exc:
+        facts.stopped = f"its log has an entry that cannot be applied: {exc}"
         return facts
     assert isinstance(replica, Shard), "a replica is of a shard or of the placement group"
     sealed, seals = replica.state.sealed, [entry.seal for entry in entries]

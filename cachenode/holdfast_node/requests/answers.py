@@ -281,15 +281,15 @@ class Answers(Generic[R]):
             return False
         return bool(caller.usable(namespace).permit_all(reply.ops, self._context.key_offset(namespace)))
 
-    def _add_refusal(self, response: Response[R], reply: Reply, problem: HoldfastError) -> None:
+    def _add_refusal(self, response: Response[R], reply: Reply, exc: HoldfastError) -> None:
         """Answers all remaining operations of the reply with the error."""
         node, shard, ops = self._context.node, reply.shard, reply.ops[reply.at :]
         reply.at = len(reply.ops)
         origin = Origin(node) if shard is None else Origin(node, shard.leader or 0, shard.stamp_ms())
-        response.chunks.append((reply, ops, [problem] * len(ops), origin))
-        response.size_bytes += len(ops) * (RESULT_BYTES + messages.error_message(problem).ByteSize())
-        self._count_error(problem.reason, rows := row_count(ops))
-        self._count_refusal(reply, problem.reason, problem.field, rows)
+        response.chunks.append((reply, ops, [exc] * len(ops), origin))
+        response.size_bytes += len(ops) * (RESULT_BYTES + messages.error_message(exc).ByteSize())
+        self._count_error(exc.reason, rows := row_count(ops))
+        self._count_refusal(reply, exc.reason, exc.field, rows)
 
     # ---- statistics -----------------------------------------------------------------
 

@@ -80,20 +80,20 @@ class Batch:
         if self._decoded_token is None:
             try:
                 self._decoded_token = messages.token_of(self.token, context.cluster_id, context.incarnation)
-            except HoldfastError as problem:
+            except HoldfastError as error:
                 # These would keep the parsed token alive in a cycle.
-                problem.__traceback__ = problem.__context__ = None
-                self._decoded_token = problem
+                error.__traceback__ = error.__context__ = None
+                self._decoded_token = error
         return self._decoded_token
 
-    def refuse(self, ops: Sequence[Op], problem: HoldfastError) -> None:
+    def refuse(self, ops: Sequence[Op], error: HoldfastError) -> None:
         """Replies with an error to operations that have reached no shard."""
         if ops:
-            self.reply(Settled(self, None, ops, problem))
+            self.reply(Settled(self, None, ops, error))
 
-    def refuse_sequences(self, sequences: Iterable[int], problem: HoldfastError) -> None:
+    def refuse_sequences(self, sequences: Iterable[int], error: HoldfastError) -> None:
         """Replies with an error to operations that were not decoded, given their sequence numbers."""
-        self.refuse([Op(sequence, 0, b"") for sequence in sequences], problem)
+        self.refuse([Op(sequence, 0, b"") for sequence in sequences], error)
 
 
 class Settled(Struct, eq=False):

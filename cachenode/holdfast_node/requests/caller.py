@@ -263,14 +263,14 @@ class Caller:
                 if self._credentials.holder.is_shut_out:
                     raise self.refused_certificate({"act": act})
                 # Its connection is about to be closed. The next one may have a renewed certificate.
-                raise error(Reason.STOPPED, found.problem)
+                raise error(Reason.STOPPED, found.error_message)
             is_by_certificate = not (self.claim.token_id or self.is_node)
-            if is_by_certificate and found.name == ANONYMOUS and self._credentials.holder.problem:
+            if is_by_certificate and found.name == ANONYMOUS and self._credentials.holder.error_message:
                 raise self.refused_certificate({"act": act})
             if self._gate.awaits_restore and self._gate.restore.founder_only:
                 # The restore may still bring the caller's user.
                 raise self._refused(Reason.STOPPED, _BEFORE_RESTORE, {"act": act})
-            raise self._refused(Reason.UNAUTHENTICATED, found.problem, {"act": act})
+            raise self._refused(Reason.UNAUTHENTICATED, found.error_message, {"act": act})
         if found.name == JOINING and self._gate.enabled and act not in _BEFORE_JOINING:
             raise self.refused_certificate({"act": act})
         return found.grants
@@ -286,7 +286,7 @@ class Caller:
 
         The refusal is audited, unless the caller has a node's secret.
         """
-        message = f"the certificate {self._credentials.holder.problem}"
+        message = f"the certificate {self._credentials.holder.error_message}"
         if self.has_node_secret:  # this node may not know a new member yet
             return error(Reason.STOPPED, f"the calling node is refused: {message}")
         return self._refused(Reason.UNAUTHENTICATED, message, fields)

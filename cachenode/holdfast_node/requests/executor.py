@@ -93,8 +93,8 @@ class Executor:
         reads: defaultdict[ReadGroup, list[Op]] = defaultdict(list)
         shards = self._context.routing.locate_each(batch.namespace, ops)
         for encoded, op, shard in zip(data, ops, shards, strict=True):
-            if op.range is not None and (problem := self._range_refusal(batch, op, shard)):
-                batch.refuse((op,), problem)
+            if op.range is not None and (range_error := self._range_refusal(batch, op, shard)):
+                batch.refuse((op,), range_error)
             elif not isinstance(shard, Shard):
                 batch.refuse((op,), shard)
             elif op.level:  # Only reads have a level.
@@ -229,8 +229,8 @@ class Executor:
             skip = self._context.key_offset(batch.namespace)
             try:
                 done, author = batch.caller.writing(batch.namespace, ops, skip, done)
-            except HoldfastError as problem:
-                done(problem, shard.group.applied_index)
+            except HoldfastError as exc:
+                done(exc, shard.group.applied_index)
                 return None
         write = shard.write(batch.session, batch.answered_below, part.data, ops, batch.deadline, done, author)
         return write

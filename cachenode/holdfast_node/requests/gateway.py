@@ -231,8 +231,8 @@ class Gateway:
                     raise error(Reason.DEADLINE, "the caller has gone")
                 elif request.units is not units and request.units != units:  # the namespace was created again
                     request.decode(request.op.sequence, units)
-            except HoldfastError as problem:
-                self._refuse(request, problem)
+            except HoldfastError as exc:
+                self._refuse(request, exc)
         requests = self._arrivals.permitted(requests)
         located = context.routing.locate_each(namespace, [request.op for request in requests])
         by_address: defaultdict[str, list[Request]] = defaultdict(list)
@@ -240,8 +240,8 @@ class Gateway:
         for request, location in zip(requests, located, strict=True):
             try:
                 by_address[self._route(request, location, leaders)].append(request)
-            except HoldfastError as problem:
-                self._refuse(request, problem)
+            except HoldfastError as exc:
+                self._refuse(request, exc)
         for address, routed in by_address.items():
             self._join(routed, address)
 

@@ -41,28 +41,28 @@ def invalid(field: str, message: str) -> HoldfastError:
     return error(Reason.INVALID, f"{field} {message}".lstrip(), field=field)
 
 
-def refusal_of(problem: DecodeError) -> HoldfastError:
+def refusal_of(exc: DecodeError) -> HoldfastError:
     """Returns the error for an operation that the decoder has refused."""
-    return error(problem.reason, f"{problem.field} {problem.message}".lstrip(), field=problem.field)
+    return error(exc.reason, f"{exc.field} {exc.message}".lstrip(), field=exc.field)
 
 
 # ---- errors -----------------------------------------------------------------------
 
 
-def error_message(problem: HoldfastError) -> types.Error:
+def error_message(exc: HoldfastError) -> types.Error:
     """Converts an error to its protobuf message."""
     return types.Error(
-        reason=types.Reason.ValueType(problem.reason),
-        outcome=types.Outcome.ValueType(problem.outcome or 0),
-        message=problem.message,
-        field=problem.field,
-        retry_after_ms=problem.retry_after_ms,
-        leader=problem.leader,
-        shards=[shard_message(shard) for shard in problem.shards],
-        applied_index=problem.applied_index,
-        shards_omitted=problem.shards_omitted,
-        oldest_revision=problem.oldest_revision,
-        revision=problem.revision,
+        reason=types.Reason.ValueType(exc.reason),
+        outcome=types.Outcome.ValueType(exc.outcome or 0),
+        message=exc.message,
+        field=exc.field,
+        retry_after_ms=exc.retry_after_ms,
+        leader=exc.leader,
+        shards=[shard_message(shard) for shard in exc.shards],
+        applied_index=exc.applied_index,
+        shards_omitted=exc.shards_omitted,
+        oldest_revision=exc.oldest_revision,
+        revision=exc.revision,
     )
 
 
@@ -108,8 +108,8 @@ def token_of(data: bytes, cluster_id: str, incarnation: int = 0) -> Token:
         raise _bad_token(f"it has {len(found.entries)} entries, at most {limits.TOKEN_ENTRIES_MAX}")
     try:
         return Token(cluster_id, [TokenEntry(e.start, e.end, e.group, e.index) for e in found.entries])
-    except BadTokenError as problem:
-        raise _bad_token(str(problem)) from None
+    except BadTokenError as exc:
+        raise _bad_token(str(exc)) from None
 
 
 def check_token_size(data: bytes) -> None:

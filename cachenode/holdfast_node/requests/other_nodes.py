@@ -63,9 +63,9 @@ def ask_nodes(
                 answer = await forwarder.ask(address, request, timeout_s)
             else:
                 answer = await forwarder.forward(address, request, timeout_s, caller=caller.forwarded())
-        except HoldfastError as problem:
+        except HoldfastError as error:
             is_down = tries_unconnected and not context.is_connected(node)
-            return NodeReply(node, problem=None if is_down else problem.with_traceback(None))
+            return NodeReply(node, problem=None if is_down else error.with_traceback(None))
         return NodeReply(node, answer, at=context.now())
 
     return asyncio.gather(*map(ask, nodes))

@@ -99,7 +99,7 @@ class QueuedBatch(Work, Generic[Item]):
         (items, ops), self._taken = self._taken, ([], [])
         self._source.start_piece(items, ops, piece)
 
-    def refuse(self, problem: HoldfastError) -> int:
+    def refuse(self, exc: HoldfastError) -> int:
         """Refuses the next items, and returns the cost of doing so.
 
         Unary calls are refused one at a time, so that each gets its own retry time.
@@ -117,7 +117,7 @@ class QueuedBatch(Work, Generic[Item]):
             ops.append(op)
             rows = len(op.many.keys) if isinstance(op, Op) and op.many else 1
             cost += rows + size_bytes / (4 * KEY_COST_BYTES)  # its bytes are only copied
-        self._source.refuse_piece(items, ops, problem)
+        self._source.refuse_piece(items, ops, exc)
         return REFUSAL_COST + int(cost) if self.unary is None else CALL_COST
 
 

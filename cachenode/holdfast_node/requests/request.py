@@ -75,8 +75,8 @@ def _for_gets(namespace: str, options: bytes, is_row: bool) -> Asked:
     get = pb.Get.FromString(options)
     try:
         template: Op | DecodeError = get_template(get)
-    except DecodeError as problem:  # the gateway reports it, after it has checked the caller
-        template = problem.with_traceback(None)
+    except DecodeError as error:  # the gateway reports it, after it has checked the caller
+        template = error.with_traceback(None)
     return Asked(namespace, pb.Operation(get=get), is_row=is_row, template=template)
 
 
@@ -177,8 +177,8 @@ class Request(Struct, eq=False):
                 raise messages.refusal_of(template)
             try:
                 self.op = get_of(sequence, self.key, template, units)
-            except DecodeError as problem:
-                raise messages.refusal_of(problem) from None
+            except DecodeError as error:
+                raise messages.refusal_of(error) from None
             return
         if not asked.encoded:
             asked.operation.sequence = sequence

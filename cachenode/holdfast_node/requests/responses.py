@@ -67,8 +67,8 @@ def update_result(sequence: int, response: bytes) -> bytes:
 
 
 @lru_cache(1)  # one error often refuses a whole frame
-def _error_field(problem: HoldfastError) -> bytes:
-    return pb.Result(error=messages.error_message(problem)).SerializeToString()
+def _error_field(error: HoldfastError) -> bytes:
+    return pb.Result(error=messages.error_message(error)).SerializeToString()
 
 
 # ---- streams ----

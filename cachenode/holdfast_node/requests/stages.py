@@ -49,8 +49,8 @@ class Stages:
                 for act in acts:
                     try:
                         act()
-                    except Exception as problem:  # noqa: BLE001 - as the loop does for a callback
-                        self._loop.call_exception_handler({"message": f"{act} failed", "exception": problem})
+                    except Exception as error:  # noqa: BLE001 - as the loop does for a callback
+                        self._loop.call_exception_handler({"message": f"{act} failed", "exception": error})
         self._is_due = any(waiting)
         if self._is_due:
             self._loop.call_soon(self._run)

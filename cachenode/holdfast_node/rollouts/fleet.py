@@ -110,10 +110,10 @@ class Fleet:
         """
         try:
             return await self._judgment(document, must_prove=must_prove)
-        except InvalidError as problem:
-            return Judgment(Outcome.REFUSED, problem.message)
-        except HoldfastError as problem:
-            if problem.reason is not Reason.WRONG_TYPE:
+        except InvalidError as error:
+            return Judgment(Outcome.REFUSED, error.message)
+        except HoldfastError as error:
+            if error.reason is not Reason.WRONG_TYPE:
                 raise
             return None
 
@@ -214,8 +214,8 @@ class Fleet:
 
         try:
             document = await edited(self._store, device, edit)
-        except HoldfastError as problem:
-            if problem.reason is not Reason.WRONG_TYPE:
+        except HoldfastError as error:
+            if error.reason is not Reason.WRONG_TYPE:
                 raise
             return None
         return document if document.key_revision else None

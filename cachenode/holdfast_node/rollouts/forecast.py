@@ -59,11 +59,11 @@ async def _outcome(fleet: Fleet, rivals: list[Change], document: Document) -> Ou
             raise overlap_error(rival.name, fleet.change.shared_path(rival.values) or (), document.device)
     try:
         return (await fleet.prospect(document)).outcome
-    except InvalidError as problem:
-        if problem.field == "overlap":
+    except InvalidError as exc:
+        if exc.field == "overlap":
             raise
-        message = f"{problem.message} (for device {document.device!r}, and perhaps others)"
-        raise error(Reason.INVALID, message, field=problem.field) from None
+        message = f"{exc.message} (for device {document.device!r}, and perhaps others)"
+        raise error(Reason.INVALID, message, field=exc.field) from None
 
 
 def _contains_or_is_within(one: pb.RolloutPlan, other: pb.RolloutPlan) -> bool:

@@ -222,8 +222,8 @@ class Records:
     async def _read(self, part: str, name: str) -> tuple[bytes, int]:
         try:
             return await self._jobs.read(self._key(part, name))
-        except HoldfastError as problem:
-            if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+        except HoldfastError as error:
+            if error.reason is not Reason.UNKNOWN_NAMESPACE:
                 raise
             return b"", 0
 

@@ -105,10 +105,10 @@ class RolloutsService:
             try:
                 named = placement_pb2.Namespace(name=JOBS_NAMESPACE)
                 await self._create_namespace(placement_pb2.CreateNamespaceRequest(namespace=named), call)
-            except InvalidError as problem:
+            except InvalidError as exc:
                 # The name is refused if it exists, or if the limit on namespaces is reached.
                 others = self._core.namespaces.keys() - {JOBS_NAMESPACE}
-                if problem.field != "namespace.name" or len(others) >= NAMESPACES_MAX:
+                if exc.field != "namespace.name" or len(others) >= NAMESPACES_MAX:
                     raise
         while (space := self._core.namespaces.get(JOBS_NAMESPACE)) is None:
             if self._context.now() > call.deadline:

@@ -18,6 +18,6 @@ async def result_of(ask: Callable[[Callable[[Any], None]], None]) -> Any:
 
 async def caught_up(shard: Shard) -> None:
     """Waits until a replica has every write that was acknowledged before. Raises HoldfastError."""
-    problem = await result_of(shard.prove) or shard.moved
-    if problem is not None:
-        raise problem
+    failure = await result_of(shard.prove) or shard.moved
+    if failure is not None:
+        raise failure

@@ -41,13 +41,13 @@ def parsed(kind: Any, data: bytes) -> Any:
             is_restore = kind.DESCRIPTOR.file is backup_pb2.DESCRIPTOR
             return parse(kind, data, limits.RESTORE_FIELDS_MAX if is_restore else limits.REQUEST_FIELDS_MAX)
         return kind.FromString(data)
-    except WireError as problem:
-        raise _unparsed(problem, f"a request of this method: {problem}") from None
+    except WireError as error:
+        raise _unparsed(error, f"a request of this method: {error}") from None
 
 
-def _unparsed(problem: WireError, expected: str) -> HoldfastError:
-    if isinstance(problem, TooManyFieldsError):
-        return invalid("", f"a request {problem}: divide it into several")
+def _unparsed(error: WireError, expected: str) -> HoldfastError:
+    if isinstance(error, TooManyFieldsError):
+        return invalid("", f"a request {error}: divide it into several")
     return invalid("", f"the bytes are not {expected}")
 
 
@@ -86,11 +86,11 @@ def frame_of(data: bytes) -> private.RawStreamRequest:
         if len(data) > limits.UNCOUNTED_FIELDS_BYTES:
             return parse(private.RawStreamRequest, data)
         return private.RawStreamRequest.FromString(data)
-    except WireError as problem:
-        raise _unparsed(problem, "a holdfast.v1.StreamRequest") from None
+    except WireError as error:
+        raise _unparsed(error, "a holdfast.v1.StreamRequest") from None
 
 
-def frame_problem(size_bytes: int, frame: private.RawStreamRequest) -> HoldfastError | None:
+def frame_error(size_bytes: int, frame: private.RawStreamRequest) -> HoldfastError | None:
     """Returns an error if the frame exceeds a limit, or else None."""
     if size_bytes > limits.FRAME_BYTES_MAX:
         return invalid("", f"a frame may have {limits.FRAME_BYTES_MAX} bytes, this one has {size_bytes}")
@@ -129,8 +129,8 @@ def watch_request_of(data: bytes) -> pb.WatchRequest:
     """Parses a request of a watch stream. Raises INVALID."""
     try:
         return parse(pb.WatchRequest, data)
-    except WireError as problem:
-        raise _unparsed(problem, "a holdfast.v1.WatchRequest") from None
+    except WireError as error:
+        raise _unparsed(error, "a holdfast.v1.WatchRequest") from None
 
 
 def watch_range(start: pb.WatchStart, units: Units | None = None) -> tuple[KeyRange, KeyRange | None]:
@@ -143,9 +143,9 @@ def watch_range(start: pb.WatchStart, units: Units | None = None) -> tuple[KeyRa
     say_places(scan, units)
     try:
         found = decode_operation(scan.SerializeToString(), units)
-    except DecodeError as problem:
-        field = problem.field.replace("scan.", "start.", 1)
-        raise refusal_of(DecodeError(field, problem.message, problem.reason)) from None
+    except DecodeError as error:
+        field = error.field.replace("scan.", "start.", 1)
+        raise refusal_of(DecodeError(field, error.message, error.reason)) from None
     assert found.range is not None, "a scan has a range"
     return found.range, found.among
 

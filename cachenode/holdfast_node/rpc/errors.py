@@ -64,28 +64,28 @@ _CODES: dict[Reason, Code] = {
 }
 
 
-def code_of(problem: HoldfastError) -> Code:
+def code_of(exc: HoldfastError) -> Code:
     """Returns the gRPC status code for an error."""
-    code = _CODES[problem.reason]
-    if problem.outcome is Outcome.UNKNOWN and code is Code.UNAVAILABLE:
+    code = _CODES[exc.reason]
+    if exc.outcome is Outcome.UNKNOWN and code is Code.UNAVAILABLE:
         return Code.UNKNOWN
     return code
 
 
-def status_of(problem: HoldfastError, code: Code | None = None, *, may_repeat: bool = True) -> StatusError:
+def status_of(exc: HoldfastError, code: Code | None = None, *, may_repeat: bool = True) -> StatusError:
     """Returns the status that ends a call with this error.
 
     `code` overrides the error's own status code. If `may_repeat` is False, the status tells retry policies
     not to send the call again.
     """
-    status, message = code or code_of(problem), _cut(str(problem))
-    trailers = _trailers(problem, status, message)
-    may_repeat = may_repeat and not retry.is_unstored(problem)  # its value would be just as old later
-    if status in _RETRIED and not (may_repeat and (problem.retry_after_ms or retry.may_pass(problem.reason))):
+    status, message = code or code_of(exc), _cut(str(exc))
+    trailers = _trailers(exc, status, message)
+    may_repeat = may_repeat and not retry.is_unstored(exc)  # its value would be just as old later
+    if status in _RETRIED and not (may_repeat and (exc.retry_after_ms or retry.may_pass(exc.reason))):
         trailers += ((PUSHBACK_KEY, "-1"),)
-    elif problem.retry_after_ms:
-        trailers += ((PUSHBACK_KEY, str(problem.retry_after_ms)),)
-    return StatusError(status, message, trailers, problem.reason)
+    elif exc.retry_after_ms:
+        trailers += ((PUSHBACK_KEY, str(exc.retry_after_ms)),)
+    return StatusError(status, message, trailers, exc.reason)
 
 
 def unimplemented(path: str) -> StatusError:
@@ -97,22 +97,22 @@ def unimplemented(path: str) -> StatusError:
     return status_of(error(Reason.INVALID, message, field="method"), Code.UNIMPLEMENTED)
 
 
-def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:
+def _trailers(exc: HoldfastError, code: int, message: str) -> Trailers:
     """Encodes the full error as trailing metadata, with as many map entries as fit."""
-    detail = AnyMessage(type_url=ERROR_TYPE_URL, value=fitting(problem, DETAIL_BYTES_MAX))
+    detail = AnyMessage(type_url=ERROR_TYPE_URL, value=fitting(exc, DETAIL_BYTES_MAX))
     details = private.RpcStatus(code=code, message=message, details=[detail])
-    is_late = problem.field == "sequence" and problem.reason is Reason.CONDITION_FAILED
+    is_late = exc.field == "sequence" and exc.reason is Reason.CONDITION_FAILED
     return (
-        (ERROR_KEY, fitting(problem, ERROR_BYTES_MAX)),
+        (ERROR_KEY, fitting(exc, ERROR_BYTES_MAX)),
         (DETAILS_KEY, details.SerializeToString()),
-        *([(RETRY_KEY, str(problem.retry_after_ms))] if problem.retry_after_ms else ()),
-        *([(SEQUENCE_KEY, str(problem.revision))] if is_late else ()),
+        *([(RETRY_KEY, str(exc.retry_after_ms))] if exc.retry_after_ms else ()),
+        *([(SEQUENCE_KEY, str(exc.revision))] if is_late else ()),
     )
 
 
-def fitting(problem: HoldfastError, bytes_max: int) -> bytes:
+def fitting(exc: HoldfastError, bytes_max: int) -> bytes:
     """Encodes the error with as many map entries as fit into `bytes_max`."""
-    message = messages.error_message(problem)
+    message = messages.error_message(exc)
     message.message, message.field = _cut(message.message), _cut(message.field)
     message.text_truncated = any(map(_is_cut, (message.message, message.field)))
     room = bytes_max - message.ByteSize()

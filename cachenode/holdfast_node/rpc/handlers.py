@@ -73,10 +73,10 @@ class Handlers:
             path[:200].decode(errors="replace"), None, None, takes_stream=True, gives_stream=True
         )
 
-    def status_of(self, problem: HoldfastError, code: Code | None = None) -> StatusError:
+    def status_of(self, exc: HoldfastError, code: Code | None = None) -> StatusError:
         """Counts a call that its port has refused, and returns the status for it."""
-        self._context.traffic.failed(problem.reason)
-        return errors.status_of(problem, code)
+        self._context.traffic.failed(exc.reason)
+        return errors.status_of(exc, code)
 
     def start(self, method: Method, data: bytes, call: Call) -> None:
         """Serves a call, and ends it with `Call.finish`.
@@ -92,9 +92,9 @@ class Handlers:
                     data = metadata.applied(call.metadata, self._names[method.path], method, data)
                 if call.paused_s and _may_write(method):
                     call.deduct_pauses()
-            except HoldfastError as problem:  # an earlier attempt may have had other metadata
+            except HoldfastError as exc:  # an earlier attempt may have had other metadata
                 is_in_doubt = call.is_repeated and method.refusal
-                self._finish(method, call, problem.under(Outcome.UNKNOWN) if is_in_doubt else problem)
+                self._finish(method, call, exc.under(Outcome.UNKNOWN) if is_in_doubt else exc)
                 return
         if method.is_quick and (self._is_formed or self._check_formed()) and not self._gate.is_in_doubt():
             self._start_quick(method, data, call)
@@ -138,16 +138,16 @@ class Handlers:
         done = partial(self._finish, method, call)
         try:
             method.serve(data if method.takes_bytes else convert.parsed(method.request, data), call, done)
-        except Exception as problem:  # noqa: BLE001 - `_finish` logs defects
-            done(problem)
+        except Exception as exc:  # noqa: BLE001 - `_finish` logs defects
+            done(exc)
 
     async def _start_when_formed(self, method: Method, data: bytes, call: Call) -> None:
         try:
             await self._context.formed()
-        except HoldfastError as problem:
+        except HoldfastError as exc:
             if method.refusal is None:
                 raise
-            raise method.refusal(convert.parsed(method.request, data), call, problem) from None
+            raise method.refusal(convert.parsed(method.request, data), call, exc) from None
         self._start_quick(method, data, call)
 
     def _needs_sure_rights(self, method: Method, call: Call) -> bool:
@@ -178,8 +178,8 @@ class Handlers:
             request = None if method.takes_stream else convert.parsed(method.request, data)
             response = await self._authorized(self._names[method.path], method, request, call)
             self._finish(method, call, None if response is None else response.SerializeToString())
-        except Exception as problem:  # noqa: BLE001 - `_finish` logs defects
-            self._finish(method, call, problem)
+        except Exception as exc:  # noqa: BLE001 - `_finish` logs defects
+            self._finish(method, call, exc)
         except asyncio.CancelledError:
             if call.is_over:
                 raise

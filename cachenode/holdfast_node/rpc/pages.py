@@ -19,6 +19,6 @@ def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None
     try:
         if caller.grants(path).may_monitor:
             return None
-    except HoldfastError as problem:
-        return text(401, str(problem))
+    except HoldfastError as error:
+        return text(401, str(error))
     return text(403, str(caller.denied(f"read {path}, which needs the role monitor", {"act": path})))

@@ -122,8 +122,8 @@ def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
     try:
         yield
         result = "OK"
-    except HoldfastError as problem:
-        result = problem.reason.name if problem.outcome is Outcome.REFUSED else result
+    except HoldfastError as error:
+        result = error.reason.name if error.outcome is Outcome.REFUSED else result
         raise
     finally:
         record({"act": method, "request": fields, "result": result})

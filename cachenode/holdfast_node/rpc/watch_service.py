@@ -237,10 +237,10 @@ class WatchStream:
                     self._prove(request.probe.id)
                 case _:
                     raise messages.invalid("act", "is required: start or cancel")
-        except HoldfastError as problem:
-            self._context.traffic.failed(problem.reason)
-            problem.__traceback__ = problem.__context__ = None  # they refer to the request
-            self._queue.append(_Unsent(None, number, WatchBatch([], 0, None, cancelled=problem)))
+        except HoldfastError as exc:
+            self._context.traffic.failed(exc.reason)
+            exc.__traceback__ = exc.__context__ = None  # they refer to the request
+            self._queue.append(_Unsent(None, number, WatchBatch([], 0, None, cancelled=exc)))
             self._wake.set()
 
     def _prove(self, probe: int) -> None:
@@ -329,9 +329,9 @@ class WatchStream:
             entry = watch.shard.entry
             try:
                 self._caller.check(entry.namespace, watch.scan, self._context.key_offset(entry.namespace))
-            except HoldfastError as problem:
+            except HoldfastError as exc:
                 self._forget(watch)
-                self._queue.append(_Unsent(None, watch.number, WatchBatch([], 0, None, cancelled=problem)))
+                self._queue.append(_Unsent(None, watch.number, WatchBatch([], 0, None, cancelled=exc)))
                 self._wake.set()
 
     def _forget(self, watch: _Watch) -> None:

@@ -67,16 +67,16 @@ def deadline_passed(what: str, outcome: Outcome = Outcome.REFUSED) -> HoldfastEr
     return error(Reason.DEADLINE, f"the deadline passed before {what}", outcome=outcome)
 
 
-def from_raft(problem: RaftError, entry: MapEntry, *, read: bool = False) -> HoldfastError:
+def from_raft(exc: RaftError, entry: MapEntry, *, read: bool = False) -> HoldfastError:
     """Translates a group's failure into the client's error."""
-    if isinstance(problem, NotLeader):
-        return not_leader(entry, problem.leader)
-    outcome = Outcome.UNKNOWN if isinstance(problem, Unknown) and not read else Outcome.REFUSED
+    if isinstance(exc, NotLeader):
+        return not_leader(entry, exc.leader)
+    outcome = Outcome.UNKNOWN if isinstance(exc, Unknown) and not read else Outcome.REFUSED
     return error(
-        _REASONS.get(type(problem), Reason.INTERNAL),
-        str(problem) or type(problem).__name__,
+        _REASONS.get(type(exc), Reason.INTERNAL),
+        str(exc) or type(exc).__name__,
         outcome=outcome,
-        retry_after_ms=problem.retry_after_ms if isinstance(problem, Busy) else 0,
+        retry_after_ms=exc.retry_after_ms if isinstance(exc, Busy) else 0,
     )
 
 

@@ -251,11 +251,11 @@ class Reads:
             self._ready(read)
 
     def _wait_for(self, index: int, read: Read, until: float, since: float | None = None) -> None:
-        def applied(problem: RaftError | None) -> None:
-            if problem is None:
+        def applied(exc: RaftError | None) -> None:
+            if exc is None:
                 self._wait_for_expiry(read, until, since)
             else:
-                self._fail(read, until, problem)
+                self._fail(read, until, exc)
 
         self._under_way.add(read)
         self._group.wait_applied(index, until, applied)
@@ -281,11 +281,11 @@ class Reads:
                 return
         self._ready(read)
 
-    def _fail(self, read: Read, until: float, problem: RaftError) -> None:
-        if isinstance(problem, DeadlinePassed) and until < read.deadline:  # the leader may still serve it
+    def _fail(self, read: Read, until: float, exc: RaftError) -> None:
+        if isinstance(exc, DeadlinePassed) and until < read.deadline:  # the leader may still serve it
             self.refuse(read, not_leader(self._shard.entry, self._group.leader))
         else:
-            self.refuse(read, from_raft(problem, self._shard.entry, read=True))
+            self.refuse(read, from_raft(exc, self._shard.entry, read=True))
 
     def _read_session(self, read: Read, token: Token) -> None:
         start, end = self._span
@@ -301,13 +301,13 @@ class Reads:
         self._under_way.add(read)
         patience = patience_until(self._clock.monotonic(), read.deadline)
 
-        def applied(problem: RaftError | None) -> None:
-            if problem is None:
+        def applied(exc: RaftError | None) -> None:
+            if exc is None:
                 self._ready(read)
-            elif isinstance(problem, DeadlinePassed):
+            elif isinstance(exc, DeadlinePassed):
                 self.refuse(read, self._lagging(needed))
             else:
-                self.refuse(read, from_raft(problem, self._shard.entry, read=True))
+                self.refuse(read, from_raft(exc, self._shard.entry, read=True))
 
         self._group.wait_applied(needed, patience, applied)
 
@@ -445,8 +445,8 @@ class Reads:
         key_offset = HASH_BYTES if units and units.hashed else 0
         try:
             return OpResult(page=self._shard.filter_page(op.feature, result.page, now_ms, key_offset))
-        except HoldfastError as problem:
-            return OpResult(Reason.INVALID, field=problem.field, message=problem.message)
+        except HoldfastError as exc:
+            return OpResult(Reason.INVALID, field=exc.field, message=exc.message)
 
     def decide_sampling(self) -> None:
         """Decides from the shard's fullness whether to sample reads until the next entry is applied."""

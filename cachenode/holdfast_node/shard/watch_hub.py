@@ -162,7 +162,7 @@ class WatchHub:
         self._all[watcher] = None
         self._marks.append((now + MARK_EVERY, watcher))
         if ahead is not None:
-            self._source.prove(lambda problem: self._proven(watcher, ahead, problem))
+            self._source.prove(lambda exc: self._proven(watcher, ahead, exc))
         elif watcher.snapshot is not None:
             self._prove_for_snapshot(watcher)
         else:
@@ -197,12 +197,12 @@ class WatchHub:
                 return False
         return revision > self._source.revision
 
-    def _proven(self, watcher: Watcher, point: tuple[int, int], problem: HoldfastError | None) -> None:
+    def _proven(self, watcher: Watcher, point: tuple[int, int], exc: HoldfastError | None) -> None:
         """Starts or ends a watch whose point was ahead, once the freshness proof has finished."""
         if watcher.closed:
             return
-        if problem is not None:
-            self._end(watcher, problem)
+        if exc is not None:
+            self._end(watcher, exc)
             return
         is_ahead = self._is_ahead(*point)
         if is_ahead or not self._position(watcher, point):
@@ -213,12 +213,12 @@ class WatchHub:
         self.resume(watcher)
 
     def _prove_for_snapshot(self, watcher: Watcher) -> None:
-        def begin(problem: HoldfastError | None) -> None:
+        def begin(exc: HoldfastError | None) -> None:
             watcher.queued = False
-            if problem is None or not watcher.needs_majority:
+            if exc is None or not watcher.needs_majority:
                 self.resume(watcher)
             elif not watcher.closed:
-                message = f"this replica cannot prove that its snapshot is current ({problem}): try another"
+                message = f"this replica cannot prove that its snapshot is current ({exc}): try another"
                 self._end(watcher, error(Reason.NO_QUORUM, message))
 
         watcher.queued = True  # so nothing else queues it

@@ -155,8 +155,8 @@ class Comparison:
             else:
                 address = self._core.addresses.address(node)
                 answer = await self._forwarder.ask(address, request, TIMEOUT_S)
-        except HoldfastError as problem:
-            log.debug("replica.not_compared node=%d: %s", node, problem)
+        except HoldfastError as error:
+            log.debug("replica.not_compared node=%d: %s", node, error)
         replicas = (*answer.replicas, *answer.placement) if answer.node == node else ()
         return [NodeReplica(node, replica) for replica in replicas]
 

@@ -59,8 +59,8 @@ class Differences:
         try:
             saved = json.loads(directory.hints.read(DIFFERENCES) or b"[]")
             self.found = {group: Difference(*fields) for group, fields in saved}
-        except (OSError, ValueError, TypeError) as problem:  # the next comparison finds them again
-            log.warning("replica.differences_unreadable: %s", problem)
+        except (OSError, ValueError, TypeError) as error:  # the next comparison finds them again
+            log.warning("replica.differences_unreadable: %s", error)
 
     def record(self, entry: MapEntry, index: int, digests: Mapping[int, str], wall_s: float) -> None:
         """Records a comparison, given the digests of all a group's replicas at one index, by node."""
@@ -89,8 +89,8 @@ class Differences:
         self.found = found
         try:
             self._directory.hints.write(DIFFERENCES, json.dumps(list(found.items())).encode())
-        except OSError as problem:
-            log.warning("replica.differences_not_kept: %s", problem)
+        except OSError as error:
+            log.warning("replica.differences_not_kept: %s", error)
 
     def problems(self) -> list[str]:
         """Returns a description of each difference."""

@@ -102,14 +102,14 @@ class Gathered(NamedTuple):
     refresh_ms: int
 
 
-def why_silent(problem: HoldfastError | None) -> str:
+def why_silent(error: HoldfastError | None) -> str:
     """Explains the error of a `NodeReply`, as the end of a sentence about the node."""
-    if problem is None:
+    if error is None:
         return "is down"
-    if problem.reason is Reason.DEADLINE:
+    if error.reason is Reason.DEADLINE:
         return f"did not answer within {ANSWER_S:g} s"
-    is_closed = problem.reason is Reason.STOPPED
-    return "does not answer on its main port" if is_closed else f"gave no status: {problem.message}"
+    is_closed = error.reason is Reason.STOPPED
+    return "does not answer on its main port" if is_closed else f"gave no status: {error.message}"
 
 
 def _report_of(reply: NodeReply) -> Report | str:

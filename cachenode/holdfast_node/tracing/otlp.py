@@ -57,8 +57,8 @@ def tracer_of(cluster_id: str, node: int, stack: contextlib.AsyncExitStack) -> T
     except ImportError:
         extra = install_command("tracing")
         log.warning("tracing.off: OTEL_* variables ask for traces, which need: %s", extra)
-    except Exception as problem:  # noqa: BLE001 - the library has errors of its own for wrong variables
-        log.warning("tracing.off: an OTEL_* variable is wrong: %s", problem)
+    except Exception as error:  # noqa: BLE001 - the library has errors of its own for wrong variables
+        log.warning("tracing.off: an OTEL_* variable is wrong: %s", error)
     else:
         log.info("tracing.on protocol=%s", protocol_of(os.environ))
         stack.push_async_callback(collector.close)

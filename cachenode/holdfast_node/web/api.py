@@ -41,8 +41,8 @@ class Api:
         method = self._method(request)
         return (False, False) if method.serve is None else (method.takes_stream, method.gives_stream)
 
-    def refusal(self, request: Request, status: int, problem: HoldfastError) -> Response:
-        return connect.failure(request, self._methods.status_of(problem, _CODES.get(status)), status)
+    def refusal(self, request: Request, status: int, exc: HoldfastError) -> Response:
+        return connect.failure(request, self._methods.status_of(exc, _CODES.get(status)), status)
 
     def serve(self, exchange: Exchange) -> None:
         self._tasks.add(task := asyncio.create_task(self._serve(exchange)))
@@ -59,8 +59,8 @@ class Api:
 
         try:
             await self._route(exchange)
-        except HoldfastError as problem:
-            fail(self._methods.status_of(problem))
+        except HoldfastError as exc:
+            fail(self._methods.status_of(exc))
         except StatusError as status:
             fail(status)
         except Exception:
@@ -77,10 +77,10 @@ class Api:
             exchange.respond(Response(200, (("content-type", "application/json"),), _openapi()))
         elif method.serve is None:
             advice = "methods are at /holdfast.v1.SERVICE/METHOD, keys at /v1/namespaces/NAMESPACE/keys/KEY"
-            problem = invalid("path", f"{request.path!r:.100} is unknown to this node: {advice}")
-            exchange.respond(error_response(methods.status_of(problem, Code.UNIMPLEMENTED), 404))
+            refusal = invalid("path", f"{request.path!r:.100} is unknown to this node: {advice}")
+            exchange.respond(error_response(methods.status_of(refusal, Code.UNIMPLEMENTED), 404))
         elif request.method != "POST":
-            problem = invalid("", f"a method is called with POST and a body, not {request.method:.20}")
-            exchange.respond(error_response(methods.status_of(problem), 405, ("allow", "POST")))
+            refusal = invalid("", f"a method is called with POST and a body, not {request.method:.20}")
+            exchange.respond(error_response(methods.status_of(refusal), 405, ("allow", "POST")))
         else:
             await connect.serve(methods, method, exchange)

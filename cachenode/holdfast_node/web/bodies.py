@@ -52,8 +52,8 @@ class Bodies:
         if encoding.lower() in ("", "identity") or not data:
             return data
         if encoding.lower() != "gzip":
-            problem = invalid("", f"the encoding {encoding!r:.40} is unknown: use gzip or identity")
-            raise self._methods.status_of(problem, Code.UNIMPLEMENTED)
+            refusal = invalid("", f"the encoding {encoding!r:.40} is unknown: use gzip or identity")
+            raise self._methods.status_of(refusal, Code.UNIMPLEMENTED)
         if not data.startswith(b"\x1f\x8b"):
             raise invalid("", "the body is not gzip, although a header says so")
         size_bytes = int.from_bytes(data[-4:], "little")  # ISIZE of RFC 1952

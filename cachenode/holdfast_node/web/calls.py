@@ -87,9 +87,9 @@ class HttpCall(Call):
         return outcome or b""
 
 
-def uncounted_status(problem: HoldfastError, code: Code) -> StatusError:
+def uncounted_status(exc: HoldfastError, code: Code) -> StatusError:
     """Converts an error to a status like `Methods.status_of`, without counting it in the metrics."""
-    return StatusError(code, str(problem), ((_ERROR_KEY, error_message(problem).SerializeToString()),))
+    return StatusError(code, str(exc), ((_ERROR_KEY, error_message(exc).SerializeToString()),))
 
 
 def detail_of(status: StatusError) -> types.Error:

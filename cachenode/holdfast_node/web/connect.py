@@ -56,8 +56,8 @@ async def serve(methods: Methods, method: Method, exchange: Exchange) -> None:
         exchange.respond(error_response(methods.status_of(invalid("", _NO_GRPC_WEB)), 415, *head))
         return
     if kind not in (kinds := _content_types(method)):
-        problem = invalid("Content-Type", f"of this method must be {' or '.join(kinds)}, is {kind!r:.60}")
-        exchange.respond(error_response(methods.status_of(problem), 415, ("accept-post", ", ".join(kinds))))
+        refusal = invalid("Content-Type", f"of this method must be {' or '.join(kinds)}, is {kind!r:.60}")
+        exchange.respond(error_response(methods.status_of(refusal), 415, ("accept-post", ", ".join(kinds))))
         return
     _check_head(exchange.request)
     conversation = _Conversation(methods, method, exchange, kind)
@@ -132,8 +132,8 @@ class _Conversation(Divisible):
         try:
             data = b"" if self._method.takes_stream else await self._only_request()
             await self._call.run(self._methods, self._method, data)
-        except (HoldfastError, StatusError) as problem:
-            self._fail(problem)
+        except (HoldfastError, StatusError) as error:
+            self._fail(error)
         else:
             self._end({})
 
@@ -244,8 +244,8 @@ class _Conversation(Divisible):
             self._has_begun = True
             self._exchange.begin(200, self._head)
 
-    def _fail(self, problem: HoldfastError | StatusError) -> None:
-        status = problem if isinstance(problem, StatusError) else self._methods.status_of(problem)
+    def _fail(self, error: HoldfastError | StatusError) -> None:
+        status = error if isinstance(error, StatusError) else self._methods.status_of(error)
         if self._is_amid_message:  # the error would be read as the rest of it
             self._exchange.abort()
         elif self._has_begun:

@@ -99,7 +99,7 @@ class Exchange(Protocol):
     def respond(self, response: Response) -> None:
         """Sends a whole response."""
 
-    def refuse(self, status: int, problem: HoldfastError) -> None:
+    def refuse(self, status: int, exc: HoldfastError) -> None:
         """Ends the exchange with this error: by `interrupt` if it is set, else by a response."""
 
     def begin(self, status: int, headers: Headers) -> None:

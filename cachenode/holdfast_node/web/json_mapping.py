@@ -79,8 +79,8 @@ def parsed(kind: Any, data: bytes) -> Any:
         tree = json.loads(text, object_pairs_hook=_Object, parse_float=_Number, parse_int=_Number)
     except RecursionError:
         raise invalid("", f"the JSON may have {DEPTH_MAX} levels") from None
-    except ValueError as problem:
-        raise invalid("", f"the body is not JSON in UTF-8: {problem}; an empty request is {{}}") from None
+    except ValueError as error:
+        raise invalid("", f"the body is not JSON in UTF-8: {error}; an empty request is {{}}") from None
     return kind(**_fields(kind.DESCRIPTOR, tree, "", 1))
 
 

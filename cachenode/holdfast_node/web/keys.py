@@ -134,8 +134,8 @@ async def serve(methods: Methods, exchange: Exchange, path: re.Match[str]) -> Re
     request = exchange.request
     if request.method not in _PARAMETERS:
         allowed = ", ".join(_PARAMETERS)
-        problem = invalid("", f"a key takes {allowed}, not {request.method:.20}")
-        return error_response(methods.status_of(problem), 405, ("allow", allowed))
+        refusal = invalid("", f"a key takes {allowed}, not {request.method:.20}")
+        return error_response(methods.status_of(refusal), 405, ("allow", allowed))
     if re.search("%(?![0-9a-fA-F]{2})", request.path):
         raise invalid("key", "has a % without two hexadecimal digits: write it as %25")
     namespace, name = (unquote_to_bytes(part.encode("latin-1")) for part in path.groups())
@@ -167,8 +167,8 @@ class _Key:
         return rpc_of(kind).response.FromString(response)
 
     def _failed(self, revision: int, outcome: Outcome = Outcome.REFUSED) -> Response:
-        problem = error(Reason.CONDITION_FAILED, self._conditions.why_not(revision), revision=revision)
-        return error_response(uncounted_status(problem.under(outcome), Code.FAILED_PRECONDITION), 412)
+        failure = error(Reason.CONDITION_FAILED, self._conditions.why_not(revision), revision=revision)
+        return error_response(uncounted_status(failure.under(outcome), Code.FAILED_PRECONDITION), 412)
 
     async def read(self) -> Response:
         if (level := self._query.get("level", "linearizable")) not in _LEVELS:
@@ -269,15 +269,15 @@ def _head(header: pb.Header) -> list[tuple[str, str]]:
 
 def _token(request: Request) -> types.Token:
     """Merges the tokens of the Holdfast-Session-Token header into one."""
-    problem = "must be that header of earlier responses of one cluster, with commas between them"
+    message = "must be that header of earlier responses of one cluster, with commas between them"
     merged = types.Token()
     for text in request.headers.get("holdfast-session-token", "").replace(",", " ").split():
         try:
             token = types.Token.FromString(from_base64(text) or b"")
         except DecodeError:
-            raise invalid("Holdfast-Session-Token", problem) from None
+            raise invalid("Holdfast-Session-Token", message) from None
         if not token.cluster_id or merged.incarnation not in (0, token.incarnation):
-            raise invalid("Holdfast-Session-Token", problem)
+            raise invalid("Holdfast-Session-Token", message)
         merged.MergeFrom(token)
     return merged
 

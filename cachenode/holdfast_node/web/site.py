@@ -52,8 +52,8 @@ class Site:
         if self._mode == "auto" and not files.is_public(request):
             try:
                 _check_token(caller, request.path[:200])
-            except HoldfastError as problem:
-                return Refusal(401, problem.with_traceback(None))
+            except HoldfastError as exc:
+                return Refusal(401, exc.with_traceback(None))
         return None
 
     def streams(self, request: Request) -> tuple[bool, bool]:
@@ -92,9 +92,9 @@ class Site:
         self._gate.listeners.add(review)
         stream.on_end(lambda: self._gate.listeners.discard(review))
 
-    def refusal(self, request: Request, status: int, problem: HoldfastError) -> Response:
+    def refusal(self, request: Request, status: int, exc: HoldfastError) -> Response:
         """Builds the response to a request that a limit or a guard has refused."""
-        return self._api.refusal(request, status, problem)
+        return self._api.refusal(request, status, exc)
 
 
 def _check_token(caller: Caller, act: str) -> None:

@@ -40,8 +40,8 @@ def watches_of(notes: Iterable[Event]) -> tuple[Watched, ...]:
             item = _item(note)
             if item is not None:
                 items[name].append(item)
-        except (KeyError, TypeError, ValueError) as problem:
-            raise RecordError(note.line, f"invalid note {note.f}: {problem!r}") from None
+        except (KeyError, TypeError, ValueError) as error:
+            raise RecordError(note.line, f"invalid note {note.f}: {error!r}") from None
     return tuple(watched._replace(items=tuple(items[name])) for name, watched in opened.items())
 
 

@@ -108,8 +108,8 @@ def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> Non
         shutil.rmtree(folder, ignore_errors=True)  # left over from an interrupted run
         try:
             line = uvloop.run(run_seed(seed, folder, ("-m", *program.split()))) | {"commit": commit}
-        except NodeEndedError as problem:
-            raise NoRunError(str(problem)) from problem
+        except NodeEndedError as error:
+            raise NoRunError(str(error)) from error
         with results.open("a", encoding="utf-8") as file:
             file.write(json.dumps(line) + "\n")
         click.echo(json.dumps(line), err=True)
@@ -141,8 +141,8 @@ def write_behind_command(
     try:  # only this subcommand needs the examples and a database driver
         from examples.settings_service import postgres
         from holdfast_chaos.write_behind import judge, run
-    except ModuleNotFoundError as problem:
-        raise click.UsageError(f"{problem}: run it in the root of a checkout, after `make setup`") from None
+    except ModuleNotFoundError as error:
+        raise click.UsageError(f"{error}: run it in the root of a checkout, after `make setup`") from None
     if not postgres.IS_INSTALLED:
         raise click.UsageError("PostgreSQL is not installed: apt-get install postgresql")
     folder = new_folder(out)
@@ -153,8 +153,8 @@ def write_behind_command(
     click.echo(f"seed {seed}; the logs are in {folder}", err=True)
     try:
         seen = uvloop.run(run.run(options, folder.resolve(), lambda line: click.echo(line, err=True)))
-    except NodeEndedError as problem:
-        raise NoRunError(str(problem)) from problem
+    except NodeEndedError as error:
+        raise NoRunError(str(error)) from error
     observed = {name: getattr(seen, name) for name in ("writes", "waits", "reads", "commits")}
     (folder / "observed.json").write_text(json.dumps(observed), encoding="utf-8")
     _end_with(judge.judge(seen), folder)
@@ -354,8 +354,8 @@ def _run_fleet(perform: Callable[..., Any], options: Any, folder: Path, *program
     say(f"seed {options.seed}; the logs are in {folder}")
     try:
         return uvloop.run(perform(options, started, folder.resolve(), say))
-    except NodeEndedError as problem:
-        raise NoRunError(str(problem)) from problem
+    except NodeEndedError as error:
+        raise NoRunError(str(error)) from error
 
 
 def _end_with(result: CheckResult, folder: Path) -> NoReturn:

@@ -290,8 +290,8 @@ def _run_and_report(options: RunOptions, folder: Path) -> Outcome:
     began = time.monotonic()
     try:
         path = uvloop.run(run(options, folder, lambda line: click.echo(line, err=True)))
-    except NodeEndedError as problem:
-        raise NoRunError(str(problem)) from problem
+    except NodeEndedError as error:
+        raise NoRunError(str(error)) from error
     stopped = time.monotonic()
     click.echo(f"checking the record; keys not checked within {CHECK_S:g} s count as unknown", err=True)
     outcome = check_run(path, CHECK_S)
@@ -474,8 +474,8 @@ def check(file: Path, output: str, steps: int, seconds: float | None) -> None:
     try:
         record = load(file)
         results = check_record(record, budget)
-    except (RecordError, UnicodeDecodeError) as problem:
-        raise click.UsageError(f"{file}: {problem}") from None
+    except (RecordError, UnicodeDecodeError) as error:
+        raise click.UsageError(f"{file}: {error}") from None
     if record.torn:
         click.echo("the last line is incomplete and was ignored", err=True)
     if output == "json":
@@ -503,8 +503,8 @@ def report_command(file: Path, out: Path | None) -> None:
     try:
         record = load(file)
         results = check_record(record)
-    except (RecordError, UnicodeDecodeError) as problem:
-        raise click.UsageError(f"{file}: {problem}") from None
+    except (RecordError, UnicodeDecodeError) as error:
+        raise click.UsageError(f"{file}: {error}") from None
     target = out or file.with_name(REPORT)
     target.write_text(page(record, results), encoding="utf-8")
     click.echo(f"{overall(results)}: {target}")

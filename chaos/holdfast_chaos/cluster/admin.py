@@ -103,13 +103,13 @@ class Admin:
         Unlike an operator's client, this also retries changes on the next node, because the harness has to
         make them during faults.
         """
-        problem: Exception = TimeoutError("no node is running")
+        error: Exception = TimeoutError("no node is running")
         for address in self._addresses().values():
             try:
                 return await self._connections[-1].at(address).call(method, request, timeout_s=timeout_s)
             except HoldfastError as failure:
-                problem = failure
-        raise problem
+                error = failure
+        raise error
 
     async def call_until_answered(
         self, method: Method[Request, Response], request: Request, within_s: float = 30.0

@@ -32,8 +32,8 @@ async def command(port: int, do: str, namespace: Path | None = None, **facts: An
         line = await asyncio.to_thread(
             _asked, namespace, port, json.dumps({"do": do, **facts}).encode() + b"\n"
         )
-    except OSError as problem:
-        raise NoControlError(f"{do}: {problem!r}") from None
+    except OSError as error:
+        raise NoControlError(f"{do}: {error!r}") from None
     if not line:
         raise NoControlError(f"{do}: the node ended before it answered")
     answer: dict[str, Any] = json.loads(line)

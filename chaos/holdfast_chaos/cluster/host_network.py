@@ -47,8 +47,8 @@ def obstacle(*, with_tunnels: bool = False) -> str:
         return f"hosts need {', '.join(missing)}: install iproute2, nftables and util-linux"
     try:
         _run(*_UNSHARE, "nft", "add table bridge probe")
-    except OSError as problem:
-        return f"hosts need root, and a kernel with namespaces and nftables: {problem}"
+    except OSError as error:
+        return f"hosts need root, and a kernel with namespaces and nftables: {error}"
     if with_tunnels and not os.access(TUN, os.R_OK | os.W_OK):
         return (
             f"the delay between hosts needs {TUN}: load the module tun, or pass the device to the container"

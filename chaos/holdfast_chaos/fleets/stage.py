@@ -107,13 +107,13 @@ async def staged(
         try:
             yield Stage(cluster, started, client)
         except* (CommandFailedError, NodeEndedError, *CALL_ERRORS) as problems:
-            failures += [f"{type(problem).__name__}: {problem}" for problem in _leaves(problems)]
+            failures += [f"{type(error).__name__}: {error}" for error in _leaves(problems)]
 
 
-def _leaves(problem: BaseException) -> list[BaseException]:
-    if isinstance(problem, BaseExceptionGroup):
-        return [leaf for inner in problem.exceptions for leaf in _leaves(inner)]
-    return [problem]
+def _leaves(error: BaseException) -> list[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
+    return [error]
 
 
 async def restart(*processes: NodeProcess, after_s: float = 1.0) -> None:

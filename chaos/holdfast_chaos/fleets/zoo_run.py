@@ -111,8 +111,8 @@ class _Wave:
             async def perform(seed: _Seed) -> None:
                 try:
                     await seed.perform()
-                except TimeoutError as problem:  # the other seeds continue
-                    seed.seen.failures = [*seed.seen.failures, str(problem)]
+                except TimeoutError as error:  # the other seeds continue
+                    seed.seen.failures = [*seed.seen.failures, str(error)]
                 for animal in seed.animals:
                     lives[animal].cancel()
                 self._options.finished(self._left.pop(seed.seen.plan.seed))

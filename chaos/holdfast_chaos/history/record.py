@@ -218,8 +218,8 @@ def read(lines: Iterable[str]) -> Record:
 def _object(number: int, line: str) -> dict[str, Any]:
     try:
         fields = json.loads(line)
-    except ValueError as problem:
-        raise RecordError(number, f"not valid JSON: {problem}") from None
+    except ValueError as error:
+        raise RecordError(number, f"not valid JSON: {error}") from None
     if not isinstance(fields, dict):
         raise RecordError(number, "not a JSON object")
     return fields

@@ -49,7 +49,7 @@ class FaultRunner:
         self._nemeses = nemeses
         self._rest_s = rest_s
         self._under_way = 0
-        self.problems: list[str] = []
+        self.errors: list[str] = []
 
     async def run(self, plan: Sequence[Planned]) -> None:
         """Runs the whole schedule."""
@@ -67,7 +67,7 @@ class FaultRunner:
                         del under_way[task]
                 if number > 1 and not beside:
                     await asyncio.sleep(self._rest_s)  # otherwise the recovery could not be observed
-                if self.problems:
+                if self.errors:
                     break
                 under_way[group.create_task(self._run_fault(number, fault))] = fault.name
 
@@ -92,9 +92,9 @@ class FaultRunner:
         try:
             with suppress(NoControlError):
                 await self._nemeses[fault.name](context)
-        except Exception as problem:  # noqa: BLE001 - it is noted, and the run is not valid
-            self.problems.append(f"{fault.name}: {problem}")
-            note("error", kind=_kind(problem), text=f"{type(problem).__name__}: {problem}")
+        except Exception as error:  # noqa: BLE001 - it is noted, and the run is not valid
+            self.errors.append(f"{fault.name}: {error}")
+            note("error", kind=_kind(error), text=f"{type(error).__name__}: {error}")
         finally:
             self._under_way -= 1
             note("healed")
@@ -117,10 +117,10 @@ def expected_end_s(plan: Sequence[Planned], rest_s: float) -> float:
     return max(ends_s, default=0.0)
 
 
-def _kind(problem: Exception) -> str:
+def _kind(error: Exception) -> str:
     """Classifies an error as one of the kinds that `checkers/completion.py` knows."""
-    if isinstance(problem, ServedDamageError):
+    if isinstance(error, ServedDamageError):
         return "served"
-    if isinstance(problem, LostPlanError):
+    if isinstance(error, LostPlanError):
         return "lost"
-    return "stuck" if isinstance(problem, NodeEndedError | TimeoutError) else "nemesis"
+    return "stuck" if isinstance(error, NodeEndedError | TimeoutError) else "nemesis"

@@ -46,8 +46,8 @@ def main() -> int:
         _, port = split_address("address", config.address)
         stop = serve(port, Control(disk, clock))
         uvloop.run(run(config, disk=disk))
-    except (ConfigError, StartRefusedError) as problem:
-        print(f"holdfast: {problem}", file=sys.stderr)
+    except (ConfigError, StartRefusedError) as error:
+        print(f"holdfast: {error}", file=sys.stderr)
         return 1
     stop()
     return 0

@@ -102,8 +102,8 @@ class _Handler(socketserver.StreamRequestHandler):
         for line in self.rfile:
             try:
                 answer = self.server.control.execute(json.loads(line))
-            except (KeyError, ValueError, TypeError) as problem:
-                answer = {"error": f"{type(problem).__name__}: {problem}"}
+            except (KeyError, ValueError, TypeError) as error:
+                answer = {"error": f"{type(error).__name__}: {error}"}
             self.wfile.write(json.dumps(answer).encode() + b"\n")
             self.wfile.flush()
 

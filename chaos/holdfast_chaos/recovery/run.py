@@ -70,8 +70,8 @@ async def run_seed(
         try:
             async with asyncio.timeout(RUN_S_MAX):
                 await run.perform(Users(cluster.endpoints, seen, random.Random(f"users {seed}")))
-        except (HoldfastError, *CALL_ERRORS) as problem:
-            seen.failures.append(f"{run.step}: {problem!r}")
+        except (HoldfastError, *CALL_ERRORS) as error:
+            seen.failures.append(f"{run.step}: {error!r}")
     return {"seed": seed, **choices._asdict(), **run.facts, **result(seen, is_patient=is_patient)}
 
 

@@ -192,8 +192,8 @@ class Users:
                 elif item.kind is MarkKind.SNAPSHOT_BEGINS:
                     for key in list(filter(item.holds, mirror)):
                         del mirror[key]
-        except HoldfastError as problem:
-            self._seen.ended[name] = str(problem)
+        except HoldfastError as error:
+            self._seen.ended[name] = str(error)
 
     async def _watch_prefix(self) -> None:
         mirror, request = self._mirrors["WatchPrefix"], pb.WatchPrefixRequest(or_snapshot=True)

@@ -62,8 +62,8 @@ async def run(options: Options, folder: Path, say: Callable[[str], None]) -> Obs
         ]
         try:
             await _Operator(options, folder, between, eu, us, stack, seen, say).perform()
-        except (HoldfastError, CommandFailedError, NodeEndedError, TimeoutError) as problem:
-            seen.failures.append(f"{type(problem).__name__}: {problem}")
+        except (HoldfastError, CommandFailedError, NodeEndedError, TimeoutError) as error:
+            seen.failures.append(f"{type(error).__name__}: {error}")
     return seen
 
 
@@ -123,10 +123,10 @@ class _Operator:
     async def _command_in(self, region: str, text: str, fails: bool) -> None:
         try:
             await self._command(self._named[region], text)
-        except CommandFailedError as problem:
+        except CommandFailedError as error:
             if not fails:
                 raise
-            self._say(textwrap.indent(str(problem), "    "))
+            self._say(textwrap.indent(str(error), "    "))
         else:
             if fails:
                 self._seen.failures.append(f"`holdfast {text}` was not refused")

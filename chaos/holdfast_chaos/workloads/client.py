@@ -117,8 +117,8 @@ class WorkloadClient:
             if doing not in self._ended_by_crash:  # the run itself is being cancelled
                 raise
             return False
-        except Exception as problem:  # noqa: BLE001 - every failure closes the operation
-            self._failed(request, hand, problem, is_write=is_write)
+        except Exception as error:  # noqa: BLE001 - every failure closes the operation
+            self._failed(request, hand, error, is_write=is_write)
             return False
         finally:
             self._under_way.pop(doing, None)
@@ -147,10 +147,10 @@ class WorkloadClient:
             session=self.session,
         )
 
-    def _failed(self, request: Request, hand: int, problem: Exception, *, is_write: bool) -> None:
-        type_ = closing_type(problem, is_write=is_write)
-        facts: dict[str, Any] = {"error": reason_text(problem)}
-        revision = present_revision(problem)
+    def _failed(self, request: Request, hand: int, error: Exception, *, is_write: bool) -> None:
+        type_ = closing_type(error, is_write=is_write)
+        facts: dict[str, Any] = {"error": reason_text(error)}
+        revision = present_revision(error)
         # A failed condition on several keys does not say which revision one of them has.
         if revision is not None and request.f in ("put", "delete"):
             facts["revision"] = revision

@@ -86,8 +86,8 @@ class FleetUsers:
         update = {"patch": patch, "began_ns": self._recorder.now_ns(), "revision": None}
         try:
             update["revision"] = await service.update(name, patch, timeout_s=UPDATE_TIMEOUT_S)
-        except holdfast.HoldfastError as problem:
-            update["revision"] = 0 if isinstance(problem, holdfast.RefusedError) else None
+        except holdfast.HoldfastError as error:
+            update["revision"] = 0 if isinstance(error, holdfast.RefusedError) else None
         finally:
             self._recorder.note(UPDATE, update, key=name)
 

@@ -120,8 +120,8 @@ class ReplicaMonitor:
         try:
             found = await self.complaints()
             return [*found, *await admin.open_plans(), *await admin.orphaned_replicas()]
-        except CALL_ERRORS as problem:
-            return [*found, f"its plans or its map are not available: {problem}"]
+        except CALL_ERRORS as error:
+            return [*found, f"its plans or its map are not available: {error}"]
 
     async def complaints(self) -> list[str]:
         """Returns the problems that `holdfast cluster check` reports."""

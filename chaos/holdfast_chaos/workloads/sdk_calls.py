@@ -90,8 +90,8 @@ class Calls:
                 result = await self._client.compare_and_set(
                     request.key, held.revision, json.dumps([*elements, request.value])
                 )
-            except ConditionFailedError as problem:
-                last = problem
+            except ConditionFailedError as exc:
+                last = exc
                 continue
             return {"revision": result.revision}
         raise last or error(Reason.BUSY, "there was no attempt")

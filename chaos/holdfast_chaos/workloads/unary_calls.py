@@ -105,7 +105,7 @@ class UnaryBackend:
         for _ in range(attempts):
             deadline = system.monotonic() + timeout_s / attempts
             if (stub := await self._any_node(deadline)) is None:
-                problem = error(Reason.STOPPED, "no node accepts a connection")
+                last_error = error(Reason.STOPPED, "no node accepts a connection")
                 continue
             try:
                 response = await getattr(stub, rpc_of(request).name)(
@@ -113,14 +113,14 @@ class UnaryBackend:
                 )
             except grpc.aio.AioRpcError as failure:
                 failed = TransportError.from_grpcio(failure)
-                problem = failed.node_error or error(Reason.STOPPED, str(failed), outcome=Outcome.UNKNOWN)
+                last_error = failed.node_error or error(Reason.STOPPED, str(failed), outcome=Outcome.UNKNOWN)
             else:
                 return result_of(request, response), self._learn(response.header)
-            if is_write and problem.outcome is Outcome.UNKNOWN:
+            if is_write and last_error.outcome is Outcome.UNKNOWN:
                 outcome = Outcome.UNKNOWN
-            if not may_pass(problem.reason):
+            if not may_pass(last_error.reason):
                 break
-        raise problem if problem.outcome is None else problem.under(outcome)
+        raise last_error if last_error.outcome is None else last_error.under(outcome)
 
     async def _any_node(self, deadline: float) -> Any:
         """Returns the stub of a random connected node, or None if none connects before the deadline.

@@ -92,8 +92,8 @@ class Callers:
         writes.append(Write(value, now_ms()))
         try:
             await call
-        except (HoldfastError, PatternError) as problem:
-            if isinstance(problem, RefusedError):
+        except (HoldfastError, PatternError) as error:
+            if isinstance(error, RefusedError):
                 writes.pop()
                 self._seen.counts["refused"] += 1
             return False
@@ -138,11 +138,11 @@ class Callers:
         """Waits for a write to reach the database and records the time, while the writer continues."""
         try:
             await client.changes.wait(PREFIX + key)
-        except HoldfastError as problem:
-            if isinstance(problem, TimeoutError | ConnectionError):
+        except HoldfastError as error:
+            if isinstance(error, TimeoutError | ConnectionError):
                 self._seen.counts["waits_timed_out"] += 1
             else:
-                self._seen.failures.append(f"the wait for {key} failed: {problem}")
+                self._seen.failures.append(f"the wait for {key} failed: {error}")
         else:
             self._seen.waits.append(Wait(key, position, now_ms()))
 

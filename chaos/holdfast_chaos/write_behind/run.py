@@ -89,7 +89,7 @@ async def run(options: Options, folder: Path, say: Callable[[str], None]) -> Obs
         try:
             await _Run(options, cluster, workers, database, client, seen, say).perform()
         except* (HoldfastError, CommandFailedError, NodeEndedError, *CALL_ERRORS) as problems:
-            seen.failures += [f"{type(problem).__name__}: {problem}" for problem in problems.exceptions]
+            seen.failures += [f"{type(error).__name__}: {error}" for error in problems.exceptions]
         database.restart()  # a run that has failed may have left it down
         seen.commits = database.commits()
     return seen

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.device_names import name_problem, revocation_key
+from holdfast._shared.device_names import device_name_error, revocation_key
 from holdfast.errors import HoldfastError, InvalidError
 from holdfast.keys import DEFAULT_NAMESPACE
 
@@ -43,16 +43,16 @@ def names_of(user: str, device: str | None, file: Path | None) -> list[str]:
     if not user and (device is not None or file is not None):
         raise click.UsageError("the user name is empty")
     if file is None:
-        if device is not None and (problem := name_problem(device, user)):
-            raise click.UsageError(problem)
+        if device is not None and (error := device_name_error(device, user)):
+            raise click.UsageError(error)
         return [] if device is None else [device]
-    return device_lists.names_in(file, lambda name: name_problem(name, user))
+    return device_lists.names_in(file, lambda name: device_name_error(name, user))
 
 
 def key_of(device: str) -> str:
     """Returns the device's entry in the list of revoked keys."""
-    if problem := name_problem(device):
-        raise click.UsageError(problem)
+    if error := device_name_error(device):
+        raise click.UsageError(error)
     return revocation_key(device)
 
 
@@ -91,10 +91,8 @@ async def _doubt_about(options: Options, admin: Connection, device: str) -> str:
             for devices in fleets:  # last, because a hashed namespace is searched as a whole
                 async for _ in devices.list(f"{device}/"):
                     return ""
-    except (HoldfastError, TimeoutError) as problem:
-        return (
-            f"no document of device {device!r} was found, but the search failed: {str(problem) or 'timeout'}"
-        )
+    except (HoldfastError, TimeoutError) as error:
+        return f"no document of device {device!r} was found, but the search failed: {str(error) or 'timeout'}"
     return f"no namespace has a document of device {device!r}"
 
 

@@ -150,5 +150,5 @@ async def _running_plans(admin: Connection) -> tuple[list[Plan] | None, str]:
         return list((await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans), ""
     except admin_failures.UnsupportedError:
         return None, ""
-    except HoldfastError as problem:
-        return None, f"running plans are not known: {problem}"
+    except HoldfastError as error:
+        return None, f"running plans are not known: {error}"

@@ -81,8 +81,8 @@ async def _planner_problems(admin: Connection, overview: Overview) -> list[str]:
     try:
         running = (await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans
         settings = (await admin.get_planning(pb.GetPlanningRequest())).planning
-    except HoldfastError as problem:
-        note(f"plans and balance were not checked: {problem}")
+    except HoldfastError as error:
+        note(f"plans and balance were not checked: {error}")
         return []
     found = _texts(plan_problems(running, time.time() * 1000))
     if settings.POLICY_BALANCE in settings.paused:

@@ -102,8 +102,8 @@ async def node_findings(admin: Connection) -> list[Fields]:
         return list(map(_finding_fields, (await admin.get_status(cluster_pb2.GetStatusRequest())).findings))
     except admin_failures.UnsupportedError:
         severity, why = NOTICE, "the node that was asked runs an earlier release"
-    except HoldfastError as problem:
-        severity, why = CRITICAL, str(problem)
+    except HoldfastError as error:
+        severity, why = CRITICAL, str(error)
     return [_fields(Problem("unchecked", f"only nodes and shards were checked: {why}"), severity, "", more=0)]
 
 

@@ -93,14 +93,14 @@ async def change_each(
     for node in nodes:
         try:
             changed.append((await change(node)).node)
-        except HoldfastError as problem:
+        except HoldfastError as error:
             if dry_run or not (changed or has_begun):
                 raise
             so_far = ids_text(each.id for each in nodes[: len(changed)]) if changed else "none"
             message = (
-                f"{done} so far: {so_far}. Node {node.id} failed: {problem}. Run the command again to finish"
+                f"{done} so far: {so_far}. Node {node.id} failed: {error}. Run the command again to finish"
             )
-            raise CommandError(message, EXIT_UNKNOWN, problem) from None
+            raise CommandError(message, EXIT_UNKNOWN, error) from None
     return changed
 
 

@@ -75,8 +75,8 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
             try:
                 await admin.remove_node(pb.RemoveNodeRequest(node=node.id))
                 removed.append(node.id)
-            except HoldfastError as problem:
-                if problem.reason is not Reason.CONDITION_FAILED:
+            except HoldfastError as error:
+                if error.reason is not Reason.CONDITION_FAILED:
                     raise
                 waiting.append(f"former node {node.id} still has replicas")
         elif node.state != pb.Node.STATE_UP:

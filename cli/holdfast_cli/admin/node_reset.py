@@ -81,8 +81,8 @@ def reset(options: Options, folder: Path, salvage: bool, yes: bool, dry_run: boo
         try:
             if not dry_run:
                 (_move_files if stays else _rename)(folder, aside)
-        except OSError as problem:
-            raise CommandError(f"cannot rename {folder} to {aside}: {problem.strerror}") from None
+        except OSError as error:
+            raise CommandError(f"cannot rename {folder} to {aside}: {error.strerror}") from None
     if options.is_json:
         print_json({"data": str(folder), "aside": str(aside), "dry_run": dry_run})
     elif dry_run:
@@ -104,9 +104,9 @@ def _salvage(options: Options, folder: Path, aside: Path, *, dry_run: bool) -> N
         replicas = salvage(folder, aside, dry_run=dry_run)
     except DirectoryRefusedError as refusal:
         raise CommandError(str(refusal)) from None
-    except OSError as problem:
+    except OSError as error:
         raise CommandError(
-            f"cannot salvage {folder}: {problem}. Remove the cause, and run this again"
+            f"cannot salvage {folder}: {error}. Remove the cause, and run this again"
         ) from None
     if options.is_json:
         found = [replica._asdict() for replica in replicas]

@@ -84,8 +84,8 @@ def follow_plan(options: Options, number: int) -> Plan:
             return await wait_until_done(read, step_of, f"plan {number}")
         except admin_failures.UnsupportedError:
             raise
-        except HoldfastError as problem:
-            text = f"{problem.message}\nPlan {number} continues without this command; {follow}"
+        except HoldfastError as error:
+            text = f"{error.message}\nPlan {number} continues without this command; {follow}"
             raise CommandError(text, EXIT_UNKNOWN) from None
 
     cancel = f"`holdfast plan cancel {number}` cancels it"

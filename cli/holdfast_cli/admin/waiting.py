@@ -70,5 +70,5 @@ async def wait_until_done(
 
     with progress_display.ProgressDisplay(title) as display:
         return await polling.poll(
-            read, show, lambda problem: display.print(f"{title}: {problem.message}; still trying")
+            read, show, lambda error: display.print(f"{title}: {error.message}; still trying")
         )

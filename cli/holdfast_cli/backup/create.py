@@ -137,12 +137,12 @@ class _Imaging:
         try:
             while await patiently(self._admin, self._step):
                 pass
-        except HoldfastError as problem:
-            if self._unread is None or not retry.may_pass(problem.reason):
+        except HoldfastError as exc:
+            if self._unread is None or not retry.may_pass(exc.reason):
                 raise
             what = f"{_named(self._unread)} on nodes {_nodes(self._unread)} cannot be read"
             advice = "" if self._sources.salvage else "; --salvage saves what the remaining replicas have"
-            raise error(problem.reason, f"{what}: {problem.message}{advice}") from None
+            raise error(exc.reason, f"{what}: {exc.message}{advice}") from None
         catalog = self._known.catalog
         if self.flaws and not any(image.log_index for image in self._images):
             raise CommandError("nothing can be salvaged: no node that answers has data of these shards")

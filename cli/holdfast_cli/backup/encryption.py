@@ -53,8 +53,8 @@ class Key:
         try:
             with Path(path).open("rb") as file:
                 text = file.read(_FILE_BYTES_MAX).strip()
-        except OSError as problem:
-            raise CommandError(f"cannot read the key file: {problem.strerror}. {advice}") from None
+        except OSError as error:
+            raise CommandError(f"cannot read the key file: {error.strerror}. {advice}") from None
         if not re.fullmatch(rb"[0-9A-Fa-f]{64}", text):
             raise CommandError(f"the key file does not contain a key: {advice}")
         return cls(bytes.fromhex(text.decode()))

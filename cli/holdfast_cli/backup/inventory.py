@@ -64,9 +64,9 @@ def _read(folder: Folder) -> Backup | Unusable | None:
         return Backup(folder, folder.summary())
     except MissingError:  # just deleted; a versioned bucket may keep listing its name
         return None
-    except CommandError as problem:
-        state = "damaged" if isinstance(problem, DamagedBackupError) else "unreadable"
-        return Unusable(folder, state, problem.message)
+    except CommandError as error:
+        state = "damaged" if isinstance(error, DamagedBackupError) else "unreadable"
+        return Unusable(folder, state, error.message)
 
 
 def _compare(one: Backup | Unusable, other: Backup | Unusable) -> int:
@@ -220,6 +220,6 @@ def prune(place: Folder, latest: Backup, keep: int) -> Pruned:
         try:
             folder.delete()
             done.deleted.append(folder.name)
-        except CommandError as problem:
-            done.failures.append(problem.message)
+        except CommandError as error:
+            done.failures.append(error.message)
     return done

@@ -43,14 +43,14 @@ async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, i
         except UnansweredError as silence:
             if is_first:
                 raise
-            problem = error(Reason.STOPPED, silence.message)
+            failure = error(Reason.STOPPED, silence.message)
         except HoldfastError as refusal:
-            problem = refusal
+            failure = refusal
         now = time.monotonic()
         if attempts is None:
             attempts = retry.Attempts(POLICY, began=now, deadline=now + patience_s, is_write=True)
             explain_at = now + min(admin.timeout_s, ELECTION_S)
-        decision = attempts.failed(problem, now, random.random())
+        decision = attempts.failed(failure, now, random.random())
         if isinstance(decision, retry.GiveUp):
             raise attempts.error()
         if now >= explain_at:

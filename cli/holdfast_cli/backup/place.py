@@ -33,12 +33,12 @@ def check(place: str) -> str:
     Raises CommandError unless it is a folder or the URL of a single store.
     """
     shown = _LOGIN.sub(r"\1@", place)
-    if problem := _problem(shown):
-        raise CommandError(problem)
+    if error := _place_error(shown):
+        raise CommandError(error)
     return shown
 
 
-def _problem(place: str) -> str:
+def _place_error(place: str) -> str:
     url = _URL.fullmatch(place)
     if not place.strip():
         return f"give a folder or a URL such as {_EXAMPLE}"
@@ -53,7 +53,7 @@ def _problem(place: str) -> str:
         )
     if url is None and _MISSPELT.match(place):
         return f"the place looks like a misspelt URL: write it as {_EXAMPLE}, or a folder as ./NAME"
-    return _url_problem(url[1], url[2]) if url else ""
+    return _url_error(url[1], url[2]) if url else ""
 
 
 def _has_credentials(scheme: str, authority: str, path: str) -> bool:
@@ -64,7 +64,7 @@ def _has_credentials(scheme: str, authority: str, path: str) -> bool:
     return bool(is_user or is_no_port or "?" in authority + path or _PASSWORD.search(authority + path))
 
 
-def _url_problem(scheme: str, authority: str) -> str:
+def _url_error(scheme: str, authority: str) -> str:
     if scheme == "memory":
         return "a backup in memory would be lost when this command exits: give a folder or the URL of a store"
     if scheme in _LOCAL:

@@ -181,8 +181,8 @@ async def abort(admin: Connection) -> list[str]:
             if namespace.name in staged:
                 await steps.stage(namespace, [])
         await steps.end(pb.EndRestoreRequest(abort=True, emptied=staged))
-    except HoldfastError as problem:  # earlier steps have had their effect, even if this one was refused
-        raise CommandError(f"{problem.message}; {UNFINISHED}", EXIT_UNKNOWN) from None
+    except HoldfastError as exc:  # earlier steps have had their effect, even if this one was refused
+        raise CommandError(f"{exc.message}; {UNFINISHED}", EXIT_UNKNOWN) from None
     return list(known.restore.namespaces)
 
 
@@ -242,12 +242,12 @@ class _Steps:
             request.namespace.name = f"restore-{self._id}"
             try:
                 await repeatable(self._admin, Admin.create_namespace, request)
-            except HoldfastError as problem:
+            except HoldfastError as exc:
                 # The limits on namespaces and shards would count a target that the restore replaces.
-                if problem.field in ("namespace.name", "shards") and name in self._map.namespaces():
+                if exc.field in ("namespace.name", "shards") and name in self._map.namespaces():
                     continue
-                message = f"namespace {name} cannot be restored, so nothing was changed: {problem.message}"
-                raise error(problem.reason, message) from None
+                message = f"namespace {name} cannot be restored, so nothing was changed: {exc.message}"
+                raise error(exc.reason, message) from None
 
     async def run(self, work: _Work, show: Show) -> None:
         manifest, names = work.manifest, work.names
@@ -271,12 +271,12 @@ class _Steps:
                 await repeatable(self._admin, Admin.set_namespace_access, request)
             advice = f"it may have finished: see `holdfast cluster health`. If not, {UNFINISHED}"
             await self.end(pb.EndRestoreRequest(catalog=manifest.catalog, replace_users=work.users))
-        except (HoldfastError, CommandError) as problem:
-            is_refusal = isinstance(problem, HoldfastError) and problem.reason in _BEFORE_ANY_CHANGE
+        except (HoldfastError, CommandError) as exc:
+            is_refusal = isinstance(exc, HoldfastError) and exc.reason in _BEFORE_ANY_CHANGE
             # An earlier attempt to begin may have taken effect.
             if is_refusal and not has_begun and (await _catalog(self._admin)).restore.id != self._id:
                 raise
-            raise CommandError(f"{problem.message}; {advice}", EXIT_UNKNOWN) from None
+            raise CommandError(f"{exc.message}; {advice}", EXIT_UNKNOWN) from None
 
     async def begin(self, names: Collection[str], *, access_enabled: bool) -> pb.Restore:
         request = pb.BeginRestoreRequest(id=self._id, namespaces=names, access_enabled=access_enabled)
@@ -339,8 +339,8 @@ class _Steps:
             send = partial(self._send, name, records.places[0], records, stamp_ms, revision)
             try:
                 end, _ = await patiently(self._admin, send)
-            except HoldfastError as problem:
-                if problem.reason is not Reason.OUT_OF_SPACE or patience_s <= 0:
+            except HoldfastError as exc:
+                if exc.reason is not Reason.OUT_OF_SPACE or patience_s <= 0:
                     raise
                 patience_s -= FULL_PAUSE_S
                 await asyncio.sleep(FULL_PAUSE_S)

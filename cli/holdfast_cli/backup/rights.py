@@ -38,19 +38,19 @@ def brings_users(
     is_other = (saved.cluster_id, saved.incarnation or 1) != (present.cluster_id, present.incarnation or 1)
     rows = (key for key in saved.access if not key.startswith(_SETTINGS))
     if saved.access_enabled and not present.access_enabled:
-        problem = (
+        risk = (
             "the backup has access control on and this cluster has it off, so anyone could read the restored"
             " keys"
         )
     elif is_other and any(key.startswith(_REVOKED) and key not in present.access for key in saved.access):
-        problem = "the backup has revoked certificates that this cluster would accept"
+        risk = "the backup has revoked certificates that this cluster would accept"
     elif is_all and is_other and any(saved.access[key] != present.access.get(key) for key in rows):
-        problem = "the backup has users, roles or tokens that this cluster lacks"
+        risk = "the backup has users, roles or tokens that this cluster lacks"
     else:
         return False
     raise error(
         Reason.CONDITION_FAILED,
-        f"{problem}, and the nodes are not waiting for a restore (--restore). Add --replace-users to replace"
+        f"{risk}, and the nodes are not waiting for a restore (--restore). Add --replace-users to replace"
         " the cluster's users with the backup's, or --no-users to restore only the keys",
     )
 

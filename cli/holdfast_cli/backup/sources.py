@@ -43,8 +43,8 @@ class Sources:
             try:
                 known = await self._admin.get_catalog(pb.GetCatalogRequest())
                 self._no_leader, self.warnings = None, []
-            except NoQuorumError as problem:
-                self._no_leader = problem
+            except NoQuorumError as error:
+                self._no_leader = error
             else:
                 addresses = {each.node: each.address for shard in known.map.shards for each in shard.replicas}
                 await self._admin.note_nodes(addresses)

@@ -63,11 +63,11 @@ def _using(where: str) -> Iterator[None]:
         yield
     except CommandError:
         raise
-    except FileNotFoundError as problem:
-        raise MissingError(f"cannot use {where}: not found ({problem.strerror or problem})") from None
-    except Exception as problem:  # noqa: BLE001 - each store has errors of its own
-        why = getattr(problem, "strerror", None) or f"{type(problem).__name__}: {problem}"
-        if getattr(problem, "errno", None) == errno.EROFS:
+    except FileNotFoundError as error:
+        raise MissingError(f"cannot use {where}: not found ({error.strerror or error})") from None
+    except Exception as error:  # noqa: BLE001 - each store has errors of its own
+        why = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
+        if getattr(error, "errno", None) == errno.EROFS:
             why += ". Under systemd, name the folder in the unit's ReadWritePaths"
         raise CommandError(f"cannot use {where}: {why}") from None
 
@@ -179,8 +179,8 @@ class Folder:
             data = file.read(MANIFEST_BYTES_MAX)
         try:
             return decode(data)
-        except ValueError as problem:
-            raise DamagedBackupError(f"{self.shown}/{MANIFEST} {problem}") from None
+        except ValueError as error:
+            raise DamagedBackupError(f"{self.shown}/{MANIFEST} {error}") from None
 
     def finish(self, manifest: Manifest) -> None:
         """Makes the backup complete, and removes the images that it does not use."""

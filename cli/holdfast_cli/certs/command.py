@@ -9,7 +9,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import click
-from holdfast._shared.device_names import USER_NAME, USER_PATTERN, name_problem
+from holdfast._shared.device_names import USER_NAME, USER_PATTERN, device_name_error
 
 from holdfast_cli.access.calls import change
 from holdfast_cli.access.devices import device_options, key_of, names_of, revoke_device
@@ -213,7 +213,7 @@ def client(
         raise click.UsageError("--mqtt is for devices: add --device NAME or --devices FILE")
     elif USER_PATTERN.fullmatch(name):
         raise click.UsageError(f"{name} is a wildcard user: add --device NAME or --devices FILE")
-    elif not (USER_NAME.fullmatch(name) or "/" in name or name_problem(name)):
+    elif not (USER_NAME.fullmatch(name) or "/" in name or device_name_error(name)):
         subject = subjects.subject_of("", name, for_broker=False)
         _print(options, [_issue_for_device(folder, subject, days, replace)])
         remark(

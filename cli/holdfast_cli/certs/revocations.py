@@ -93,9 +93,9 @@ def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
     done = f"the certificates of {name} from before {named['file']} are revoked, but not that one"
     try:
         change(options, lambda admin: admin.revoke_certificate(request), done)
-    except CommandError as problem:
+    except CommandError as error:
         # An earlier release sees only the empty key.
-        if problem.cause is None or problem.cause.field != "key":
+        if error.cause is None or error.cause.field != "key":
             raise
         raise CommandError("this needs feature level 5: see `holdfast cluster upgrade`") from None
     _remember(folder, _covered(_revocations(options), (fields for _, fields in _certificates_in(folder))))
@@ -139,10 +139,10 @@ def _revoke_one(options: Options, request: pb.RevokeCertificateRequest, folder: 
 def _revoke_replaced(options: Options, fields: Fields, later_key: str, folder: Path) -> Fields:
     try:
         return _revoke_one(options, request_for(fields), folder)
-    except CommandError as problem:
+    except CommandError as error:
         raise CommandError(
             f"the key {later_key} is refused, but the earlier certificate {fields['file']} may still work:"
-            f" {problem.message}. Then run this command again"
+            f" {error.message}. Then run this command again"
         ) from None
 
 
@@ -150,8 +150,8 @@ def _remember(folder: Path, keys: Collection[str]) -> None:
     try:
         if (folder / "ca.crt").exists():
             records.note_revoked(folder, keys)
-    except OSError as problem:
-        note(f"warning: cannot record the revocation, so `certs renew` must ask the cluster: {problem}")
+    except OSError as error:
+        note(f"warning: cannot record the revocation, so `certs renew` must ask the cluster: {error}")
 
 
 def _certificates_in(folder: Path) -> Iterator[tuple[Path, Fields]]:
@@ -192,6 +192,6 @@ def revoked_among(options: Options, certificates: Collection[Fields], folder: Pa
     try:
         if "endpoints" in options.given or options.context is not None:
             _remember(folder, _covered(_revocations(options), certificates))
-    except CommandError as problem:
-        note(f"warning: the cluster did not report which certificates are revoked: {problem.message}")
+    except CommandError as error:
+        note(f"warning: the cluster did not report which certificates are revoked: {error.message}")
     return {each["key"] for each in certificates if records.is_revoked(folder, each["key"])}

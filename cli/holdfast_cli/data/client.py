@@ -121,9 +121,9 @@ async def open_client(
             raise
         try:
             _save_session(session_file, client)
-        except CommandError as problem:
+        except CommandError as error:
             raise CommandError(
-                f"the command is done, but its session is not saved: {problem.message}"
+                f"the command is done, but its session is not saved: {error.message}"
             ) from None
 
 
@@ -154,10 +154,8 @@ async def wait_until_stored(client: Client, key: str | bytes, revision: int) -> 
     """
     try:
         await client.changes.wait(key, revision)
-    except HoldfastError as problem:
-        raise CommandError(
-            f"changed in the cluster, but not in the database: {problem}", cause=problem
-        ) from None
+    except HoldfastError as error:
+        raise CommandError(f"changed in the cluster, but not in the database: {error}", cause=error) from None
 
 
 def ask_cluster(

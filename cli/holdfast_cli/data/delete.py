@@ -162,13 +162,13 @@ def _remove(
 async def _delete_range(client: Client, bounds: dict[str, Any], *, paged: bool) -> int:
     try:
         return await client.delete_range(**bounds, atomic=not paged)
-    except HoldfastError as problem:
-        before = "; ".join(getattr(problem, "__notes__", ()))
+    except HoldfastError as error:
+        before = "; ".join(getattr(error, "__notes__", ()))
         if not before:
-            if problem.reason in (Reason.CROSS_SHARD, Reason.TOO_MANY_KEYS):
+            if error.reason in (Reason.CROSS_SHARD, Reason.TOO_MANY_KEYS):
                 note("--paged deletes any number of keys in any number of shards, page by page")
             raise
-        text = f"{problem}; {before}: run the command again to delete the rest"
+        text = f"{error}; {before}: run the command again to delete the rest"
         raise CommandError(text, EXIT_UNKNOWN) from None
 
 

@@ -37,9 +37,9 @@ def read_json(text: str) -> Any:
         document = _DECODER.decode(text)
         for _ in _values(text):  # finds fields that are given twice
             pass
-    except json.JSONDecodeError as problem:
-        near = text[problem.pos : problem.pos + 20]
-        raise JsonError(f"{_place(text, problem.pos)}: not JSON: {cause_of(problem)}, at {near!r}") from None
+    except json.JSONDecodeError as error:
+        near = text[error.pos : error.pos + 20]
+        raise JsonError(f"{_place(text, error.pos)}: not JSON: {cause_of(error)}, at {near!r}") from None
     except RecursionError:
         raise JsonError(f"more than {LEVELS_MAX} levels") from None
     return document

@@ -31,7 +31,7 @@ from holdfast_cli.data.client import client_options, open_client
 from holdfast_cli.files.load_progress import LoadProgress, size_of
 from holdfast_cli.files.opening import Asked, OpenFile, open_file
 from holdfast_cli.files.options import file_options
-from holdfast_cli.files.problems import FileError, Problems
+from holdfast_cli.files.problems import FileError, RowReporter
 from holdfast_cli.files.redis import keys, urls
 from holdfast_cli.files.redis.servers import Server
 from holdfast_cli.files.repeats import Repeats
@@ -112,7 +112,7 @@ def load(
     with their line numbers, and the other rows are loaded. The exit code is 4 if the outcome of any row is
     unknown, otherwise 3 if any row was refused, and otherwise 1 if any row could not be read.
     """  # noqa: D301 click keeps the line breaks after \b
-    remarks = Problems(note, shown=1, unit="key" if isinstance(source, str) else "line")
+    remarks = RowReporter(note, shown=1, unit="key" if isinstance(source, str) else "line")
     try:
         if isinstance(source, str):
             file, total = _open_server(source, Asked(**asked), match, remarks)
@@ -127,14 +127,16 @@ def load(
             return
     except KeyboardInterrupt:
         raise InterruptedCommandError("interrupted: nothing was written") from None
-    except (FileError, TextFileError) as problem:
+    except (FileError, TextFileError) as error:
         name = "" if isinstance(source, str) else f"{getattr(source, 'name', '-')}: "
-        raise CommandError(f"{name}{problem}. Nothing was written") from None
+        raise CommandError(f"{name}{error}. Nothing was written") from None
     progress = LoadProgress(total, lambda: file.lines.bytes_read)
     _load(options, file, progress, remarks, namespace, session_file)
 
 
-def _open_server(url: str, asked: Asked, match: str | None, remarks: Problems) -> tuple[OpenFile, int | None]:
+def _open_server(
+    url: str, asked: Asked, match: str | None, remarks: RowReporter
+) -> tuple[OpenFile, int | None]:
     """Connects to a running Redis, and returns its rows and its number of keys."""
     if asked != Asked(redis_db=asked.redis_db):
         raise click.UsageError("--format and the other options for files do not apply to a running Redis")
@@ -150,11 +152,11 @@ def _open_server(url: str, asked: Asked, match: str | None, remarks: Problems) -
 
 
 def _load(
-    options: Options, file: OpenFile, progress: LoadProgress, remarks: Problems, namespace: str,
+    options: Options, file: OpenFile, progress: LoadProgress, remarks: RowReporter, namespace: str,
     session_file: Path | None,
 ) -> None:  # fmt: skip
     """Writes the rows, and reports the result."""
-    problems = Problems(progress.report, unit=remarks.unit)
+    problems = RowReporter(progress.report, unit=remarks.unit)
     rows = loader.Loader(progress, problems)
     stopped: Exception | None = None
     again = f"Loading {'the keys' if isinstance(file.lines, Server) else 'the file'} again is safe"
@@ -166,8 +168,8 @@ def _load(
             async with open_client(options, namespace, session_file) as client:
                 try:
                     await rows.load(client, file, options)
-                except (loader.LoadStoppedError, FileError, TextFileError) as problem:
-                    stopped = problem
+                except (loader.LoadStoppedError, FileError, TextFileError) as error:
+                    stopped = error
 
     try:
         run(work(), writes=True)
@@ -216,15 +218,15 @@ def _note_repeats(repeats: Repeats, file: OpenFile) -> None:
         note(f"{rows} replaced by a later one with the same key, such as line {first} by line {second}")
 
 
-def _preview(options: Options, file: OpenFile, remarks: Problems) -> None:
+def _preview(options: Options, file: OpenFile, remarks: RowReporter) -> None:
     """Checks the whole file, and shows the first rows as they would be stored."""
-    problems, repeats = Problems(note, unit=remarks.unit), Repeats()
+    problems, repeats = RowReporter(note, unit=remarks.unit), Repeats()
     first: list[Row] = []
     bad = good = 0
     for row in file.rows:
         if isinstance(row, BadRow):
             bad += 1
-            problems.add(row.line, row.cause, row.problem)
+            problems.add(row.line, row.cause, row.message)
             continue
         good += 1
         repeats.add(row.key, row.line)

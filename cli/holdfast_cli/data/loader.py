@@ -18,7 +18,7 @@ from holdfast_cli.data.evictions import evicted_between, eviction_counters
 from holdfast_cli.files.background import Batch, batches
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.files.opening import OpenFile
-from holdfast_cli.files.problems import FileError, Problems
+from holdfast_cli.files.problems import FileError, RowReporter
 from holdfast_cli.files.redis.keys import now_ms, ttl_now_ms
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
@@ -40,7 +40,7 @@ class Loader:
         evicted: How many of the namespace's keys the cluster evicted during the load, or None if unknown.
     """
 
-    def __init__(self, progress: LoadProgress, problems: Problems) -> None:
+    def __init__(self, progress: LoadProgress, problems: RowReporter) -> None:
         self.counts: Counter[str] = Counter()
         self.repeats = Repeats()
         self.evicted: int | None = None
@@ -57,8 +57,8 @@ class Loader:
         stopped: Exception | None = None
         try:
             await self._write_all(client, file)
-        except (LoadStoppedError, FileError, TextFileError) as problem:
-            stopped = problem
+        except (LoadStoppedError, FileError, TextFileError) as error:
+            stopped = error
         if before is not None and self.counts["loaded"]:
             self.evicted = evicted_between(before, await eviction_counters(options, client))
         if stopped is not None:
@@ -79,8 +79,8 @@ class Loader:
                     ):
                         await running.popleft()[0]
                     running.append((asyncio.create_task(self._write(client, list(rows.values()))), set(rows)))
-            except (FileError, TextFileError) as problem:
-                unreadable = problem
+            except (FileError, TextFileError) as error:
+                unreadable = error
             while running:
                 await running.popleft()[0]
         finally:
@@ -96,7 +96,7 @@ class Loader:
         for row in batch:
             if isinstance(row, BadRow):
                 self.counts["bad"] += 1
-                self._problems.add(row.line, row.cause, row.problem)
+                self._problems.add(row.line, row.cause, row.message)
                 continue
             self.repeats.add(row.key, row.line)
             if row.key in rows:
@@ -114,8 +114,8 @@ class Loader:
                 await put_rows(client, [(row.key, (row.value, ttl_now_ms(row))) for row in rows])
             self.counts["loaded"] += len(rows)
             self._failed_in_turn = 0
-        except SomeFailedError as problem:
-            for row, outcome in zip(rows, problem.outcomes, strict=True):
+        except SomeFailedError as error:
+            for row, outcome in zip(rows, error.outcomes, strict=True):
                 self._count(row, outcome)
 
     async def _show_progress(self) -> None:

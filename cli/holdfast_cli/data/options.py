@@ -50,8 +50,8 @@ def value_of(value: str | None, file: Path | None) -> bytes:
     try:
         with file.open("rb") as opened:
             return _read(opened, str(file))
-    except OSError as problem:
-        raise CommandError(f"cannot read {file}: {problem.strerror}") from None
+    except OSError as error:
+        raise CommandError(f"cannot read {file}: {error.strerror}") from None
 
 
 def _read(source: BinaryIO, name: str) -> bytes:

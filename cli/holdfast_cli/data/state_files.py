@@ -48,8 +48,8 @@ def read_state(file: Path) -> bytes | None:
         if not file.parent.is_dir():  # fail now, not after the command has done its work
             raise CommandError(f"cannot write {file}: there is no folder {file.parent}") from None
         return None
-    except OSError as problem:
-        raise CommandError(f"cannot read {file}: {problem.strerror}") from None
+    except OSError as error:
+        raise CommandError(f"cannot read {file}: {error.strerror}") from None
     if len(content) > BYTES_MAX:
         raise CommandError(f"{file} is not a file that holdfast wrote: it has more than {BYTES_MAX} bytes")
     return content
@@ -61,10 +61,10 @@ def write_state(file: Path, content: bytes) -> None:
     try:
         new.write_bytes(content)
         new.replace(file)
-    except OSError as problem:
+    except OSError as error:
         with suppress(OSError):
             new.unlink()
-        raise CommandError(f"cannot write {file}: {problem.strerror}") from None
+        raise CommandError(f"cannot write {file}: {error.strerror}") from None
 
 
 @contextmanager

@@ -82,13 +82,13 @@ def _read(spec: BinaryIO) -> Transaction:
     try:
         text = read_text(spec)
         document = json_document.read_json(text)
-    except ValueError as problem:
-        raise click.UsageError(f"{name}: {problem}") from None
+    except ValueError as error:
+        raise click.UsageError(f"{name}: {error}") from None
     try:
         return txn_spec.parse(document)
-    except txn_spec.SpecError as problem:
-        place = json_document.place_of(text, problem.path)
-        raise click.UsageError(f"{name}: {place}: {problem}") from None
+    except txn_spec.SpecError as error:
+        place = json_document.place_of(text, error.path)
+        raise click.UsageError(f"{name}: {place}: {error}") from None
 
 
 def _result_fields(step: Step, found: StepResult) -> dict[str, Any]:

@@ -43,8 +43,8 @@ class SpecError(ValueError):
         path: where the mistake is.
     """
 
-    def __init__(self, path: Path, problem: str) -> None:
-        super().__init__(f"{path_text(path)}: {problem}" if path else problem)
+    def __init__(self, path: Path, message: str) -> None:
+        super().__init__(f"{path_text(path)}: {message}" if path else message)
         self.path = path
 
 
@@ -184,10 +184,10 @@ def _arguments(path: Path, fields: Any, allowed: Iterable[str]) -> dict[str, Any
             raise SpecError((*path, name), f"{argument} is already given in another form")
         try:
             found[argument] = convert(value)
-        except click.BadParameter as problem:
-            raise SpecError((*path, name), problem.message) from None
-        except ValueError as problem:
-            raise SpecError((*path, name), str(problem)) from None
+        except click.BadParameter as error:
+            raise SpecError((*path, name), error.message) from None
+        except ValueError as error:
+            raise SpecError((*path, name), str(error)) from None
     if "key" not in found:
         raise SpecError(path, "key is missing")
     return found
@@ -205,8 +205,8 @@ def _check_name(path: Path, name: str, allowed: Iterable[str]) -> None:
 def _checked(path: Path, make: Callable[..., Made], **arguments: Any) -> Made:
     try:
         return make(**arguments)
-    except HoldfastError as problem:
-        raise SpecError(path, problem.message.removeprefix(f"{problem.field}: ")) from None
+    except HoldfastError as error:
+        raise SpecError(path, error.message.removeprefix(f"{error.field}: ")) from None
 
 
 # ---- printing ----------------------------------------------------------------------

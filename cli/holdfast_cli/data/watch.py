@@ -115,8 +115,8 @@ async def _print_changes(options: Options, changes: Watch, with_previous: bool, 
             seen += isinstance(change, Event)
             if count is not None and seen >= count:
                 return
-    except HoldfastError as problem:
-        if problem.reason is Reason.COMPACTED:
+    except HoldfastError as error:
+        if error.reason is Reason.COMPACTED:
             note("the changes since then are no longer stored: --snapshot prints the current keys instead")
         raise
 
@@ -172,9 +172,9 @@ def read_points(file: Path, keys: str, *, or_snapshot: bool = False) -> tuple[Wa
             )
             for p in document["points"]
         )
-    except (AttributeError, KeyError, TypeError, ValueError) as problem:
+    except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise CommandError(
-            f"{file} does not contain a watch position ({problem}); delete it to watch from now on"
+            f"{file} does not contain a watch position ({error}); delete it to watch from now on"
         ) from None
     if watched != keys:
         raise CommandError(f"{file} is from a watch of other keys ({watched}, not {keys}): use another file")

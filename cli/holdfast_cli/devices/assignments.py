@@ -101,8 +101,8 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
         return text
     try:
         read_json(text)
-    except JsonError as problem:
-        raise click.UsageError(f"{path}: {problem}; put text in double quotes") from None
+    except JsonError as error:
+        raise click.UsageError(f"{path}: {error}; put text in double quotes") from None
     nested = "".join(f"{{{json.dumps(name)}:" for name in names) + text + "}" * len(names)
     value = patches.at(_parsed(nested, section), names)  # nested, so that errors have the whole path
     if is_number and text not in {str(value), f"{Decimal(str(value)):f}"}:  # a version or a serial number?
@@ -138,15 +138,15 @@ def of_file(file: Path, section: str) -> patches.Json:
     try:
         text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=1 << 20)
         return _document(text, section)
-    except (TextFileError, click.UsageError) as problem:
-        raise click.UsageError(f"{file}: {problem}") from None
+    except (TextFileError, click.UsageError) as error:
+        raise click.UsageError(f"{file}: {error}") from None
 
 
 def _document(text: str, section: str) -> patches.Json:
     try:
         found = read_json(text)
-    except JsonError as problem:
-        raise click.UsageError(f"{problem}{_other_format(text)}") from None
+    except JsonError as error:
+        raise click.UsageError(f"{error}{_other_format(text)}") from None
     first = found[0] if isinstance(found, list) and found else found
     if isinstance(first, dict) and first.get("op") in _OPERATIONS and str(first.get("path")).startswith("/"):
         advice = 'a JSON Patch: give PATH=VALUE, or a merge patch such as {"mode": 1}'
@@ -181,5 +181,5 @@ def _warn_of_rounding(text: str) -> None:
 def _parsed(text: str, section: str) -> patches.Json:
     try:
         return patches.parsed(text, section)
-    except HoldfastError as problem:
-        raise click.UsageError(problem.message) from None
+    except HoldfastError as error:
+        raise click.UsageError(error.message) from None

@@ -81,11 +81,11 @@ def export(
     try:
         with _opened(file) as output, nullcontext() if output.isatty() else progress:
             ask_cluster(options, namespace, None, write)
-    except OSError as problem:
-        if isinstance(problem, BrokenPipeError):
+    except OSError as error:
+        if isinstance(error, BrokenPipeError):
             raise
         places = f"{file or 'standard output'}" + " or its rows in TMPDIR" * (form == "csv")
-        raise CommandError(f"cannot write {places}: {problem.strerror or problem}") from None
+        raise CommandError(f"cannot write {places}: {error.strerror or error}") from None
     note_age(ages_ms)
     if has_rows and form != "holdfast":
         note(f"the format {form} has no row versions: to keep them, use --format holdfast")

@@ -169,8 +169,8 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
     async def work(client: Client) -> None:
         try:
             await follow(client)
-        except HoldfastError as problem:
-            if file is not None and (problem.reason is Reason.COMPACTED or problem.field == "point"):
+        except HoldfastError as error:
+            if file is not None and (error.reason is Reason.COMPACTED or error.field == "point"):
                 note(f"to watch from now on, delete {file}. `device list` shows the current documents")
             raise
 

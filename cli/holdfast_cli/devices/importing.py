@@ -104,8 +104,8 @@ class Import:
                 if self._is_online:
                     self._write(staging)
                 self._summarize(staging, time.monotonic() - began)
-        except sqlite3.Error as problem:
-            text = f"cannot keep the devices in a temporary file: {problem}. Set TMPDIR to a folder with room"
+        except sqlite3.Error as exc:
+            text = f"cannot keep the devices in a temporary file: {exc}. Set TMPDIR to a folder with room"
             raise CommandError(f"{text}\nNothing was imported") from None
 
     def _remark(self, text: str) -> None:
@@ -123,10 +123,10 @@ class Import:
             rules = ask_cluster(
                 self._options, self._namespace, None, lambda client: client.devices.get_schema()
             )
-        except CommandError as problem:
-            if not (self._dry_run and problem.cause and may_pass(problem.cause.reason)):
+        except CommandError as exc:
+            if not (self._dry_run and exc.cause and may_pass(exc.cause.reason)):
                 raise
-            note(f"only the files are checked, not the schema or which devices exist: {problem.cause}")
+            note(f"only the files are checked, not the schema or which devices exist: {exc.cause}")
             self._is_online = False
             return ""
         return "" if rules is None else patches.dumps(rules)
@@ -143,8 +143,8 @@ class Import:
                             mistakes.append((sources.place, entry.text))
                         else:
                             staging.add(entry, sources.place)
-                    except RowError as problem:
-                        mistakes.append((sources.place, str(problem)))
+                    except RowError as exc:
+                        mistakes.append((sources.place, str(exc)))
                     if len(mistakes) == MISTAKES_MAX:
                         break
                     progress.show(count)
@@ -251,9 +251,9 @@ class Import:
             request = pb.DevicesImportRequest(device=name, dry_run=True)
             try:
                 await call_devices(client, request, self._timeout_s)
-            except HoldfastError as problem:
+            except HoldfastError as exc:
                 # The error comes from a node of an earlier release, or from a node in a cluster that has one.
-                if isinstance(problem, MethodNotSupportedError) or problem.field == "document":
+                if isinstance(exc, MethodNotSupportedError) or exc.field == "document":
                     raise checks.unfinished_upgrade("device import") from None
                 raise
 
@@ -324,8 +324,8 @@ class Import:
             nonlocal calls, size
             try:
                 await work(client, request)
-            except HoldfastError as problem:
-                failures.append((f"{place}: device {shown(request.device)}", problem))
+            except HoldfastError as exc:
+                failures.append((f"{place}: device {shown(request.device)}", exc))
             calls, size = calls - 1, size - its_size
             has_ended.set()
 

@@ -22,9 +22,9 @@ def _checked(_ctx: click.Context, _parameter: click.Parameter, texts: tuple[str,
     for text in texts:
         try:
             Condition(text)
-        except HoldfastError as problem:
+        except HoldfastError as error:
             advice = "" if {*text} & {*"<>= "} else ". In a shell, put it in single quotes"
-            raise click.BadParameter(problem.message.removeprefix("where: ") + advice) from None
+            raise click.BadParameter(error.message.removeprefix("where: ") + advice) from None
     return texts
 
 

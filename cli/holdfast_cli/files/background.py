@@ -87,6 +87,6 @@ def _read(
                 flush()
         flush()
         put(None)
-    except Exception as problem:  # noqa: BLE001 raised again where the rows are taken
+    except Exception as error:  # noqa: BLE001 raised again where the rows are taken
         flush()
-        put(problem)
+        put(error)

@@ -37,26 +37,26 @@ Numbered = Iterator[tuple[int, str]]
 """Pairs of a line number and a device name."""
 
 
-def names_in(file: Path, problem_of: Callable[[str], str] = lambda _: "") -> list[str]:
+def names_in(file: Path, error_of: Callable[[str], str] = lambda _: "") -> list[str]:
     """Returns the distinct device names in a file, or raises CommandError.
 
     Args:
         file: The path, or - for stdin.
-        problem_of: Returns the reason why a name cannot be used, or an empty string.
+        error_of: Returns the reason why a name cannot be used, or an empty string.
     """
     warn_once = cache(lambda text: note(f"warning: {file}: {text}"))
     try:
         with click.open_file(str(file), "rb") as source:
-            return _checked(_read(TextLines(cast("BinaryIO", source)), warn_once), problem_of)
-    except (TextFileError, FileError) as problem:
-        raise CommandError(f"{file}: {problem}") from None
+            return _checked(_read(TextLines(cast("BinaryIO", source)), warn_once), error_of)
+    except (TextFileError, FileError) as error:
+        raise CommandError(f"{file}: {error}") from None
 
 
-def _checked(found: Numbered, problem_of: Callable[[str], str]) -> list[str]:
+def _checked(found: Numbered, error_of: Callable[[str], str]) -> list[str]:
     names: dict[str, None] = {}
     for line, name in found:
-        if problem := undecoded(name) or problem_of(name):
-            raise FileError(f"line {line}: {problem}")
+        if error := undecoded(name) or error_of(name):
+            raise FileError(f"line {line}: {error}")
         names[name] = None
         if len(names) > NAMES_MAX:
             raise FileError(f"it has more than {NAMES_MAX} names: split it")
@@ -97,8 +97,8 @@ def _of_lines(lines: TextLines, remark: Remark) -> Numbered:
             )
         try:
             name = name_in(name, remark)
-        except RowError as problem:
-            raise FileError(f"line {lines.line}: {problem}") from None
+        except RowError as error:
+            raise FileError(f"line {lines.line}: {error}") from None
         # A name may contain a separator. A table has one in its first line, or in successive lines.
         separators = set(_SEPARATOR.findall(name))
         if separators and (above is None or separators & above):
@@ -118,7 +118,7 @@ def _of_lines(lines: TextLines, remark: Remark) -> Numbered:
 def _of_table(lines: TextLines, header: tuple[tables.Dialect, int], remark: Remark) -> Numbered:
     for found in Spreadsheet(header, _OPTIONS, remark).entries(lines):
         if isinstance(found, BadRow):
-            raise FileError(f"line {found.line}: {found.problem}")
+            raise FileError(f"line {found.line}: {found.message}")
         yield found[0], found[1].name
 
 
@@ -126,12 +126,12 @@ def _of_json(lines: TextLines, remark: Remark) -> Numbered:
     formats = Formats(remark)
     for found in json_rows.across_lines(blocks(lines), decoder=formats.decoder, page=PAGE):
         if isinstance(found, BadRow):
-            raise FileError(f"line {found.line}: {found.problem}")
+            raise FileError(f"line {found.line}: {found.message}")
         line, value = found
         try:
             yield from ((line, name) for name in formats.names(value))
-        except RowError as problem:
-            raise FileError(f"line {line}: {problem}") from None
+        except RowError as error:
+            raise FileError(f"line {line}: {error}") from None
     if formats.lacks_last_page:
         raise FileError(LACKS_LAST_PAGE)
     if formats.is_more_announced:

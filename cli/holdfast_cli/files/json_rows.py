@@ -52,9 +52,9 @@ def by_line(lines: Iterable[str]) -> Iterator[Found]:
     for line, text in enumerate(lines, 1):
         try:
             yield line, _DECODER.decode(text.removeprefix("\ufeff"))
-        except ValueError as problem:
+        except ValueError as error:
             if text.strip(BLANKS):
-                yield _not_json(line, problem, text)
+                yield _not_json(line, error, text)
         except RecursionError:
             yield bad_row(line, RowError("not JSON: too many levels"))
 
@@ -133,18 +133,18 @@ class _ValueReader:
             except RecursionError:
                 yield bad_row(line, RowError("not JSON: too many levels"))
                 end = _next_object(self._text, self._at)
-            except json.JSONDecodeError as problem:
-                if not _may_continue(problem):
-                    line += self._text.count("\n", self._at, problem.pos)
-                    yield _not_json(line, problem, self._text)
+            except json.JSONDecodeError as error:
+                if not _may_continue(error):
+                    line += self._text.count("\n", self._at, error.pos)
+                    yield _not_json(line, error, self._text)
                 elif len(self._text) - self._at <= LINE_CHARACTERS_MAX:
                     return
                 else:
                     cause = f"not JSON within {LINE_CHARACTERS_MAX >> 20} Mi characters"
                     yield bad_row(line, RowError(cause, "the row is too long, or is never closed"))
-                end = self._leave_row(problem.pos)
-            except ValueError as problem:  # raised by a decoder hook
-                yield bad_row(line, problem)
+                end = self._leave_row(error.pos)
+            except ValueError as error:  # raised by a decoder hook
+                yield bad_row(line, error)
                 end = self._leave_row(self._at)
             else:
                 yield line, value
@@ -209,10 +209,10 @@ def _opened(text: str) -> int:
     return bare.count("{") - bare.count("}")
 
 
-def _may_continue(problem: json.JSONDecodeError) -> bool:
-    if problem.doc.startswith(("}", "]", ","), problem.pos):
+def _may_continue(error: json.JSONDecodeError) -> bool:
+    if error.doc.startswith(("}", "]", ","), error.pos):
         return False
-    return problem.pos >= len(problem.doc) - _LITERAL or problem.msg.startswith("Unterminated string")
+    return error.pos >= len(error.doc) - _LITERAL or error.msg.startswith("Unterminated string")
 
 
 def _next_object(text: str, start: int) -> int:
@@ -221,15 +221,15 @@ def _next_object(text: str, start: int) -> int:
     return found.start() + 1 if found else len(text)
 
 
-def _not_json(line: int, problem: Exception, text: str) -> BadRow:
+def _not_json(line: int, error: Exception, text: str) -> BadRow:
     unreadable = undecoded(text)
     if unreadable is not None:
         return bad_row(line, RowError("not UTF-8", unreadable))
-    if isinstance(problem, json.JSONDecodeError):
-        near = problem.doc[problem.pos : problem.pos + 20].strip()
-        message = f"{cause_of(problem)}, column {problem.colno}, at {near!r}"
+    if isinstance(error, json.JSONDecodeError):
+        near = error.doc[error.pos : error.pos + 20].strip()
+        message = f"{cause_of(error)}, column {error.colno}, at {near!r}"
         return bad_row(line, RowError("not JSON", message))
-    return bad_row(line, RowError("not JSON", str(problem)))
+    return bad_row(line, RowError("not JSON", str(error)))
 
 
 def json_rows(found: Iterable[Found], remark: Remark) -> Iterator[Row | BadRow]:
@@ -241,8 +241,8 @@ def json_rows(found: Iterable[Found], remark: Remark) -> Iterator[Row | BadRow]:
         line, fields = item
         try:
             yield _row(line, fields, remark)
-        except RowError as problem:
-            yield bad_row(line, problem)
+        except RowError as error:
+            yield bad_row(line, error)
         except RecursionError:  # a value that json could read, but that is too deep to be written again
             yield bad_row(line, RowError("not JSON: too many levels"))
 

@@ -199,8 +199,8 @@ def _without_known_header(reading: _Reading, header: bool | None, names: Sequenc
 def _columns(line: int, names: Sequence[str]) -> Columns[int]:
     try:
         columns = find_columns(names, range(len(names)))
-    except RowError as problem:
-        raise FileError(f"line {line}: {problem}") from None
+    except RowError as error:
+        raise FileError(f"line {line}: {error}") from None
     if not columns.has_key_and_value():
         raise FileError(f"the columns {_shown(names)} need one called key and one called value")
     return columns

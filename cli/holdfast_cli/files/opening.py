@@ -69,8 +69,8 @@ def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
             found, description = dump
             return OpenFile(keys.rows(found, asked.redis_db, remark), description, lines)
         block = lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)
-    except TextFileError as problem:
-        raise FileError(str(problem)) from None
+    except TextFileError as error:
+        raise FileError(str(error)) from None
     if asked.redis_db is not None:
         raise FileError("--redis-db is for a Redis dump, and this file is not one")
     unreadable = tables.undecoded_line(block, lines.encoding)
@@ -145,9 +145,9 @@ def _across(block: Sequence[str]) -> Iterator[json_rows.Found]:
 
 def _check_first(sample: json_rows.Found | None) -> None:
     if isinstance(sample, BadRow):
-        raise FileError(f"line {sample.line}: {sample.problem}")
+        raise FileError(f"line {sample.line}: {sample.message}")
     if sample is not None:
         try:
             json_rows.columns_of(sample[1])
-        except RowError as problem:
-            raise FileError(f"line {sample[0]}: {problem}") from None
+        except RowError as error:
+            raise FileError(f"line {sample[0]}: {error}") from None

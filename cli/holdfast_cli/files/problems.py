@@ -47,7 +47,7 @@ class RowError(ValueError):
         self.cause = cause
 
 
-class Problems:
+class RowReporter:
     """Reports the first few rows with each cause, and counts the others.
 
     Attributes:
@@ -84,16 +84,16 @@ class Problems:
                 )
 
 
-def cause_of(problem: json.JSONDecodeError) -> str:
+def cause_of(error: json.JSONDecodeError) -> str:
     """Explains a JSON syntax error in terms that the text's author will understand."""
-    there = problem.doc[problem.pos : problem.pos + 1]
-    if not there and problem.doc.strip():
+    there = error.doc[error.pos : error.pos + 1]
+    if not there and error.doc.strip():
         return "it ends too early"
-    if "property name" in problem.msg and there in _NO_NAME:
+    if "property name" in error.msg and there in _NO_NAME:
         return _NO_NAME[there]
     for starts, cause in _FOREIGN.items():
-        if problem.doc.startswith(starts, problem.pos):
+        if error.doc.startswith(starts, error.pos):
             return cause
-    if there == "]" and problem.doc[: problem.pos].rstrip().endswith(","):
+    if there == "]" and error.doc[: error.pos].rstrip().endswith(","):
         return _NO_NAME["}"]
-    return next((cause for said, cause in _CAUSES.items() if problem.msg.startswith(said)), problem.msg)
+    return next((cause for said, cause in _CAUSES.items() if error.msg.startswith(said)), error.msg)

@@ -54,7 +54,7 @@ class BadRow(NamedTuple):
     """A row that cannot be loaded. `cause` is the same for all rows with this kind of error."""
 
     line: int
-    problem: str
+    message: str
     cause: str
 
 
@@ -82,9 +82,9 @@ Remark = Callable[[int, str, str], None]
 """A callback that receives the line, cause and text of a warning."""
 
 
-def bad_row(line: int, problem: Exception) -> BadRow:
+def bad_row(line: int, error: Exception) -> BadRow:
     """Converts an exception to a BadRow."""
-    return BadRow(line, str(problem), problem.cause if isinstance(problem, RowError) else str(problem))
+    return BadRow(line, str(error), error.cause if isinstance(error, RowError) else str(error))
 
 
 def bytes_of(text: str, field: str, base64_text: Base64Text = "text") -> bytes:
@@ -127,8 +127,8 @@ def ttl_of(text: str) -> int | None:
         return None
     try:
         ttl_ms = parse_ttl(text.strip(BLANKS))
-    except ValueError as problem:
-        raise RowError("ttl", str(problem)) from None
+    except ValueError as error:
+        raise RowError("ttl", str(error)) from None
     if ttl_ms is not None and not TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
         raise RowError("ttl", f"a time to live must be {TTL_MS_MIN} ms to 10 years, not {text!r}")
     return ttl_ms

@@ -104,8 +104,8 @@ def cells(lines: Iterable[str], dialect: Dialect) -> Iterator[tuple[int, list[st
             row = next(rows)
         except StopIteration:
             return
-        except csv.Error as problem:
-            yield bad_row(number, _quote_error(str(problem), number, taken))
+        except csv.Error as error:
+            yield bad_row(number, _quote_error(str(error), number, taken))
             again.extendleft(reversed(taken[1:]))
             number += 1
             taken.clear()
@@ -125,10 +125,10 @@ def cells(lines: Iterable[str], dialect: Dialect) -> Iterator[tuple[int, list[st
         taken.clear()
 
 
-def _quote_error(problem: str, line: int, taken: list[str]) -> RowError:
-    if "field limit" in problem and len(taken) == 1:
+def _quote_error(message: str, line: int, taken: list[str]) -> RowError:
+    if "field limit" in message and len(taken) == 1:
         return RowError(f"a cell is longer than {CELL_CHARACTERS_MAX} characters")
-    if "unexpected end" in problem or "field limit" in problem:
+    if "unexpected end" in message or "field limit" in message:
         return RowError("a quote opens here and is never closed")
     if len(taken) > 1:
         end = line + len(taken) - 1
@@ -184,9 +184,9 @@ def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[R
             if not dialect.has_quotes:
                 _refuse_quotes(row)
             yield _row(line, row, table, remark)
-        except RowError as problem:
+        except RowError as error:
             if any(cell.strip(BLANKS) for cell in row):
-                yield bad_row(line, problem)
+                yield bad_row(line, error)
 
 
 def _is_header(row: list[str], table: Table) -> bool:
@@ -203,8 +203,8 @@ def _next_table(line: int, names: list[str], table: Table, remark: Remark) -> Ta
     """
     try:
         columns = find_columns(names, range(len(names)))
-    except RowError as problem:
-        raise TextFileError(f"line {line}: {problem}") from None
+    except RowError as error:
+        raise TextFileError(f"line {line}: {error}") from None
     remark(line, "column names again", "column names again: the rows below are read by them")
     for name in columns.unknown:
         remark(line, f"the column {name} is not used", f"the column {name!r} is not used")
@@ -336,7 +336,7 @@ def _only(text: bytes, coded: bytes, field: str) -> bytes:
 def undecoded_line(lines: Iterable[str], encoding: str) -> str | None:
     """Returns an error message for the first line that could not be decoded, or None."""
     for number, line in enumerate(lines, 1):
-        problem = undecoded(line, encoding)
-        if problem is not None:
-            return f"line {number}: {problem}"
+        error = undecoded(line, encoding)
+        if error is not None:
+            return f"line {number}: {error}"
     return None

@@ -201,8 +201,8 @@ async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int
         try:
             await changes.drop(job.consumer)
             break
-        except HoldfastError as problem:
-            if problem.reason is not Reason.CONDITION_FAILED:
+        except HoldfastError as error:
+            if error.reason is not Reason.CONDITION_FAILED:
                 raise
         if clock() >= patient_until:
             if not is_confirmed:

@@ -33,11 +33,11 @@ async def open_tracker(options: Options, namespace: str | None = None) -> AsyncI
     async with open_client(options, namespace or options.namespace) as client:
         try:
             yield Tracker(client, note, lambda: dev_worker.folder_of(parse_endpoints(options.endpoints)))
-        except RequestError as problem:
-            raise click.UsageError(str(problem)) from None
-        except ProcedureError as problem:
-            exit_code = _EXIT_CODES.get(type(problem), EXIT_ERROR)
-            raise CommandError(str(problem), exit_code, problem.cause) from None
+        except RequestError as error:
+            raise click.UsageError(str(error)) from None
+        except ProcedureError as error:
+            exit_code = _EXIT_CODES.get(type(error), EXIT_ERROR)
+            raise CommandError(str(error), exit_code, error.cause) from None
 
 
 def destination_name(options: Options, given: str, kind: str) -> str:

@@ -92,5 +92,5 @@ def worker(
         config = Config(file, flags)
         logs.set_up("info", log_format, process="worker", hide=config.hide)
         run(run_until_signal(WorkerProcess(config, connect), http))
-    except ConfigError as problem:
-        raise CommandError(str(problem)) from None
+    except ConfigError as error:
+        raise CommandError(str(error)) from None

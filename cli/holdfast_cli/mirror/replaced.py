@@ -65,11 +65,11 @@ async def _save(
             path.unlink()
             return dict(NOTHING)
         _sync(folder)
-    except OSError as problem:
-        if problem.errno is None:  # some errors of the SDK are also of this type
+    except OSError as error:
+        if error.errno is None:  # some errors of the SDK are also of this type
             raise
         raise CommandError(
-            f"cannot save the old values in {folder}: {problem.strerror}. No key was changed, but namespace"
+            f"cannot save the old values in {folder}: {error.strerror}. No key was changed, but namespace"
             f" {here.namespace} refuses writes. Run the command again with another --save"
         ) from None
     return {**NOTHING, **comparison.counts, "file": str(path)}

@@ -79,15 +79,15 @@ async def _samples(admin: Connection, name: str) -> tuple[list[pb.GetReadSampleR
     """Fetches each node's read sample, and also returns the nodes that provided none."""
     samples, unanswered, last_failure = [], [], None
     for node in (await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))).nodes:
-        problem = node.problem
-        if not problem:
+        error = node.problem
+        if not error:
             request = pb.GetReadSampleRequest(name=name, node=node.node)
             try:  # the sample is too large to request from several endpoints at once
                 samples.append(await admin.at(admin.endpoints[0]).get_read_sample(request))
             except HoldfastError as failure:
-                problem, last_failure = failure.message, failure
-        if problem:
-            unanswered.append({"node": node.node, "problem": problem})
+                error, last_failure = failure.message, failure
+        if error:
+            unanswered.append({"node": node.node, "problem": error})
     if not samples:
         raise last_failure or CommandError(f"no node gave its sample: {unanswered[0]['problem']}")
     return samples, unanswered

@@ -29,8 +29,8 @@ async def fetch(admin: Connection, name: str) -> Fields:
     """
     try:
         answer = await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))
-    except HoldfastError as problem:
-        unanswered = [{"node": None, "problem": problem.message}]
+    except HoldfastError as error:
+        unanswered = [{"node": None, "problem": error.message}]
         return {"watches": None, "total": None, "recent": None, "unanswered": unanswered}
     return fields_of(answer)
 

@@ -130,8 +130,8 @@ def _after(done: str) -> Iterator[None]:
     """Rewrites errors of the reads after a write, which would claim that nothing was changed."""
     try:
         yield
-    except HoldfastError as problem:
-        raise CommandError(f"{done}, but its state cannot be read: {problem}", EXIT_UNKNOWN) from None
+    except HoldfastError as error:
+        raise CommandError(f"{done}, but its state cannot be read: {error}", EXIT_UNKNOWN) from None
 
 
 async def _lacks_worker(client: Client, found: Rollout) -> bool:

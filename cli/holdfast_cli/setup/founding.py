@@ -130,10 +130,10 @@ class _Founding:
         while True:
             try:
                 missing = await step()
-            except HoldfastError as problem:
-                if not _may_pass(problem):
+            except HoldfastError as error:
+                if not _may_pass(error):
                     raise
-                missing = problem.message
+                missing = error.message
             if not missing:
                 return
             if time.monotonic() > self._deadline:
@@ -173,8 +173,8 @@ class _Founding:
         try:
             first = admin.at(routes.get(self._seeds[0], self._seeds[0]))
             await first.init_cluster(pb.InitClusterRequest(restore=self._restore))
-        except HoldfastError as problem:
-            if problem.outcome is Outcome.REFUSED:
+        except HoldfastError as error:
+            if error.outcome is Outcome.REFUSED:
                 self._remember(before)
             raise
         self._has_founded = True

@@ -163,8 +163,8 @@ def _check_config(file: Path, text: bytes, replace: bool) -> bool:
         with contextlib.suppress(ConfigError):  # --replace is also for a file that is broken
             before = load(path).data_dir if replace and path.exists() else before
         strands_data = before.resolve() != new.data_dir.resolve() and DataDirectory.peek(before) is not None
-    except (ConfigError, DirectoryRefusedError, ValueError) as problem:
-        raise CommandError(f"{file} is not installed: {problem}") from None
+    except (ConfigError, DirectoryRefusedError, ValueError) as error:
+        raise CommandError(f"{file} is not installed: {error}") from None
     if strands_data:
         raise CommandError(
             f"this host has its data in {before}, but {file} names {new.data_dir}, so it would start empty:"

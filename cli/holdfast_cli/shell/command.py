@@ -65,6 +65,6 @@ def _prompt() -> Callable[[Interpreter], None]:
     """Loads prompt_toolkit, which scripts do not need."""
     try:
         from holdfast_cli.shell.prompt import run_prompt
-    except ModuleNotFoundError as problem:
-        raise CommandError(f"{problem.name} is not installed: {install_command('cli')}") from None
+    except ModuleNotFoundError as error:
+        raise CommandError(f"{error.name} is not installed: {install_command('cli')}") from None
     return run_prompt

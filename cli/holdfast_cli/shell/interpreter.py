@@ -86,8 +86,8 @@ class Interpreter:
                         first_failure = first_failure or code
                     if self.is_over or (code and stop_on_error):
                         break
-            except TextFileError as problem:
-                raise CommandError(f"stdin: {problem}", EXIT_USAGE) from None
+            except TextFileError as error:
+                raise CommandError(f"stdin: {error}", EXIT_USAGE) from None
             finally:
                 sys.stdin = lines
         return first_failure
@@ -107,8 +107,8 @@ class Interpreter:
         """Runs one line, prints any error, and returns the exit code."""
         try:
             words = words_of(line)
-        except ValueError as problem:
-            note(f"Error: {problem}")
+        except ValueError as error:
+            note(f"Error: {error}")
             return EXIT_USAGE
         if not words:
             return 0
@@ -145,9 +145,9 @@ class Interpreter:
             work()
         except SystemExit as end:
             return end.code if isinstance(end.code, int) else int(end.code is not None)
-        except click.ClickException as problem:
-            failures.report(problem, as_json=False)
-            return problem.exit_code
+        except click.ClickException as error:
+            failures.report(error, as_json=False)
+            return error.exit_code
         except KeyboardInterrupt:
             note("interrupted")
             return 1

@@ -29,8 +29,8 @@ def words_of(line: str) -> list[str]:
         raise ValueError(unreadable)
     try:
         words = shlex.split(line)
-    except ValueError as problem:
-        text = str(problem).lower()
+    except ValueError as error:
+        text = str(error).lower()
         raise ValueError(f"{text}: quote the whole word, or write \\ before a single quote") from None
     if found := _MANGLED.search(_QUOTED.sub(lambda quoted: quoted[0][: 1 + (quoted[0][0] == "\\")], line)):
         lost = "backslashes" if found[0][0] == "\\" else "quotes"

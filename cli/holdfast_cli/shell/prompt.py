@@ -48,8 +48,8 @@ class FileHistory(History):
             if file.exists() and file.stat().st_size > BYTES_MAX:
                 self._rewrite(file)
             self._append(file, "")
-        except OSError as problem:
-            self._give_up(problem)
+        except OSError as error:
+            self._give_up(error)
 
     def load_history_strings(self) -> Iterable[str]:
         """Returns the stored lines, newest first."""
@@ -69,8 +69,8 @@ class FileHistory(History):
         if self._file is not None and redact(string) == string:
             try:
                 self._append(self._file, string.replace("\n", " ") + "\n")
-            except OSError as problem:
-                self._give_up(problem)
+            except OSError as error:
+                self._give_up(error)
 
     @staticmethod
     def _append(file: Path, text: str) -> None:
@@ -87,8 +87,8 @@ class FileHistory(History):
         self._append(new, "".join(f"{line}\n" for line in reversed(kept)))
         new.replace(file)
 
-    def _give_up(self, problem: OSError) -> None:
-        note(f"the history is not kept: {problem}")
+    def _give_up(self, error: OSError) -> None:
+        note(f"the history is not kept: {error}")
         self._file = None
 
 

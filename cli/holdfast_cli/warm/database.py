@@ -103,13 +103,11 @@ class _Spool:
             self.heard = time.monotonic()
             try:
                 self._add(*self._row(result, values))
-            except sqlite3.Error as problem:
-                raise CommandError(f"cannot keep the rows in a temporary file (TMPDIR): {problem}") from None
+            except sqlite3.Error as error:
+                raise CommandError(f"cannot keep the rows in a temporary file (TMPDIR): {error}") from None
 
-    def _add(self, key: bytes | None, value: bytes | None, problem: str | None) -> None:
-        if not self.file.execute(
-            "INSERT OR IGNORE INTO rows VALUES (?, ?, ?)", (key, value, problem)
-        ).rowcount:
+    def _add(self, key: bytes | None, value: bytes | None, error: str | None) -> None:
+        if not self.file.execute("INSERT OR IGNORE INTO rows VALUES (?, ?, ?)", (key, value, error)).rowcount:
             first = self.file.execute("SELECT value FROM rows WHERE key = ?", [key]).fetchone()[0]
             if first != value:
                 self.conflicts, self.conflict = self.conflicts + 1, self.conflict or key or b""
@@ -124,8 +122,8 @@ class _Spool:
         try:
             value = self._value(result, values, key)
             check_sizes(key, value)
-        except RowError as problem:
-            return key, None, f"row {key[:80]!r}: {problem}"
+        except RowError as error:
+            return key, None, f"row {key[:80]!r}: {error}"
         return key, value, None
 
     def _value(self, result: drivers.Result, values: list[Any], key: bytes) -> bytes:
@@ -172,7 +170,7 @@ class _DeviceSpool(_Spool):
             )
         super().fill(result)
 
-    def _add(self, key: bytes | None, value: bytes | None, problem: str | None) -> None:
+    def _add(self, key: bytes | None, value: bytes | None, error: str | None) -> None:
         known = self.file.execute("SELECT value FROM rows WHERE key = ?", [key]).fetchone()
         if known and known[0]:
             version = device_rows.version_of(known[0])
@@ -180,7 +178,7 @@ class _DeviceSpool(_Spool):
                 self.file.execute("DELETE FROM rows WHERE key = ?", [key])
             elif device_rows.version_of(value) < version:
                 return
-        super()._add(key, value, problem)
+        super()._add(key, value, error)
 
     def _value(self, result: drivers.Result, values: list[Any], key: bytes) -> bytes:
         del key

@@ -42,8 +42,8 @@ def encode(columns: dict[str, Any]) -> bytes:
     try:
         read = patches.parsed if isinstance(settings, str) else patches.checked
         return version.to_bytes(_VERSION_BYTES) + patches.dumps(read(settings, "desired")).encode()
-    except InvalidError as problem:
-        raise RowError(problem.message) from None
+    except InvalidError as error:
+        raise RowError(error.message) from None
 
 
 def _without_decimals(cell: Any) -> Any:

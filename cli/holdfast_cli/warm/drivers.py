@@ -74,9 +74,9 @@ def engine_of(url: str) -> Any:
         from sqlalchemy.ext.asyncio import create_async_engine
 
         return create_async_engine(address, poolclass=sql.NullPool)
-    except ImportError as problem:
+    except ImportError as error:
         needs = "the extra `sql` of holdfast-cache, and the driver of the database, such as psycopg"
-        raise CommandError(f"--database needs {needs}: {problem}") from None
+        raise CommandError(f"--database needs {needs}: {error}") from None
     except Exception:  # noqa: BLE001 - its message may show the password
         raise CommandError(
             "--database is not a URL such as postgresql://USER@HOST/NAME or sqlite:///FILE, or SQLAlchemy"
@@ -135,8 +135,8 @@ def execute(engine: Any, query: str, take: Callable[[Result], None], *, keeps_js
                 ask(connection)
     except CommandError:
         raise
-    except Exception as problem:  # noqa: BLE001 - drivers raise more than the errors of the DB-API
-        cause = str(getattr(problem, "orig", None) or problem).partition("\n")[0] or type(problem).__name__
+    except Exception as error:  # noqa: BLE001 - drivers raise more than the errors of the DB-API
+        cause = str(getattr(error, "orig", None) or error).partition("\n")[0] or type(error).__name__
         raise CommandError(f"the database reports: {cause}") from None
 
 
@@ -215,7 +215,7 @@ def _guarded(convert: Callable[..., Any], errors: Any) -> Callable[..., Any]:
     def guarded(*arguments: Any) -> Any:
         try:
             return convert(*arguments)
-        except errors as problem:
-            return Unreadable(str(problem))
+        except errors as error:
+            return Unreadable(str(error))
 
     return guarded

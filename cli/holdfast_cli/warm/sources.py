@@ -19,7 +19,7 @@ from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client
 from holdfast_cli.files.background import Batch, batches
 from holdfast_cli.files.opening import Asked, open_file
-from holdfast_cli.files.problems import FileError, Problems
+from holdfast_cli.files.problems import FileError, RowReporter
 from holdfast_cli.files.redis.keys import EXPIRED
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
@@ -33,7 +33,7 @@ async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int 
     The position is the number of rows read. It counts the expired keys of a dump too, because more of them
     expire over time.
     """
-    remarks, repeats = Problems(note, shown=1), Repeats()
+    remarks, repeats = RowReporter(note, shown=1), Repeats()
     positions: deque[int] = deque()
 
     def rest(rows: Iterable[Row | BadRow]) -> Iterator[Row | BadRow]:
@@ -54,8 +54,8 @@ async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int 
                     for first in range(0, len(batch), size):
                         page = batch[first : first + size]
                         yield page, max(positions.popleft() for _ in page)
-    except (FileError, TextFileError) as problem:
-        raise CommandError(f"{path}: {problem}") from None
+    except (FileError, TextFileError) as error:
+        raise CommandError(f"{path}: {error}") from None
     remarks.finish()
     if any(twice := repeats.find()):
         note("warning: {} rows repeat a key, as in lines {} and {}; the first is kept".format(*twice))

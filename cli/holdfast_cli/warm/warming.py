@@ -88,7 +88,7 @@ class Warming:
 
     async def _add(self, client: Client, row: Row | BadRow) -> None:
         if isinstance(row, BadRow):
-            self._skip(f"line {row.line}: {row.problem}" if row.line else row.problem)
+            self._skip(f"line {row.line}: {row.message}" if row.line else row.message)
         else:
             await self._store(client, row)
 
@@ -99,16 +99,16 @@ class Warming:
         try:
             await caching(client).put(row.key, row.value, ttl_ms=ttl_ms, if_absent=True)
             self.counts["added"] += 1
-        except (ConditionFailedError, UnknownOutcomeError) as problem:
-            if not problem.revision:
+        except (ConditionFailedError, UnknownOutcomeError) as error:
+            if not error.revision:
                 raise
             self.counts["present"] += 1
-        except BusyError as problem:
-            if not is_unstored(problem):
+        except BusyError as error:
+            if not is_unstored(error):
                 raise
             self.counts["present"] += 1  # the queue of write-behind has a newer value, or a removal
-        except InvalidError as problem:
-            self._skip(f"{row.key[:80]!r}: {problem.message}")
+        except InvalidError as error:
+            self._skip(f"{row.key[:80]!r}: {error.message}")
 
     def _skip(self, why: str) -> None:
         self.counts["bad"] += 1
@@ -131,11 +131,11 @@ class DeviceWarming(Warming):
     async def _store(self, client: Client, row: Row) -> None:
         try:
             done = await device_rows.store(client, row)
-        except HoldfastError as problem:
-            is_invalid = isinstance(problem, InvalidError) and problem.field.startswith(("desired", "device"))
-            if not is_invalid and problem.reason is not Reason.WRONG_TYPE:
+        except HoldfastError as error:
+            is_invalid = isinstance(error, InvalidError) and error.field.startswith(("desired", "device"))
+            if not is_invalid and error.reason is not Reason.WRONG_TYPE:
                 raise  # the other rows would fail too
-            self._skip(f"{row.key[:80]!r}: {problem.message}")
+            self._skip(f"{row.key[:80]!r}: {error.message}")
             return
         self.counts["added" if done.created or done.changed != {} else "present"] += 1
         self._superseded += done.superseded

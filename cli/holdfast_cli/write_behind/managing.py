@@ -80,8 +80,8 @@ def _mapping_of(asked: Asked) -> mapping.Mapping:
         key = None if asked.key is None else mapping.key_of(asked.key)
         whole = () if asked.value is None else (mapping.column_of(asked.value),)
         fields = mapping.fields_of(asked.columns)
-    except ValueError as problem:
-        raise click.UsageError(str(problem)) from None
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
     for field in fields if asked.devices else ():
         if field.path[0] not in mapping.DEVICE_FIELDS:
             known = ", ".join(mapping.DEVICE_FIELDS)

@@ -451,8 +451,8 @@ class Connection(Admin):
 
         Raises the node's error if the other endpoints would refuse the request too.
         """
-        if isinstance(failure, ConnectError) and (failure.why or failure.tls_problem):
-            failures.add_silence(address, self._explained(address, failure.why), failure.tls_problem)
+        if isinstance(failure, ConnectError) and (failure.why or failure.tls_error):
+            failures.add_silence(address, self._explained(address, failure.why), failure.tls_error)
         elif _is_outside_majority(failure):
             failures.outside_majority.append(address)
         elif failure.lacks_method:

@@ -47,7 +47,7 @@ class Failures:
         self.outside_majority: list[str] = []
         self._silent: dict[str, str] = {}  # address -> why
         self._denials: dict[str, HoldfastError] = {}  # errors from proxies, by address
-        self._with_tls_problem: set[str] = set()
+        self._with_tls_error: set[str] = set()
 
     @property
     def has_refusal(self) -> bool:
@@ -60,11 +60,11 @@ class Failures:
             raise refusal from None
         self._refused = retry.more_telling(self._refused, refusal)
 
-    def add_silence(self, address: str, why: str, tls_problem: str = "") -> None:
+    def add_silence(self, address: str, why: str, tls_error: str = "") -> None:
         """Records an endpoint that did not answer. `why` follows the address in the error message."""
-        self._silent[address] = f"cannot be connected to: {tls_problem}" if tls_problem else why
-        if tls_problem:
-            self._with_tls_problem.add(address)
+        self._silent[address] = f"cannot be connected to: {tls_error}" if tls_error else why
+        if tls_error:
+            self._with_tls_error.add(address)
 
     def add_denial(self, address: str, denial: HoldfastError) -> None:
         """Records that a proxy denied access. Another endpoint may still allow it."""
@@ -83,28 +83,28 @@ class Failures:
 
     def _unreachable(self) -> UnansweredError:
         sentences = [f"{address} {why}" for address, why in self._silent.items()]
-        problem: UnansweredError
-        if self._with_tls_problem.issuperset(self._silent):
-            problem = HandshakeError(Reason.INVALID, sentences[0], field="tls")
+        error: UnansweredError
+        if self._with_tls_error.issuperset(self._silent):
+            error = HandshakeError(Reason.INVALID, sentences[0], field="tls")
         else:
             message = f"no endpoint answers: {'; '.join(sentences)}. Is the cluster running?"
-            problem = UnreachableError(Reason.STOPPED, message)
-        problem.why = next(iter(self._silent.values()))
-        return problem
+            error = UnreachableError(Reason.STOPPED, message)
+        error.why = next(iter(self._silent.values()))
+        return error
 
 
 def _unsupported(method: str, addresses: Sequence[str]) -> UnansweredError:
     subject = "node at {} does" if len(addresses) == 1 else "nodes at {} do"
-    problem = UnsupportedError(
+    unsupported = UnsupportedError(
         Reason.INVALID,
         f"the {subject.format(', '.join(addresses))} not support {method}. `holdfast node list` shows the"
         " version of each node; upgrade the node, or choose another endpoint",
         field="method",
     )
-    problem.why = f"does not support {method}"
-    return problem
+    unsupported.why = f"does not support {method}"
+    return unsupported
 
 
-def why_unanswered(problem: HoldfastError) -> str:
+def why_unanswered(error: HoldfastError) -> str:
     """Returns why a call to one node failed, phrased to follow the node's name in a sentence."""
-    return problem.why if isinstance(problem, UnansweredError) else f"did not answer: {problem.message}"
+    return error.why if isinstance(error, UnansweredError) else f"did not answer: {error.message}"

@@ -144,8 +144,8 @@ class Jobs:
             if not await self.exist():
                 wanted = placement_pb2.Namespace(name=JOBS_NAMESPACE)
                 await self._admin.create_namespace(placement_pb2.CreateNamespaceRequest(namespace=wanted))
-        except InvalidError as problem:
-            if problem.field != "namespace.name" or not await self.exist():  # another client may have won
+        except InvalidError as error:
+            if error.field != "namespace.name" or not await self.exist():  # another client may have won
                 raise
         await learn_namespace(self.client, JOBS_NAMESPACE)
 
@@ -162,21 +162,21 @@ class Jobs:
     async def _described(self) -> Sequence[placement_pb2.Namespace]:
         return (await self._admin.list_namespaces(placement_pb2.ListNamespacesRequest())).namespaces
 
-    async def _is_absence(self, problem: HoldfastError) -> bool:
+    async def _is_absence(self, error: HoldfastError) -> bool:
         """Returns whether the error means that the jobs namespace is missing rather than hidden."""
-        is_hidden = problem.reason is Reason.PERMISSION_DENIED and problem.field == "namespace"
+        is_hidden = error.reason is Reason.PERMISSION_DENIED and error.field == "namespace"
         return (
             await self.namespaces(to_read=True) != ()
             if is_hidden
-            else problem.reason is Reason.UNKNOWN_NAMESPACE
+            else error.reason is Reason.UNKNOWN_NAMESPACE
         )
 
     async def _values(self, path: str, *parts: str) -> list[tuple[int, bytes | None]]:
         """Returns the revision and value of each of the given parts of a job."""
         try:
             readings = await asyncio.gather(*(self.client.get(part + path) for part in parts))
-        except HoldfastError as problem:
-            if not await self._is_absence(problem):
+        except HoldfastError as error:
+            if not await self._is_absence(error):
                 raise
             return [(0, None)] * len(parts)
         return [(reading.revision, reading.value) for reading in readings]
@@ -184,7 +184,7 @@ class Jobs:
     async def _scan(self, prefix: str) -> list[Item]:
         try:
             return [item async for item in self.client.scan(prefix=prefix)]
-        except HoldfastError as problem:
-            if not await self._is_absence(problem):
+        except HoldfastError as error:
+            if not await self._is_absence(error):
                 raise
             return []

@@ -33,15 +33,15 @@ class ConnectError(TransportError):
 
     Attributes:
         why: An optional explanation, phrased to follow the address in a sentence.
-        tls_problem: The reason why TLS prevented the connection, if it did.
+        tls_error: The reason why TLS prevented the connection, if it did.
     """
 
-    def __init__(self, failure: TransportError, *, why: str = "", tls_problem: str = "") -> None:
+    def __init__(self, failure: TransportError, *, why: str = "", tls_error: str = "") -> None:
         super().__init__(
             failure.status, failure.details, trailers=failure.trailers, cause=failure.cause, was_sent=False
         )
         self.why = why
-        self.tls_problem = tls_problem
+        self.tls_error = tls_error
 
 
 class Link(NamedTuple):
@@ -187,7 +187,7 @@ class Links:
             identity, refusal = await self._identify(address, channel)
             link = Link(key, channel, credentials, system.monotonic(), identity, refusal)
         except TransportError as failure:
-            return ConnectError(failure, tls_problem=await self._pool.diagnose(key))
+            return ConnectError(failure, tls_error=await self._pool.diagnose(key))
         finally:
             if link is None:
                 self._pool.drain(key, 0.0)

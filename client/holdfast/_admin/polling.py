@@ -38,13 +38,13 @@ async def poll(
     while True:
         try:
             found = await read()
-        except HoldfastError as problem:
+        except HoldfastError as error:
             # A handshake also fails while a node restarts.
-            may_pass = retry.may_pass(problem.reason) or isinstance(problem, HandshakeError)
+            may_pass = retry.may_pass(error.reason) or isinstance(error, HandshakeError)
             if not may_pass or system.monotonic() - answered_at > max(UNANSWERED_S_MAX, timeout_s):
                 raise
             if not is_outage:
-                on_outage(problem)
+                on_outage(error)
             is_outage = True
         else:
             if has_ended(found):

@@ -45,8 +45,8 @@ async def _answers(admin: Connection, node: Replica) -> bool:
         return False
     try:
         found = await admin.identify(node.address, admin.silence_s)
-    except HoldfastError as problem:  # a node that denies access is running, though unidentified
-        return problem.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
+    except HoldfastError as exc:  # a node that denies access is running, though unidentified
+        return exc.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
     if found is None or found.node not in (0, node.node):
         return False
     own = admin.pin.cluster

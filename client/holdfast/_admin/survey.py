@@ -140,8 +140,8 @@ async def replicas(
         timeout_s = admin.silence_s if is_prompt else timeout_for(admin, node)
         try:
             answer = await admin.at(node.address).list_replicas(request, timeout_s=timeout_s)
-        except HoldfastError as problem:
-            return why_unanswered(problem)
+        except HoldfastError as error:
+            return why_unanswered(error)
         if node.address in admin.routes and answer.node != node.id:  # a proxy has chosen another node
             return f"did not answer. {NEEDS_DIRECT}"
         return answer

@@ -130,9 +130,9 @@ class LoopThread:
         outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
 
         def report(task: asyncio.Task[T]) -> None:
-            problem = ClientUnusableError(Reason.STOPPED, CLOSED) if task.cancelled() else task.exception()
+            error = ClientUnusableError(Reason.STOPPED, CLOSED) if task.cancelled() else task.exception()
             if outcome.set_running_or_notify_cancel():
-                outcome.set_exception(problem) if problem else outcome.set_result(task.result())
+                outcome.set_exception(error) if error else outcome.set_result(task.result())
 
         def start() -> None:
             tasks.append(self._loop.create_task(work))

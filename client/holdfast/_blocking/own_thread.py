@@ -64,9 +64,9 @@ class _Line:
         self.socket.setblocking(False)
         try:
             self.socket.recv(1)
-        except OSError as problem:
+        except OSError as exc:
             self.socket.settimeout(CHECK_INTERVAL_S)
-            return isinstance(problem, BlockingIOError | ssl.SSLWantReadError)
+            return isinstance(exc, BlockingIOError | ssl.SSLWantReadError)
         return False
 
     def exchange(self, frame: bytes, call: Call) -> tuple[Any, bool]:
@@ -81,8 +81,8 @@ class _Line:
         while True:
             try:
                 response = wire.StreamResponse.FromString(self.receive())
-            except TimeoutError as problem:
-                if not _is_of_socket(problem):
+            except TimeoutError as exc:
+                if not _is_of_socket(exc):
                     raise
                 self._check(call)
                 continue
@@ -100,12 +100,12 @@ class _Line:
             self.socket.sendall(direct.framed(wire.PING))
 
 
-def _is_of_socket(problem: BaseException) -> bool:
+def _is_of_socket(exc: BaseException) -> bool:
     """Returns whether an exception came from socket code rather than from a signal handler.
 
     For example, the application's alarm handler may also raise TimeoutError.
     """
-    trace = problem.__traceback__
+    trace = exc.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
     return trace is None or trace.tb_frame.f_globals.get("__name__") in {
@@ -159,12 +159,12 @@ class OwnThread:
                 frame = wire.frame(call.namespace, (call.encode(),), *header, timeout_ms)
                 trace = self._trace_of(call) if stream.takes_traces else b""
                 answers, is_over = line.exchange(frame + trace, call)
-        except OSError as problem:
-            if not _is_of_socket(problem):
+        except OSError as exc:
+            if not _is_of_socket(exc):
                 raise
             self._dial_at = time.monotonic() + DIAL_PAUSE_S
             if line is not None:
-                failure = retry.connection_lost(describe(problem), sent=True, is_write=not call.level)
+                failure = retry.connection_lost(describe(exc), sent=True, is_write=not call.level)
         finally:
             if line is not None and (
                 is_over or self._session.closed or self._lines.setdefault(stream, line) is not line

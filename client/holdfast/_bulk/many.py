@@ -52,8 +52,8 @@ def keys_of(keys: Iterable[str | bytes]) -> list[bytes]:
     for at, key in enumerate(keys):
         try:
             found.append(key_bytes(key))
-        except InvalidError as problem:
-            raise _with_position(at, problem) from None
+        except InvalidError as exc:
+            raise _with_position(at, exc) from None
     return found
 
 
@@ -67,8 +67,8 @@ def pairs_of(items: Items) -> list[tuple[bytes, bytes]]:
         key, value = pair if type(pair) is tuple and len(pair) == 2 else _pair(pair, at)
         try:
             found.append((key_bytes(key), value_bytes(value)))
-        except InvalidError as problem:
-            raise _with_position(at, problem) from None
+        except InvalidError as exc:
+            raise _with_position(at, exc) from None
     return found
 
 
@@ -87,9 +87,9 @@ def _pair(given: object, at: int) -> tuple[str | bytes, str | bytes]:
     return parts
 
 
-def _with_position(position: int, problem: InvalidError) -> HoldfastError:
-    message = f"{problem.message} (at position {position})"
-    return type(problem)(problem.reason, message, field=problem.field)
+def _with_position(position: int, exc: InvalidError) -> HoldfastError:
+    message = f"{exc.message} (at position {position})"
+    return type(exc)(exc.reason, message, field=exc.field)
 
 
 def span(backend: Backend, name: str, namespace: str) -> AbstractContextManager[None]:

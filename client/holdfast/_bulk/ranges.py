@@ -160,9 +160,9 @@ async def delete_in_pages(backend: Backend, namespace: str, keys: KeyRange, time
             progress.cursor = part.end
             if progress.is_done:
                 return int(deleted)
-    except HoldfastError as problem:
+    except HoldfastError as exc:
         if deleted:
-            problem.add_note(f"{deleted} keys were deleted before")
+            exc.add_note(f"{deleted} keys were deleted before")
         raise
 
 

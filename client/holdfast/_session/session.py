@@ -88,8 +88,8 @@ def _tracer() -> Tracer | None:
         from holdfast._session.tracing import Tracer
 
         return Tracer()
-    except Exception as problem:  # noqa: BLE001 - any version may be there, and the client must work with it
-        LOGGER.warning("calls are not traced: the program's OpenTelemetry cannot be used (%r)", problem)
+    except Exception as exc:  # noqa: BLE001 - any version may be there, and the client must work with it
+        LOGGER.warning("calls are not traced: the program's OpenTelemetry cannot be used (%r)", exc)
         return None
 
 

@@ -68,17 +68,17 @@ class Tracer:
         if not self.lacks_span():
             yield
             return
-        span, problem = self._start(name, namespace), None
+        span, error = self._start(name, namespace), None
         shared, attached = _shared.set(_traceparent(span)), context.attach(trace.set_span_in_context(span))
         try:
             yield
         except Exception as raised:
-            problem = raised
+            error = raised
             raise
         finally:
             context.detach(attached)
             _shared.reset(shared)
-            _end(span, problem)
+            _end(span, error)
 
     def follow(self, call: Call) -> None:
         """Traces the call, if the current span is sampled. Every call runs the first two lines."""
@@ -128,15 +128,15 @@ def _traceparent(span: trace.Span) -> bytes:
     return b"%b %b" % (parent, ids.trace_state.to_header().encode()) if ids.trace_state else parent
 
 
-def _end(span: trace.Span, problem: BaseException | None) -> None:
+def _end(span: trace.Span, error: BaseException | None) -> None:
     """Ends the span and records the error, if any.
 
     A failed condition does not mark the span as failed, because locks and caches get that result in normal
     operation.
     """
-    if problem is not None:
-        reason = problem.reason if isinstance(problem, HoldfastError) else None
-        span.set_attribute("error.type", reason.name if reason else type(problem).__name__)
+    if error is not None:
+        reason = error.reason if isinstance(error, HoldfastError) else None
+        span.set_attribute("error.type", reason.name if reason else type(error).__name__)
         if reason is not Reason.CONDITION_FAILED:
             span.set_status(trace.Status(trace.StatusCode.ERROR))
     span.end()

@@ -107,12 +107,12 @@ async def call(
             if once:
                 return await channels.call_once(address, method, data, left_s, headers, connect_s=share_s)
             return await channels.call(address, method, data, min(left_s, waits_s + share_s), headers)
-        except TransportError as problem:
-            failure = note_failure(session, address, problem, is_write=is_write)
-            if problem.lacks_method:
+        except TransportError as exc:
+            failure = note_failure(session, address, exc, is_write=is_write)
+            if exc.lacks_method:
                 lacking.add(address)
                 if lacking.issuperset(within_reach(session)):  # waiting would not help
-                    raise error_of(problem, address, is_write=False) from None
+                    raise error_of(exc, address, is_write=False) from None
         if failure.outcome is Outcome.UNKNOWN:
             doubt_began = doubt_began or began
         raise failure
@@ -204,14 +204,14 @@ async def reach(session: Session, address: str, timeout_s: float = REACH_S) -> N
         raise copy.copy(rejection) or error(Reason.STOPPED, f"{address} did not answer: it cannot be reached")
 
 
-def note_failure(session: Session, address: str, problem: TransportError, *, is_write: bool) -> HoldfastError:
+def note_failure(session: Session, address: str, exc: TransportError, *, is_write: bool) -> HoldfastError:
     """Makes the session suspect a node that has not answered. Returns the error for the retry table."""
-    failure = error_of(problem, address, is_write=is_write)
-    if problem.lacks_method:  # INVALID would be final, but another node may have the method
+    failure = error_of(exc, address, is_write=is_write)
+    if exc.lacks_method:  # INVALID would be final, but another node may have the method
         return error(Reason.STOPPED, failure.message, field=failure.field)
-    if (denial := problem.proxy_denial(address, is_write=is_write)) is not None:
+    if (denial := exc.proxy_denial(address, is_write=is_write)) is not None:
         return denial
-    if problem.node_error is None:
+    if exc.node_error is None:
         session.refresh_map()
         for node, known in session.router.nodes().items():
             if known == address and node not in session.router.ready:

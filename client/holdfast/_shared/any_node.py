@@ -48,8 +48,8 @@ async def call_any(
         address = chosen or next((address for address in known if address not in tried), known[0])
         try:
             return await send(address, max(0.0, deadline - clock()))
-        except HoldfastError as problem:
-            failure = problem
+        except HoldfastError as exc:
+            failure = exc
         tried.add(address)
         hint = failure.leader if failure.leader not in tried else ""
         has_untried = bool(hint) or not tried.issuperset(known)

@@ -20,9 +20,9 @@ LEASE_LOST: Final = (
 DISCARDED: Final = "its last change was discarded; write or remove the key again"
 
 
-def settings_problem(consumer: Any) -> tuple[str, str] | None:
+def settings_error(consumer: Any) -> tuple[str, str] | None:
     """Returns the first invalid field of a holdfast.v1.Consumer and an error message, or None."""
-    problems = {
+    messages = {
         "name": not NAMESPACE.match(consumer.name)
         and f"must have 1..64 characters of [a-z0-9._-], with a letter or digit at each end,"
         f" but is {consumer.name[:80]!r}",
@@ -34,9 +34,9 @@ def settings_problem(consumer: Any) -> tuple[str, str] | None:
         and (consumer.stores or not consumer.copies)
         and "would lose changes: it needs `copies`, and excludes `stores`",
     }
-    for field, problem in problems.items():
-        if problem:
-            return f"set_consumer.{field}", f"the consumer's {field} {problem}"
+    for field, message in messages.items():
+        if message:
+            return f"set_consumer.{field}", f"the consumer's {field} {message}"
     return None
 
 

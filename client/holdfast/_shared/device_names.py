@@ -28,7 +28,7 @@ _NO_TEXT: Final = re.compile("[\0-\x1f\x7f-\x9f\ud800-\udfff]")
 _SIGNED_TOKEN: Final = re.compile(r"holdfast_[0-9a-f]{16}_([0-9a-f]{64})([0-9a-f]{128})_([0-9a-f]+)")
 
 
-def name_problem(device: str, user: str = "") -> str:
+def device_name_error(device: str, user: str = "") -> str:
     """Returns why a credential of `user` cannot name this device, or "" if it can.
 
     `user` is empty if the credential names no user.
@@ -62,7 +62,7 @@ def uri_of(user: str, device: str) -> str:
 def named_in(uri: str) -> tuple[str, str]:
     """Returns the user and device in a URI that begins with `URI_START`.
 
-    Use `name_problem` to validate them.
+    Use `device_name_error` to validate them.
     """
     user, _, device = uri.removeprefix(URI_START).partition(":")
     return user, unquote(device, errors="surrogateescape")

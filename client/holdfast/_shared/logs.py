@@ -112,7 +112,7 @@ def set_up(level: str, form: str, *, process: str = "node", hide: Callable[[str]
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())
-    sys.excepthook = lambda *problem: root.critical("%s.crashed", process, exc_info=problem)
+    sys.excepthook = lambda *exc_info: root.critical("%s.crashed", process, exc_info=exc_info)
 
 
 def _utc(seconds: float) -> str:

@@ -80,9 +80,9 @@ def read_text(file: Path | BinaryIO, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
     left = bytes_max
     lines = TextLines(file, characters_max=bytes_max)
     for line in lines:
-        problem = undecoded(line)
-        if problem is not None:
-            raise TextFileError(f"line {lines.line}: {problem}")
+        error = undecoded(line)
+        if error is not None:
+            raise TextFileError(f"line {lines.line}: {error}")
         left -= len(line)
         if left < 0:
             raise TextFileError(f"the file is larger than {bytes_max >> 20} MiB")
@@ -246,11 +246,11 @@ class TextLines:
             raise TextFileError(
                 f"{self._next_line()}: the gzip data end too early: the file is cut off"
             ) from None
-        except (gzip.BadGzipFile, zlib.error) as problem:
-            raise TextFileError(f"{self._next_line()}: the gzip data are damaged: {problem}") from None
-        except UnicodeDecodeError as problem:
+        except (gzip.BadGzipFile, zlib.error) as error:
+            raise TextFileError(f"{self._next_line()}: the gzip data are damaged: {error}") from None
+        except UnicodeDecodeError as error:
             raise TextFileError(
-                f"{self._next_line()}: the {self.encoding.upper()} text is damaged: {problem.reason}"
+                f"{self._next_line()}: the {self.encoding.upper()} text is damaged: {error.reason}"
             ) from None
 
     def _next_line(self) -> str:

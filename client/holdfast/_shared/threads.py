@@ -24,14 +24,14 @@ async def in_new_thread(function: Callable[[], T]) -> T:
         outcome: tuple[Any, Exception | None]
         try:
             outcome = context.run(function), None
-        except BaseException as problem:  # noqa: BLE001 - the caller receives it
-            outcome = None, problem if isinstance(problem, Exception) else RuntimeError(repr(problem))
+        except BaseException as error:  # noqa: BLE001 - the caller receives it
+            outcome = None, error if isinstance(error, Exception) else RuntimeError(repr(error))
         with contextlib.suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(done.set_result, outcome)
 
     threading.Thread(target=job, name="holdfast-load", daemon=True).start()
     result: T
-    result, problem = await asyncio.shield(done)
-    if problem is not None:
-        raise problem
+    result, error = await asyncio.shield(done)
+    if error is not None:
+        raise error
     return result

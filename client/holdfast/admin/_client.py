@@ -127,13 +127,13 @@ class AdminClient:
         cluster = self._connection
         try:
             found = await self._configure(Admin.create_namespace, request, wanted)
-        except InvalidError as problem:
-            listed = await self._namespaces(cluster) if problem.field == "namespace.name" else []
+        except InvalidError as exc:
+            listed = await self._namespaces(cluster) if exc.field == "namespace.name" else []
             existing = next((each for each in listed if each.name == name), None)
             if existing is None:  # there are too many namespaces, or it was deleted concurrently
                 raise
             if not exist_ok:
-                raise invalid("name", f"{problem.message}: pass exist_ok=True to accept that") from None
+                raise invalid("name", f"{exc.message}: pass exist_ok=True to accept that") from None
             check_serves(found := existing, wanted)
         await self._wait_for_nodes(cluster, name, exists=True)
         return found
@@ -339,8 +339,8 @@ class AdminClient:
         await self._call(Admin.cancel_plan, request)
         try:
             ended = await self._ended(cluster, plan, timeout_s)
-        except HoldfastError as problem:  # a refusal would claim that the request had no effect
-            raise error(problem.reason, problem.message, outcome=Outcome.UNKNOWN) from None
+        except HoldfastError as exc:  # a refusal would claim that the request had no effect
+            raise error(exc.reason, exc.message, outcome=Outcome.UNKNOWN) from None
         if ended.phase != "cancelled":
             raise error(Reason.CONDITION_FAILED, f"plan {plan} is done: it was too late to cancel it")
         return ended
@@ -400,9 +400,9 @@ class AdminClient:
             self._follow(cluster)
             try:
                 return await self._attempt(self._connection, method, request, max(left_s, SILENCE_S))
-            except HoldfastError as problem:
-                if self._home.is_closed and problem.reason is Reason.STOPPED:
-                    raise error(Reason.STOPPED, "the client was closed", outcome=problem.outcome) from None
+            except HoldfastError as exc:
+                if self._home.is_closed and exc.reason is Reason.STOPPED:
+                    raise error(Reason.STOPPED, "the client was closed", outcome=exc.outcome) from None
                 raise
 
         def endpoints() -> list[str]:  # the connection chooses among them itself
@@ -457,8 +457,8 @@ class AdminClient:
         async def has_it(node: Connection) -> bool:
             try:
                 known = await node.get_map(pb.GetMapRequest(namespace=name), timeout_s=cluster.silence_s)
-            except HoldfastError as problem:
-                if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+            except HoldfastError as exc:
+                if exc.reason is not Reason.UNKNOWN_NAMESPACE:
                     raise
                 return False
             return bool(known.map.shards)
@@ -518,11 +518,11 @@ async def open_admin(given: Settings) -> AdminClient:
     client = AdminClient(given)
     try:
         await client._learn(client._connection, await client._call(Admin.get_map, pb.GetMapRequest()))
-    except BaseException as problem:
+    except BaseException as exc:
         await client.aclose()
-        if isinstance(problem, UnreachableError):
+        if isinstance(exc, UnreachableError):
             source = f" (endpoints: {given.source})" if given.source else ""
-            raise error(Reason.DEADLINE, problem.message + source) from None
+            raise error(Reason.DEADLINE, exc.message + source) from None
         raise
     return client
 

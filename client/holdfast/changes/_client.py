@@ -257,9 +257,9 @@ class ChangeQueues:
             await follower.insist(partial(reader.acquire, self._slow(None), others))
             self._following[request.consumer] = request
             return await follower.run()
-        except HoldfastError as problem:
+        except HoldfastError as exc:
             # The handler of a blocking client may still be at work on another range.
-            is_of_cluster = may_pass(problem.reason) or problem.field == READER
+            is_of_cluster = may_pass(exc.reason) or exc.field == READER
             releases = not (is_of_cluster and follower.has_cut_off_handler)
             raise
         finally:
@@ -353,9 +353,9 @@ class ChangeQueues:
         )
         try:
             await self._call(request, timeout_s, self._service.map.units_of(namespace).placed(raw))
-        except DeadlineError as problem:  # the last attempt often times out without a message from the node
+        except DeadlineError as exc:  # the last attempt often times out without a message from the node
             advice = f": {wait_advice(namespace)}"
-            message = f"{raw[:80]!r} is not known to be stored yet ({problem.message.replace(advice, '')})"
+            message = f"{raw[:80]!r} is not known to be stored yet ({exc.message.replace(advice, '')})"
             raise error(Reason.DEADLINE, message + advice) from None
 
     # ---- parts ----
@@ -446,11 +446,11 @@ def _awaiting(function: Callable[[Any], Any], field: str) -> Callable[[Any], Awa
         try:
             result = function(argument)
             return await result if inspect.isawaitable(result) else result
-        except asyncio.CancelledError as problem:
+        except asyncio.CancelledError as exc:
             if (task := asyncio.current_task()) and task.cancelling():
                 raise
             # Otherwise this range would stop silently while the others continue.
-            raise RuntimeError(f"`{field}` has awaited something that was cancelled") from problem
+            raise RuntimeError(f"`{field}` has awaited something that was cancelled") from exc
 
     return call
 

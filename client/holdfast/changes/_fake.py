@@ -14,7 +14,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from holdfast._shared.consumers import DISCARDED, READER, settings_problem
+from holdfast._shared.consumers import DISCARDED, READER, settings_error
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import NOT_YET, UNSTORED
@@ -177,8 +177,8 @@ class FakeChanges:
         known = self._queues.get(asked.name)
         asked.bytes_max = asked.bytes_max or (known.consumer.bytes_max if known else 64 << 20)
         asked.copies |= asked.copy_number > 0
-        if problem := settings_problem(asked):
-            raise error(Reason.INVALID, problem[1], field=problem[0])
+        if violation := settings_error(asked):
+            raise error(Reason.INVALID, violation[1], field=violation[0])
         if known:
             if asked.copy_number > known.consumer.copy_number:
                 known.consumer.copy_number, known.consumer.copies, known.copied_to = (

@@ -198,12 +198,12 @@ class Follower:
         for attempt in count(1):
             try:
                 return await call()
-            except HoldfastError as problem:
+            except HoldfastError as error:
                 self.check()
-                if self.once or not retry.may_pass(problem.reason):
+                if self.once or not retry.may_pass(error.reason):
                     raise
                 level = logging.WARNING if attempt == 1 else logging.INFO
-                until = "the other reader ends" if problem.field == READER else "the cluster answers"
-                log.log(level, "changes wait until %s: %s", until, problem)
+                until = "the other reader ends" if error.field == READER else "the cluster answers"
+                log.log(level, "changes wait until %s: %s", until, error)
             await asyncio.sleep(retry.backoff_ms(attempt, random.random(), PAUSE_MS_MAX) / 1000)
         raise AssertionError("the loop has no end")

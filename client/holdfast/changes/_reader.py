@@ -74,8 +74,8 @@ class Reader:
         setattr(request, "from", place)
         try:
             await self._call(request, PROBE_S, place)
-        except HoldfastError as problem:
-            return not retry.may_pass(problem.reason)
+        except HoldfastError as exc:
+            return not retry.may_pass(exc.reason)
         return True
 
     async def release(self) -> None:
@@ -95,10 +95,10 @@ class Reader:
                     await self._take(self._call_s, until=_BEFORE_ALL_KEYS)
                 elif await self._answers(b""):
                     await self.acquire(self._call_s)
-            except HoldfastError as problem:
-                if problem.field == READER:
+            except HoldfastError as exc:
+                if exc.field == READER:
                     raise error(Reason.CONDITION_FAILED, LEASE_LOST, field=READER) from None
-                if not retry.may_pass(problem.reason):
+                if not retry.may_pass(exc.reason):
                     raise
 
     async def check(self, page: ChangePage) -> None:

@@ -262,9 +262,9 @@ class RemoteDevices:
                         tried.clear()
                         yield response
                 failure = error(Reason.STOPPED, f"{address} has ended it")
-            except TransportError as problem:
-                failure = unary.note_failure(session, address, problem, is_write=False)
-                if problem.lacks_method and tried.union([address]).issuperset(unary.within_reach(session)):
+            except TransportError as exc:
+                failure = unary.note_failure(session, address, exc, is_write=False)
+                if exc.lacks_method and tried.union([address]).issuperset(unary.within_reach(session)):
                     raise failure from None
             except HoldfastError as unreached:
                 failure = unreached

@@ -107,8 +107,8 @@ def alias_of(options: Options, key_prefix: str) -> Alias:
     try:
         known = (options, key_prefix)
         return _known.get(known) or _known.setdefault(known, Alias(options, key_prefix))
-    except InvalidError as problem:
-        raise misconfigured(problem.message) from problem
+    except InvalidError as error:
+        raise misconfigured(error.message) from error
 
 
 def _both(

@@ -121,19 +121,19 @@ class Lock:
         block = ThreadBlock(caller_of(self._client, blocks=True), self._permits(self.name))
         try:
             block.enter(wait_s, in_generator=in_generator)
-        except LockTimeoutError as problem:
-            raise NotFreeError(str(problem)) from None
+        except LockTimeoutError as error:
+            raise NotFreeError(str(error)) from None
         self._local.block = block
 
     def release(self) -> None:
         """Releases the lock. Raises LockError if the caller does not hold it."""
         self._leave(None)
 
-    def _leave(self, problem: BaseException | None) -> None:
+    def _leave(self, error: BaseException | None) -> None:
         if (block := vars(self._local).pop("block", None)) is None:
             raise LockError(f"{self.name!r} is not released: this thread has not acquired it")
         try:
-            block.leave(problem)
+            block.leave(error)
         except LeaseLostError as lost:
             raise NotOwnedError(str(lost)) from None
 
@@ -172,17 +172,17 @@ class Lock:
         self._take(self._wait_s(None, None), in_generator=in_generator)
         return self
 
-    def __exit__(self, kind: object, problem: BaseException | None, trace: object) -> None:
-        self._leave(problem)
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._leave(error)
 
     async def __aenter__(self) -> Lease:
         name = await in_django_thread(lambda: self.name) if callable(self._name) else self._name
         self._hold = self._hold or self._hold_of(name)
         return await self._hold.__aenter__()
 
-    async def __aexit__(self, kind: object, problem: BaseException | None, trace: object) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         assert self._hold is not None
-        await self._hold.__aexit__(kind, problem, trace)
+        await self._hold.__aexit__(kind, error, trace)
 
     def _hold_of(self, name: bytes) -> Hold:
         return Hold(self._client, self._permits(name), self._default_wait_s, may_block=True)

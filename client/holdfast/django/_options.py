@@ -92,27 +92,27 @@ _NAMES: Final = tuple(name.upper() for name in Options._fields[1:])
 def options_of(location: str | Iterable[str] | None, given: Mapping[str, Any]) -> Options:
     """Parses LOCATION and OPTIONS into hashable `Options`. Raises ImproperlyConfigured."""
     location = (location if isinstance(location, str | None) else tuple(location)) or None
-    problems = [
+    errors = [
         f"OPTIONS has no {name}: {_INSTEAD.get(name, 'remove it')}" for name in given if name not in _NAMES
     ]
-    if problems:
-        problems.append(f"The options are {', '.join(_NAMES)}")
-    problems += [
+    if errors:
+        errors.append(f"The options are {', '.join(_NAMES)}")
+    errors += [
         f"OPTIONS[{name!r}] cannot be a {type(value).__name__}: see docs/guide/django.md"
         for name, value in given.items()
         if name in _NAMES and isinstance(value, dict | list | set)
     ]
     addresses = [location] if isinstance(location, str) else location or ()
     if any(str(each).startswith(_REDIS_SCHEMES) for each in addresses):  # not shown: it may have a password
-        problems.append(
+        errors.append(
             'LOCATION is a Redis URL: write the nodes, as in "10.0.0.1:7400,10.0.0.2:7400". '
             "Give each alias that had its own database number its own KEY_PREFIX"
         )
-    if problems:
-        raise misconfigured(". ".join(problems))
+    if errors:
+        raise misconfigured(". ".join(errors))
     return Options(location, **{name.lower(): value for name, value in given.items()})
 
 
-def misconfigured(problem: object) -> Exception:
-    made: Exception = ImproperlyConfigured(f"HoldfastCache in CACHES: {problem}")
+def misconfigured(message: object) -> Exception:
+    made: Exception = ImproperlyConfigured(f"HoldfastCache in CACHES: {message}")
     return made

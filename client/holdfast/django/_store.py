@@ -177,8 +177,8 @@ class Store:
                 return None
             try:
                 listed, cursor, _ = page.result()
-            except HoldfastError as problem:
-                if not is_outage(problem):
+            except HoldfastError as error:
+                if not is_outage(error):
                     raise
                 return None
             items = [each for each in listed if matches is None or matches(each.key)]
@@ -222,8 +222,8 @@ async def put_if(
 async def _incr(client: Client, key: bytes, delta: int) -> Any:
     try:
         done = await caching(client).txn([Compare.exists(key)], [Step.increment(key, delta)])
-    except HoldfastError as problem:
-        if problem.reason not in {Reason.WRONG_TYPE, Reason.CONDITION_FAILED}:
+    except HoldfastError as error:
+        if error.reason not in {Reason.WRONG_TYPE, Reason.CONDITION_FAILED}:
             raise
         return NOT_AN_INT64
     return done.results[0].number if done else MISSING

@@ -176,8 +176,8 @@ def loads(data: bytes | None, default: Any = MISSING) -> Any:
         if data.startswith(_COMPRESSED):
             return pickle.loads(zlib.decompress(data[1:]))  # noqa: S301 - the same, compressed
         return default if data.startswith(RESERVED) else int(data)
-    except Exception as problem:  # noqa: BLE001 - a pickle may raise anything
-        log.warning("a cached value cannot be read (%r), so it counts as missing", problem)
+    except Exception as error:  # noqa: BLE001 - a pickle may raise anything
+        log.warning("a cached value cannot be read (%r), so it counts as missing", error)
         return default
 
 

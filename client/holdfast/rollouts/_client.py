@@ -169,10 +169,10 @@ class Rollouts:
                 if (found := await self.get(name)).is_settled:
                     return found
                 why = f"it is {found.state}" + (f": {found.problem}" if found.problem else "")
-            except HoldfastError as problem:
-                if not may_pass(problem.reason):
+            except HoldfastError as exc:
+                if not may_pass(exc.reason):
                     raise
-                why = str(problem)
+                why = str(exc)
             if clock() >= deadline:
                 raise error(
                     Reason.DEADLINE, f"rollout {name} has not ended within {seconds_text(timeout_s)}: {why}"

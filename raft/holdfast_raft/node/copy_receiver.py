@@ -86,7 +86,7 @@ class Copy:
         heard_at: The monotonic time at which it was received, or -inf. Only nodes that know the source's
             leader count.
         bytes_copied: The number of bytes received so far.
-        problem: Why the copy is not making progress, or empty if it is.
+        stall_reason: Why the copy is not making progress, or empty if it is.
         failed: Whether an entry could not be applied. The copy then waits to be dropped.
         ended: Whether the copy was dropped or has become a replica.
     """
@@ -113,7 +113,7 @@ class Copy:
         self.commit_index = 0
         self.heard_at = float("-inf")
         self.bytes_copied = 0
-        self.problem = ""
+        self.stall_reason = ""
         self.failed = self.ended = False
         self.snapshot_crc = 0
         self.journal: Journal | None = None
@@ -139,7 +139,7 @@ class Copy:
         node.wake_soon()
 
     def __repr__(self) -> str:
-        state = "ended" if self.ended else self.problem or "copying"
+        state = "ended" if self.ended else self.stall_reason or "copying"
         return (
             f"<Copy of group {self.source} as {self.group} at {self.index} of {self.commit_index}: {state}>"
         )
@@ -220,7 +220,7 @@ class Copy:
         if error is None:
             self._ask()
         else:
-            self.problem = f"old files cannot be removed: {error}"
+            self.stall_reason = f"old files cannot be removed: {error}"
             self._node.call_later(REPLY_WITHIN, self._remove_old_files)
 
     def _ask(self) -> None:
@@ -236,7 +236,7 @@ class Copy:
         else:
             pull = CopyPull(self.group, *receiving.position, receiving.next_number, receiving.crc, 0)
         if not peers or not self._node.send(peers[0], self.source, 0, pull, 0, False):
-            self.problem = "none of the nodes that have the source is connected"
+            self.stall_reason = "none of the nodes that have the source is connected"
             self._node.call_later(RETRY_PAUSE, self._ask)
             return
         self._next_node = self.from_nodes.index(peers[0])
@@ -256,13 +256,13 @@ class Copy:
             self._ask_next_node(f"node {peer} does not reply")
 
     def _ask_next_node(self, why: str) -> None:
-        self.problem = why
+        self.stall_reason = why
         self._next_node = (self._next_node + 1) % max(1, len(self.from_nodes))
         self._node.call_later(RETRY_PAUSE, self._ask)
 
     def _note_reply(self, commit_index: int, behind_bytes: int, size: int) -> None:
         now = self._node.clock.monotonic()
-        self.problem = ""
+        self.stall_reason = ""
         self.commit_index = max(self.commit_index, commit_index)
         self.heard_at = now
         self._behind_bytes = behind_bytes
@@ -361,7 +361,7 @@ class Copy:
         elif not body.entries and not body.has_leader:
             self._ask_next_node(f"node {sender} does not know the leader")
         elif body.entries and not self._node.entries_fit(size + 64 * len(body.entries)):
-            self.problem = self._node.disk.refusal or "the disk is full"
+            self.stall_reason = self._node.disk.refusal or "the disk is full"
             self._node.call_later(REPLY_WITHIN, self._ask)
         else:
             for term, command in body.entries:
@@ -388,7 +388,7 @@ class Copy:
                 "group %d: entry %d of group %d cannot be applied", self.group, index, self.source
             )
             self.failed = True
-            self.problem = f"entry {index} of term {term} cannot be applied: {error}"
+            self.stall_reason = f"entry {index} of term {term} cannot be applied: {error}"
             self._cancel_taking()
         return not (self.ended or self.failed)
 

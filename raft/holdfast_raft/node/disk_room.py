@@ -57,7 +57,7 @@ class _Sizes(NamedTuple):
 
 
 class _Failure(NamedTuple):
-    problem: str
+    message: str
     pause: float
     retry_at: float
 
@@ -106,7 +106,7 @@ class DiskRoom:
         self._relieved_at = node.clock.monotonic()
         self._used_up_at: float | None = None  # when an entry first did not fit in this segment
         self._is_measuring = self._owes_turns = False
-        self._problem = ""  # the error message of the last job
+        self._last_error = ""  # the error message of the last job
         self._is_roomy = False
         self.limit_bytes = 0
         self._measure(None)
@@ -203,13 +203,13 @@ class DiskRoom:
 
     def _note_failure(self, group: int, error: BaseException) -> None:
         """Schedules the retry of a failed snapshot, and logs the error unless it is a repeat."""
-        problem = error.strerror or str(error) if isinstance(error, OSError) else str(error)
+        message = error.strerror or str(error) if isinstance(error, OSError) else str(error)
         before = self._failures.get(group)
-        if before is None or before.problem != problem:
-            text = explain(error) if isinstance(error, OSError) else problem
+        if before is None or before.message != message:
+            text = explain(error) if isinstance(error, OSError) else message
             logger.error("group %d: a snapshot could not be written, and is tried again: %s", group, text)
         pause = min(RETRY_AFTER_MAX, 2 * before.pause) if before else RETRY_AFTER
-        self._failures[group] = _Failure(problem, pause, self._node.clock.monotonic() + pause)
+        self._failures[group] = _Failure(message, pause, self._node.clock.monotonic() + pause)
 
     def take_waiting(self) -> list[int]:
         """Returns the groups whose claim was refused since the last call."""
@@ -330,7 +330,7 @@ class DiskRoom:
         self.limit_bytes = min(before, free) + used
 
     def _ended(self, error: BaseException | None) -> None:
-        problem = "" if error is None else explain(error) if isinstance(error, OSError) else str(error)
-        if problem and not self._problem:
-            logger.error("disk space could not be measured or reserved: %s", problem)
-        self._problem = problem
+        message = "" if error is None else explain(error) if isinstance(error, OSError) else str(error)
+        if message and not self._last_error:
+            logger.error("disk space could not be measured or reserved: %s", message)
+        self._last_error = message

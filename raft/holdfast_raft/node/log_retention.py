@@ -38,7 +38,7 @@ class LogRetention:
         self._copies = copies
         self._wal_thread = wal_thread
         self._was_full = False
-        self._problem = ""  # the error message of the last job on the WAL's thread
+        self._last_error = ""  # the error message of the last job on the WAL's thread
 
     def run(self) -> bool:
         """Does one round. Returns whether the next should follow soon, because there is more to copy."""
@@ -70,10 +70,10 @@ class LogRetention:
 
     def _ended(self, error: BaseException | None) -> None:
         """Logs the error of a job on the WAL's thread. Each round retries, so repeats are not logged."""
-        problem = "" if error is None else explain(error) if isinstance(error, OSError) else str(error)
-        if problem and problem != self._problem:
-            logger.error("old WAL segments could not be freed: %s", problem)
-        self._problem = problem
+        message = "" if error is None else explain(error) if isinstance(error, OSError) else str(error)
+        if message and message != self._last_error:
+            logger.error("old WAL segments could not be freed: %s", message)
+        self._last_error = message
 
     def _entry_at(self, group: int, index: int) -> tuple[bytes, int]:
         """Returns the command and term of an entry that the WAL copies to a newer segment."""

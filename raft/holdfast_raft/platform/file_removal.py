@@ -74,8 +74,8 @@ class FileRemoval:
             except BlockingIOError:
                 time.sleep(RETRY_EVERY)
                 self._waiting.put(path)
-            except OSError as problem:
-                logger.warning("%s could not be removed, the next start will try again: %s", path, problem)
+            except OSError as error:
+                logger.warning("%s could not be removed, the next start will try again: %s", path, error)
 
     def __repr__(self) -> str:
         return f"<FileRemoval {self._folder}, {self._waiting.qsize()} wait>"

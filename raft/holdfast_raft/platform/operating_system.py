@@ -78,8 +78,8 @@ def _try_fcntl(descriptor: int, command: int, argument: int | bytes) -> bool:
     """Runs an fcntl command, and returns False if the file system lacks it. Other errors are raised."""
     try:
         fcntl.fcntl(descriptor, command, argument)
-    except OSError as problem:
-        if problem.errno not in _NOT_ON_THIS_FILE_SYSTEM:
+    except OSError as error:
+        if error.errno not in _NOT_ON_THIS_FILE_SYSTEM:
             raise
         return False
     return True
@@ -129,8 +129,8 @@ def set_option(connection: socket.socket, level: int, option: int, value: int) -
     """Sets an option of an open connection. macOS refuses that once the peer has reset it."""
     try:
         connection.setsockopt(level, option, value)
-    except OSError as problem:
-        if problem.errno != errno.EINVAL or not IS_MACOS:
+    except OSError as error:
+        if error.errno != errno.EINVAL or not IS_MACOS:
             raise
 
 

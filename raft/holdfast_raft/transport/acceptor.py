@@ -105,10 +105,10 @@ class Acceptor:
                 server = await loop.create_server(
                     lambda: PeerStream(accepted=self._accepted, tls=self._rules.tls), address, port
                 )
-            except OSError as problem:
-                if problem.errno != errno.EADDRNOTAVAIL:
+            except OSError as error:
+                if error.errno != errno.EADDRNOTAVAIL:
                     raise
-                missing = problem
+                missing = error
             else:
                 self._servers.append(server)
         if not self._servers:

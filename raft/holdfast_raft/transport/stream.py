@@ -199,9 +199,9 @@ class PeerStream(asyncio.Protocol):
         else:
             try:
                 self._session.receive(data, self._buffer)
-            except ssl.SSLError as problem:
+            except ssl.SSLError as error:
                 assert self._tls is not None, "it has made the session"
-                self._fail(WireError(self._tls.explain(problem)))
+                self._fail(WireError(self._tls.explain(error)))
                 return
         self._read_frames()
         if len(data) < SMALL_INPUT_BYTES:

@@ -59,7 +59,7 @@ class PeerTls(Protocol):
         """Returns why the certificate does not currently identify the hello's node, or '' if it does."""
         ...
 
-    def explain(self, problem: ssl.SSLError) -> str:
+    def explain(self, error: ssl.SSLError) -> str:
         """Returns the cause and the remedy of a TLS error."""
         ...
 
@@ -106,8 +106,8 @@ class TlsSession:
             self._decrypt(plain)
         except ssl.SSLWantReadError:
             pass
-        except ssl.SSLError as problem:
-            self._is_open &= isinstance(problem, ssl.SSLZeroReturnError)
+        except ssl.SSLError as error:
+            self._is_open &= isinstance(error, ssl.SSLZeroReturnError)
             raise
         finally:
             if self._outgoing.pending:  # the handshake, or an alert

@@ -105,8 +105,8 @@ class CommittedIndexes:
             file = disk.create(PATH, _SLOT_BYTES * (1 + _SLOTS_AT_FIRST))
             file.write_at(0, [header])
             disk.sync_dir("")
-        except OSError as problem:
-            logger.warning("the committed indexes cannot be stored for the next start: %s", problem)
+        except OSError as error:
+            logger.warning("the committed indexes cannot be stored for the next start: %s", error)
             return cls()
         return cls(file, wal_id)
 
@@ -214,5 +214,5 @@ def _write(file: File, image: bytearray, start: int, end: int) -> None:
     """
     try:
         file.write_at(start, (bytes(image[start:end]),))
-    except OSError as problem:  # on a full disk the older values remain, and are still true
-        logger.debug("the committed indexes were not noted: %s", problem)
+    except OSError as error:  # on a full disk the older values remain, and are still true
+        logger.debug("the committed indexes were not noted: %s", error)

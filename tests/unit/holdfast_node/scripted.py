@@ -195,11 +195,11 @@ class Group:
     def join_round(self, waiter: Waiter) -> None:
         self.barrier(waiter.deadline, waiter.done)
 
-    def end_rounds(self, problem: RaftError, until: float = float("inf")) -> None:
+    def end_rounds(self, error: RaftError, until: float = float("inf")) -> None:
         """Fails the open barriers whose deadline is at or before `until`."""
         for barrier in [each for each in self.barriers if each[0] <= until]:
             self.barriers.remove(barrier)
-            barrier[1](problem)
+            barrier[1](error)
 
     def confirm(self, index: int | None = None) -> None:
         """Confirms all open barriers."""

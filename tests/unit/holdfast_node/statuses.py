@@ -9,7 +9,7 @@ from holdfast.errors import HoldfastError
 from holdfast_node.rpc import errors
 
 
-async def abort(context: Any, problem: HoldfastError) -> None:
+async def abort(context: Any, error: HoldfastError) -> None:
     """Ends a call of a grpc.aio server with the status that a node gives this error."""
-    status = errors.status_of(problem)
+    status = errors.status_of(error)
     await context.abort(grpc.StatusCode[status.code.name], status.message, status.trailers)

@@ -54,8 +54,8 @@ class Clusters:
     async def _connect(self, name: str) -> Side:
         try:
             return Side(await self._client_of(name))
-        except HoldfastError as problem:
-            problem.message = f"the source {name}: {problem.message}"
+        except HoldfastError as error:
+            error.message = f"the source {name}: {error.message}"
             raise
 
     async def job(self, namespace: str) -> Stored | None:

@@ -102,14 +102,14 @@ async def _at_copy(
         is_dropped = await _release(
             clusters, await clusters.source(given or settings.source, name), ours, stored
         )
-    except (HoldfastError, RequestError) as problem:
+    except (HoldfastError, RequestError) as error:
         if not force:
             advice = "Name its source with --from, or add --force if that is lost"
-            raise ProcedureError(f"the mirror of {name} is not deleted: {problem}. {advice}") from None
+            raise ProcedureError(f"the mirror of {name} is not deleted: {error}. {advice}") from None
         fence = ", and refuses writes," * bool(settings.fence_after_ms)
         clusters.note(
             f"warning: the source keeps consumer {settings.consumer}{fence} until you run `holdfast mirror"
-            f" delete {name} --force` there: {problem}"
+            f" delete {name} --force` there: {error}"
         )
     await clusters.jobs.delete(job)
     advice = f". {detached_advice(name)}" * _is_copy(ours)

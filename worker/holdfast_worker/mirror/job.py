@@ -58,9 +58,9 @@ class _Job:
             try:
                 async with self._destination.connect(namespace=self._mirror.namespace) as client:
                     await self._follow(Side(client))
-            except HoldfastError as problem:
+            except HoldfastError as error:
                 if await self._is_following():
-                    raise RetryError(f"cannot follow {self._run.job.destination}: {problem}") from None
+                    raise RetryError(f"cannot follow {self._run.job.destination}: {error}") from None
         unmeasured: dict[str, Any] = {"done": None, "total": None, "lag_s": None}
         while why := await self._tell_of_successor():
             self._run.report(doing="waiting for the old primary", details={"problem": why}, **unmeasured)
@@ -246,8 +246,8 @@ class _Job:
                 if is_leased:
                     renewal = MirrorsRenewRequest(namespace=source.namespace, complete_ms=pages.complete_ms)
                     await source.admin.mirrors_renew(renewal, timeout_s=RENEW_S)
-            except HoldfastError as problem:  # a shard that is down must not hold up the others
-                if problem.field == "role":
+            except HoldfastError as error:  # a shard that is down must not hold up the others
+                if error.field == "role":
                     is_leased, lifted_ms = False, pages.complete_ms
 
     # ---- after the promotion ----
@@ -264,8 +264,8 @@ class _Job:
                 if ours is None or ours.mirror.role not in _PROMOTED:  # the failback has begun
                     return ""
                 return await fence_old_primary(Side(client), self._mirror, self._settings)
-        except HoldfastError as problem:
-            return f"the old primary is not fenced yet: {problem}"
+        except HoldfastError as error:
+            return f"the old primary is not fenced yet: {error}"
 
 
 async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> str:

@@ -134,11 +134,11 @@ class Pages:
             for attempt in count(1):
                 try:
                     return await self._apply(page)
-                except HoldfastError as problem:
-                    if not (retry.may_pass(problem.reason) or problem.reason is Reason.OUT_OF_SPACE):
+                except HoldfastError as error:
+                    if not (retry.may_pass(error.reason) or error.reason is Reason.OUT_OF_SPACE):
                         raise
-                    self.problems[page.start] = f"this cluster does not accept changes: {problem}"
-                    if problem.reason is Reason.OUT_OF_SPACE and time.monotonic() >= self._sweep_at:
+                    self.problems[page.start] = f"this cluster does not accept changes: {error}"
+                    if error.reason is Reason.OUT_OF_SPACE and time.monotonic() >= self._sweep_at:
                         await self._sweep()
                 await asyncio.sleep(retry.backoff_ms(attempt, random.random(), PAUSE_MS_MAX) / 1000)
         finally:

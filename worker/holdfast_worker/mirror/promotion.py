@@ -128,8 +128,8 @@ async def _reach_source(clusters: Clusters, mirror: Mirror, given: str | None) -
     settings = mirror.stored.settings
     try:
         source = await clusters.source(given or settings.source, mirror.name)
-    except (HoldfastError, RequestError) as problem:
-        return problem
+    except (HoldfastError, RequestError) as error:
+        return error
     if source.cluster_id != settings.cluster_id or source.is_same_cluster(mirror.here):
         return LookupError(
             f"{given or settings.source} is cluster {source.peer}, not {mirror.found.mirror.peer}"
@@ -211,14 +211,14 @@ async def _hand_over(mirrors: list[Mirror]) -> None:
         await for_all(map(_fence, mirrors))
         await for_all(map(_drain, mirrors))
         await for_all(map(_wait_until_stored, mirrors))
-    except (HoldfastError, UnfinishedError) as problem:
+    except (HoldfastError, UnfinishedError) as error:
         if (
-            isinstance(problem, HoldfastError) and problem.field == "role"
+            isinstance(error, HoldfastError) and error.field == "role"
         ):  # giving up now would make both sides writable
-            raise ProcedureError(f"another command is in progress: {problem}. Run this one again") from None
+            raise ProcedureError(f"another command is in progress: {error}. Run this one again") from None
         names = " ".join(each.name for each in mirrors)
         raise UnfinishedError(
-            f"the handover is not complete, and the source may refuse writes: {problem}. Run this command"
+            f"the handover is not complete, and the source may refuse writes: {error}. Run this command"
             f" again. To give up, run `holdfast mirror promote {names} --force` against the source"
         ) from None
     for each in mirrors:
@@ -260,11 +260,9 @@ async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
         status = await here.admin.mirrors_promote(
             request, timeout_s=here.at_least(PROMOTE_S) + 2 * wait_ms / 1000
         )
-    except HoldfastError as problem:
+    except HoldfastError as error:
         advice = "It may refuse writes until you run this command again"
-        raise UnfinishedError(
-            f"the promotion of {mirror.name} is not complete: {problem}. {advice}"
-        ) from None
+        raise UnfinishedError(f"the promotion of {mirror.name} is not complete: {error}. {advice}") from None
     if stored is not None:
         mirror.is_drained |= stored.settings.drained
         mirror.is_fenced |= stored.entry.phase == "done"
@@ -273,6 +271,6 @@ async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
             settings = asdict(replace(stored.settings, drained=mirror.is_drained, positions=reached))
             try:
                 await clusters.jobs.change(stored.entry.job, settings=settings, paused=False)
-            except HoldfastError as problem:
-                clusters.note(f"warning: job {stored.entry.job.path} is not restarted: {problem}")
+            except HoldfastError as error:
+                clusters.note(f"warning: job {stored.entry.job.path} is not restarted: {error}")
     mirror.ranges = status.ranges

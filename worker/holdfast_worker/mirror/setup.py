@@ -119,11 +119,9 @@ async def create(clusters: Clusters, names: tuple[str, ...], asked: Asked, save:
         try:
             await _make_mirror(clusters, pair, asked, save)
             jobs.append(await _store_job(clusters, pair, asked))
-        except HoldfastError as problem:
+        except HoldfastError as error:
             advice = "When that is solved, run the same command again"
-            raise ProcedureError(
-                f"{pair.here.namespace} is not set up: {problem}. {advice}", problem
-            ) from None
+            raise ProcedureError(f"{pair.here.namespace} is not set up: {error}. {advice}", error) from None
     return jobs
 
 
@@ -144,7 +142,7 @@ async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
     pair = _Pair(source, here, theirs, await here.describe(), await clusters.job(name))
     if pair.stored is None and await clusters.jobs.get(name, KIND):
         raise refusal(f"another job has the mirror's name: run `holdfast job delete {name}/{KIND}`")
-    if obstacle := _source_problem(pair, asked) or _own_problem(pair, asked):
+    if obstacle := _source_obstacle(pair, asked) or _own_obstacle(pair, asked):
         raise refusal(obstacle)
     if asked.needs_worker:
         job = Job(namespace=name, name=KIND, kind=KIND, destination=_destination(pair.stored, asked))
@@ -154,16 +152,16 @@ async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
     if pair.ours is not None and not asked.overwrite and not pair.is_following:
         try:
             await _follow(pair, dry_run=True)
-        except HoldfastError as problem:
-            if problem.reason is not Reason.CONDITION_FAILED:
+        except HoldfastError as error:
+            if error.reason is not Reason.CONDITION_FAILED:
                 raise
             raise refusal(
-                f"{problem.message}. The option is --overwrite, which first saves the keys that differ"
+                f"{error.message}. The option is --overwrite, which first saves the keys that differ"
             ) from None
     return pair
 
 
-def _source_problem(pair: _Pair, asked: Asked) -> str:
+def _source_obstacle(pair: _Pair, asked: Asked) -> str:
     name, mirror = pair.here.namespace, pair.theirs.mirror
     if mirror.role in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
         return (
@@ -184,7 +182,7 @@ def _source_problem(pair: _Pair, asked: Asked) -> str:
     return ""
 
 
-def _own_problem(pair: _Pair, asked: Asked) -> str:
+def _own_obstacle(pair: _Pair, asked: Asked) -> str:
     name, ours = pair.here.namespace, pair.ours
     if ours is None or pair.is_following:
         return ""
@@ -257,9 +255,9 @@ async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
         for access in (await source.admin.get_access(GetAccessRequest())).namespaces:
             if access.name == here.namespace:
                 await here.admin.set_namespace_access(SetNamespaceAccessRequest(namespace=access))
-    except HoldfastError as problem:
+    except HoldfastError as error:
         clusters.note(
-            f"warning: the settings of `holdfast auth namespace {here.namespace}` are not copied: {problem}"
+            f"warning: the settings of `holdfast auth namespace {here.namespace}` are not copied: {error}"
         )
 
 

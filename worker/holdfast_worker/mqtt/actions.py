@@ -95,11 +95,11 @@ class Actions:
         while True:
             try:
                 return await self._acts[address.action](address, request)
-            except HoldfastError as problem:
-                if problem.reason in _OF_THE_WORKER:
+            except HoldfastError as error:
+                if error.reason in _OF_THE_WORKER:
                     raise
-                if not retry.may_pass(problem.reason) or self._now() >= give_up_at:
-                    raise _rejection_of(problem, address.device) from None
+                if not retry.may_pass(error.reason) or self._now() >= give_up_at:
+                    raise _rejection_of(error, address.device) from None
             except (Rejected, RetryError):
                 raise
             except Exception:  # otherwise the broker would redeliver this request and end every attempt
@@ -281,8 +281,8 @@ class Actions:
         write.if_version = version
         try:
             return await self._call(write)
-        except ConditionFailedError as problem:
-            if problem.field != "if_version":
+        except ConditionFailedError as error:
+            if error.field != "if_version":
                 raise
         return None
 
@@ -306,16 +306,16 @@ def _advice(settings: Settings, address: Address) -> str:
     return f"the topic of this device is {settings.topic(address.device, address.action)[:400]}"
 
 
-def _rejection_of(problem: HoldfastError, device: str) -> Rejected:
+def _rejection_of(error: HoldfastError, device: str) -> Rejected:
     """Converts an error to a rejection that explains the request's fault but hides cluster details."""
-    if problem.reason is Reason.INVALID and problem.field == "device":
-        return Rejected(400, "Invalid thing name", problem.message)
-    is_about_cluster = isinstance(problem, MethodNotSupportedError) or problem.field == "namespace"
-    if problem.reason is Reason.INVALID and not is_about_cluster:
-        is_large = problem.field in shadows.SECTIONS and problem.message.endswith("are allowed")
+    if error.reason is Reason.INVALID and error.field == "device":
+        return Rejected(400, "Invalid thing name", error.message)
+    is_about_cluster = isinstance(error, MethodNotSupportedError) or error.field == "namespace"
+    if error.reason is Reason.INVALID and not is_about_cluster:
+        is_large = error.field in shadows.SECTIONS and error.message.endswith("are allowed")
         code, text = (413, shadows.TOO_LARGE) if is_large else (400, "Invalid request")
-        return Rejected(code, text, problem.message)
-    if problem.reason is Reason.READ_ONLY:
+        return Rejected(code, text, error.message)
+    if error.reason is Reason.READ_ONLY:
         return Rejected(403, "Forbidden", "this region only mirrors the documents")
-    log.warning("mqtt.failed device=%r problem=%r", device, str(problem))
-    return Rejected(500, "Internal service failure", f"the cluster has answered {problem.reason.name}")
+    log.warning("mqtt.failed device=%r problem=%r", device, str(error))
+    return Rejected(500, "Internal service failure", f"the cluster has answered {error.reason.name}")

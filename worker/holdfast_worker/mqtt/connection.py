@@ -145,13 +145,9 @@ class Connection(asyncio.Protocol):
                 )
         except (ConnectionResetError, ssl.SSLEOFError):
             raise self._error(_CLOSED_AT_ONCE) from None
-        except (OSError, ValueError) as problem:
-            advice = ". Check tls_ca, tls_cert and tls_key" * isinstance(problem, ssl.SSLError)
-            cause = (
-                os.strerror(problem.errno)
-                if isinstance(problem, ConnectionError) and problem.errno
-                else problem
-            )
+        except (OSError, ValueError) as error:
+            advice = ". Check tls_ca, tls_cert and tls_key" * isinstance(error, ssl.SSLError)
+            cause = os.strerror(error.errno) if isinstance(error, ConnectionError) and error.errno else error
             raise self._error(f"cannot be reached: {str(cause) or 'timed out'}{advice}") from None
         self._link = link
         return link
@@ -215,9 +211,9 @@ class Connection(asyncio.Protocol):
                     break
                 self._take(unread[at], bytes(unread[start:end]))
                 at = end
-        except Exception as problem:  # noqa: BLE001 - Paho raises many kinds for properties that are not MQTT's
+        except Exception as error:  # noqa: BLE001 - Paho raises many kinds for properties that are not MQTT's
             self._fail(
-                f"has sent what the bridge cannot read: {problem!r}" if self._sent_max else _CLOSED_AT_ONCE
+                f"has sent what the bridge cannot read: {error!r}" if self._sent_max else _CLOSED_AT_ONCE
             )
         del unread[: len(unread) if self._failure.done() else at]
         if self._link is not None and time.monotonic() > began + TURN_S:

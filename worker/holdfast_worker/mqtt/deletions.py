@@ -67,8 +67,8 @@ class Deletions:
     async def _run(self, device: str, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
-        except HoldfastError as problem:
-            log.warning("mqtt.failed device=%r problem=%r", device, str(problem))
+        except HoldfastError as error:
+            log.warning("mqtt.failed device=%r problem=%r", device, str(error))
         finally:
             del self._checks[device]
 

@@ -193,8 +193,8 @@ class Fetches:
         async def attempt(device: str, is_greeting: bool) -> None:
             try:
                 await resend(device, is_greeting=is_greeting)
-            except HoldfastError as problem:  # not every client is a device
-                if retry.may_pass(problem.reason):
+            except HoldfastError as error:  # not every client is a device
+                if retry.may_pass(error.reason):
                     await asyncio.sleep(PAUSE_S)
                     self.offer(device)
 

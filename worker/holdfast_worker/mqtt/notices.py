@@ -164,14 +164,14 @@ class Notices:
                     assert isinstance(event, Event), "it has asked for no snapshot"
                     try:
                         last = await self._tell(event)
-                    except HoldfastError as problem:
-                        if problem.reason is not Reason.WRONG_TYPE:  # that key is not a device document
+                    except HoldfastError as error:
+                        if error.reason is not Reason.WRONG_TYPE:  # that key is not a device document
                             self._has_gap.set()
                     else:
                         if last and self._connection.is_backlogged:
                             await last
-            except HoldfastError as problem:
-                if problem.reason is not Reason.COMPACTED:
+            except HoldfastError as error:
+                if error.reason is not Reason.COMPACTED:
                     raise
                 log.warning("mqtt.behind namespace=%s", self._client.namespace)
             self._watch = self._open()
@@ -393,10 +393,10 @@ class Notices:
                         await self._resend_some(names)
                         names.clear()
                 await self._resend_some(names)
-            except HoldfastError as problem:
-                if not retry.may_pass(problem.reason):
+            except HoldfastError as error:
+                if not retry.may_pass(error.reason):
                     raise
-                log.warning("mqtt.resend_waits namespace=%s problem=%r", self._client.namespace, str(problem))
+                log.warning("mqtt.resend_waits namespace=%s problem=%r", self._client.namespace, str(error))
                 await asyncio.sleep(PAUSE_S)
             else:
                 return

@@ -220,9 +220,9 @@ class Presence:
         try:
             request = pb.DevicesUpdateRequest(device=name, connection=note)
             version = (await call_devices(self._run.client, request, CALL_S)).version
-        except HoldfastError as problem:
-            if problem.reason is not Reason.WRONG_TYPE and problem.field != "device":
-                if problem.reason not in (Reason.READ_ONLY, Reason.INVALID):  # a mirror, or too low a level
+        except HoldfastError as error:
+            if error.reason is not Reason.WRONG_TYPE and error.field != "device":
+                if error.reason not in (Reason.READ_ONLY, Reason.INVALID):  # a mirror, or too low a level
                     device.events = _shortened(events + device.events)
                     self._eventful[name] = None
                 self._enqueue(name, device)

@@ -45,10 +45,10 @@ class Records:
         swap = CompareAndSet(revision=document.key_revision, value=value, ends_with_revision=True)
         try:
             await compare_and_set(self._client, document.device, swap)
-        except HoldfastError as problem:
-            if problem.reason is Reason.CONDITION_FAILED:
+        except HoldfastError as error:
+            if error.reason is Reason.CONDITION_FAILED:
                 return False
-            if not is_optional or problem.reason not in NO_WRITES:
+            if not is_optional or error.reason not in NO_WRITES:
                 raise
         return True
 

@@ -80,8 +80,8 @@ class Revocations:
         )
         try:
             return await admin_of(self._run.client).list_revocations(request, timeout_s=ANSWER_S)
-        except HoldfastError as problem:
-            message = f"it serves no device until it can find out which devices are revoked: {problem}"
-            if problem.reason is Reason.PERMISSION_DENIED:
+        except HoldfastError as error:
+            message = f"it serves no device until it can find out which devices are revoked: {error}"
+            if error.reason is Reason.PERMISSION_DENIED:
                 message += ". The admin permission on the namespace is enough once all nodes are upgraded"
             raise RetryError(message) from None

@@ -103,10 +103,10 @@ def _body_of(payload: bytes, *, is_optional: bool) -> Json:
         return patches.parsed(payload.decode(), "payload")
     except UnicodeDecodeError:
         raise Rejected(415, "Unsupported documented encoding; supported encoding is UTF-8") from None
-    except patches.TooDeepError as problem:
-        raise Rejected(400, TOO_DEEP, problem.message) from None
-    except InvalidError as problem:
-        raise Rejected(400, "Invalid JSON", problem.message) from None
+    except patches.TooDeepError as error:
+        raise Rejected(400, TOO_DEEP, error.message) from None
+    except InvalidError as error:
+        raise Rejected(400, "Invalid JSON", error.message) from None
 
 
 def _state_of(body: Json) -> dict[str, Json | None]:

@@ -50,10 +50,10 @@ _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 async def work(run: Run) -> None:
     try:
         await Rollout(run, admin_of(run.client)).work()
-    except ConditionFailedError as problem:
-        if problem.field != "home":  # it began in another namespace of this name
+    except ConditionFailedError as error:
+        if error.field != "home":  # it began in another namespace of this name
             raise
-        raise StoppedError(problem.message) from None
+        raise StoppedError(error.message) from None
 
 
 class Rollout:
@@ -65,8 +65,8 @@ class Rollout:
         try:
             self._plan = json_format.ParseDict(self._settings.plan, RolloutPlan(), ignore_unknown_fields=True)
             self._state = msgspec.convert(run.state or first, State)
-        except (json_format.Error, msgspec.ValidationError) as problem:
-            raise StoppedError(f"its plan or state is damaged: {problem}. Delete the job") from None
+        except (json_format.Error, msgspec.ValidationError) as error:
+            raise StoppedError(f"its plan or state is damaged: {error}. Delete the job") from None
         self._clock = asyncio.get_running_loop().time
         self._give_at = self._count_at = 0.0
         self._batch_size = max(1, min(BATCH_MAX, int(self._plan.rate * BATCH_S)))

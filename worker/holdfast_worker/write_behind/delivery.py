@@ -203,8 +203,8 @@ class Delivery:
                 await increment(self._client, change.key, summand)
             else:
                 await self._put_sum(change, number, ttl_ms)
-        except HoldfastError as problem:
-            return isinstance(problem, ConditionFailedError) or retry.may_pass(problem.reason)
+        except HoldfastError as error:
+            return isinstance(error, ConditionFailedError) or retry.may_pass(error.reason)
         return True
 
     async def _put_sum(self, change: Change, number: int, ttl_ms: int | None) -> None:
@@ -251,10 +251,10 @@ class Delivery:
                 return True
             try:
                 await self._client.delete(change.key, if_revision=change.revision)
-            except HoldfastError as problem:  # a namespace that is handed over takes no deletes
-                if retry.may_pass(problem.reason):
+            except HoldfastError as error:  # a namespace that is handed over takes no deletes
+                if retry.may_pass(error.reason):
                     raise
-                return not isinstance(problem, ConditionFailedError)
+                return not isinstance(error, ConditionFailedError)
             return False
 
         results = await asyncio.gather(*(stays(change) for change, _ in outdated))
@@ -369,6 +369,6 @@ def outages_pass() -> Iterator[None]:
     """Suppresses transient errors, so that a shard that is down does not hold up the others' pages."""
     try:
         yield
-    except HoldfastError as problem:
-        if not retry.may_pass(problem.reason):
+    except HoldfastError as error:
+        if not retry.may_pass(error.reason):
             raise

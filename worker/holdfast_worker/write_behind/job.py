@@ -50,12 +50,12 @@ async def work(run: Run) -> None:
         async with contextlib.aclosing(job):
             # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task.
             await asyncio.create_task(job.run())
-    except Unusable as problem:
-        raise RetryError(str(problem)) from None
-    except HoldfastError as problem:
-        if problem.reason not in _GAPS:
+    except Unusable as error:
+        raise RetryError(str(error)) from None
+    except HoldfastError as error:
+        if error.reason not in _GAPS:
             raise
-        raise undecided(run, _GAPS[problem.reason]) from None
+        raise undecided(run, _GAPS[error.reason]) from None
 
 
 class WriteBehind:

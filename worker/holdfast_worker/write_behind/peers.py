@@ -83,10 +83,10 @@ class Peers:
                     order = self._idle.setdefault(name, Order())
                     order.tried_ms = idle_ms
                     found[name] = order.end_pass(now_ms)
-            except HoldfastError as problem:
-                if not may_pass(problem.reason):
+            except HoldfastError as error:
+                if not may_pass(error.reason):
                     self._advice[name] = (
-                        f"the worker must read the queue of job {positions[name].job}: {problem}"
+                        f"the worker must read the queue of job {positions[name].job}: {error}"
                     )
         return found
 

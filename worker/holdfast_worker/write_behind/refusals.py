@@ -85,6 +85,6 @@ async def retry(tracker: Tracker, job: Job) -> dict[str, int]:
         if not any(it.key in retried and it.refusal.startswith(NOT_YET) for it in left):
             return {"stored": len(keys) - len(left), "refused": len(left)}
         await asyncio.sleep(POLL_S)
-    problem = await tracker.problem_of(entry)
-    tracker.note(f"job {job.path} is {entry.phase}" + (f": {problem}" if problem else ""))
+    cause = await tracker.problem_of(entry)
+    tracker.note(f"job {job.path} is {entry.phase}" + (f": {cause}" if cause else ""))
     raise ProcedureError(f"some writes are still waiting to be retried: see `holdfast job show {job.path}`")

@@ -75,9 +75,9 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
         found = [each async for each in client.scan(prefix=request.prefix, limit=1, keys_only=True)]
         settings = msgspec.structs.replace(settings, begins_empty=not found)
         entry = await jobs.create(job, consumer=name, settings=_plain(settings), format=FORMAT)
-    except HoldfastError as problem:
+    except HoldfastError as error:
         advice = f"Run the command again, or `holdfast consumer drop {name} -n {job.namespace}`"
-        raise ProcedureError(f"{problem}. Its queue exists. {advice}", problem) from None
+        raise ProcedureError(f"{error}. Its queue exists. {advice}", error) from None
     if request.waits:
         entry = await tracker.settled(entry.job)
         if entry.phase in FAILING and not await jobs.state(job):

@@ -203,8 +203,8 @@ class Storing:
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))
-            except Exception as problem:  # noqa: BLE001 - no value may hold up the others
-                refusals[key] = Refusal(f"the value cannot be read: {problem}")
+            except Exception as error:  # noqa: BLE001 - no value may hold up the others
+                refusals[key] = Refusal(f"the value cannot be read: {error}")
         return sorted(rows, key=lambda row: row.verb != "remove")  # a removal may free a unique value
 
     def _write_of(self, change: Change, value: bytes, stage: Stage) -> Row:

@@ -103,8 +103,8 @@ class Table:
         self.statements = Statements(dialect, self.mapping, self._keys, self._others, self._traits)
         try:
             self.statements.check(connection)
-        except sql.exc.DBAPIError as problem:
-            if "ON CONFLICT" not in (cause := dialect.cause(problem.orig)):
+        except sql.exc.DBAPIError as error:
+            if "ON CONFLICT" not in (cause := dialect.cause(error.orig)):
                 raise
             if "UPDATE" in cause:
                 raise Unusable(
@@ -157,8 +157,8 @@ class Table:
         with self._naming_the_cause(what), self._transaction(writes=False) as connection:
             try:
                 yield connection
-            except sql.exc.DBAPIError as problem:
-                if refusal := self._dialect.refusal(problem.orig, frozenset()):
+            except sql.exc.DBAPIError as error:
+                if refusal := self._dialect.refusal(error.orig, frozenset()):
                     raise Rejected(refusal) from None
                 raise
 
@@ -230,13 +230,13 @@ class Table:
         dialect = self._dialect
         try:
             yield
-        except sql.exc.DBAPIError as problem:
+        except sql.exc.DBAPIError as error:
             self.neighbours.doubts_parents = True
-            if dialect.is_lock(problem.orig):
+            if dialect.is_lock(error.orig):
                 self._suspects.update(row.key for row in rows)
                 raise Rejected(_LOCKED) from None
-            refusal = dialect.refusal(problem.orig, self.neighbours.needs(rows[0].verb))
-            if refusal or dialect.is_late(problem.orig):
+            refusal = dialect.refusal(error.orig, self.neighbours.needs(rows[0].verb))
+            if refusal or dialect.is_late(error.orig):
                 raise Rejected(refusal) from None
             raise
 
@@ -265,9 +265,9 @@ class Table:
     def _naming_the_cause(self, what: str = "") -> Iterator[None]:
         try:
             yield
-        except sql.exc.DBAPIError as problem:
+        except sql.exc.DBAPIError as error:
             what = what or f"cannot write table {self.mapping.label}"
-            raise Unusable(f"{what}: {self._dialect.cause(problem.orig)}") from None
+            raise Unusable(f"{what}: {self._dialect.cause(error.orig)}") from None
 
 
 def _dialect_of(text: str, mapping: Mapping, creates: bool) -> Dialect:

@@ -17,7 +17,7 @@ from holdfast_node.cache.bounds import (
     checked_level,
     checked_ttl,
     checked_value,
-    key_problem,
+    key_error,
 )
 from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op
 
@@ -77,5 +77,5 @@ def _places(
     keys = column[:]
     worst = max(keys, key=len) if all(keys) else b""
     if not 0 < len(worst) <= limits.KEY_BYTES_MAX:
-        raise key_problem(f"{name}.keys", worst)
+        raise key_error(f"{name}.keys", worst)
     return keys if units is None else list(map(units.placed, keys))

@@ -185,9 +185,9 @@ def encode_evict(stamp_ms: int, keys_max: int = limits.EVICT_KEYS_MAX) -> bytes:
 
 def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
     """Encodes an entry that changes the policy."""
-    problem = policy.problem()
-    if problem:
-        raise ValueError(problem)
+    error = policy.validation_error()
+    if error:
+        raise ValueError(error)
     is_of_level_4 = any(policy.limit) or policy.epoch or policy.consumers or policy.mirror.role
     version = SLICED_VERSION if is_of_level_4 else VERSION
     return _CONTAINER.pack(SET_POLICY, version, stamp_ms) + policy_message(policy).SerializeToString()
@@ -201,9 +201,9 @@ def encode_level(stamp_ms: int, level: int) -> bytes:
 
 def encode_seal(stamp_ms: int, seal: Seal) -> bytes:
     """Encodes an entry that seals the shard. Raises ValueError if the seal is invalid."""
-    problem = seal.problem()
-    if problem:
-        raise ValueError(problem)
+    error = seal.validation_error()
+    if error:
+        raise ValueError(error)
     return _CONTAINER.pack(SEAL, VERSION, stamp_ms) + seal_message(seal).SerializeToString()
 
 
@@ -245,9 +245,9 @@ def seal_of(message: stored.Seal) -> Seal:
         tuple(OtherSource(other.group, other.index, other.term) for other in message.others),
         min(message.ahead_ms, _AHEAD_MS_MAX),
     )
-    problem = seal.problem()
-    if problem:
-        raise ValueError(problem)
+    error = seal.validation_error()
+    if error:
+        raise ValueError(error)
     return seal
 
 
@@ -283,9 +283,9 @@ def policy_of(message: stored.Policy) -> Policy:
         message.queue_bytes_max,
         Mirror.of(message.mirror),
     )
-    problem = policy.problem()
-    if problem:
-        raise ValueError(problem)
+    error = policy.validation_error()
+    if error:
+        raise ValueError(error)
     return policy
 
 
@@ -323,8 +323,8 @@ def decode_entry(data: bytes) -> Entry:
         )
     try:
         return reader(stamp_ms, data[_CONTAINER.size :])
-    except (WireError, ValueError) as problem:
-        raise UnknownEntryError(f"an entry of kind {kind} cannot be read: {problem}") from problem
+    except (WireError, ValueError) as error:
+        raise UnknownEntryError(f"an entry of kind {kind} cannot be read: {error}") from error
 
 
 def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:

@@ -40,7 +40,7 @@ from holdfast_node.cache.bounds import (
     checked_level,
     checked_ttl,
     checked_value,
-    key_problem,
+    key_error,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
 from holdfast_node.cache.encoding.plain import decode_plain, device_get_template, get_template
@@ -129,10 +129,10 @@ def decode(data: bytes, units: Units | None) -> Op | DecodeError:
 def _parse_or_error(data: bytes, units: Units | None) -> Op | DecodeError:
     try:
         return decode_operation(data, units)
-    except DecodeError as problem:
+    except DecodeError as error:
         # Its stack would keep the parsed operation in a cycle, until the garbage collector finds it.
-        problem.__traceback__ = problem.__context__ = problem.__cause__ = None
-        return problem
+        error.__traceback__ = error.__context__ = error.__cause__ = None
+        return error
 
 
 def get_of(sequence: int, key: bytes, template: Op, units: Units | None) -> Op:
@@ -218,7 +218,7 @@ def _keys(prefix: str, part: pb.KeyRange, *, is_read: bool) -> KeyRange:
     checked_end = start if is_read and end == start + b"\0" else end
     for name, key in (("prefix", part.prefix), ("start", start), ("end", checked_end)):
         if len(key) > limits.KEY_BYTES_MAX:
-            raise key_problem(prefix + name, key)
+            raise key_error(prefix + name, key)
     if part.prefix:
         if start or end:
             raise DecodeError(prefix + "prefix", "excludes start and end")
@@ -353,7 +353,7 @@ def _decode_scan(sequence: int, message: pb.Operation, _: bytes, units: Units | 
     start = getattr(part, "from")
     longest = limits.KEY_BYTES_MAX if units is None else limits.PLACE_BYTES_MAX
     if len(start) > longest + 1:  # A page may end just after the longest key.
-        raise key_problem("scan.from", start)
+        raise key_error("scan.from", start)
     if start:
         if start < span.start or (span.end and start > span.end):
             raise DecodeError("scan.from", "is outside the range")
@@ -482,7 +482,7 @@ def _decode_get_device(sequence: int, message: pb.Operation, data: bytes, units:
 def _place(field: str, key: bytes, units: Units | None) -> bytes:
     """Returns the place of a key. Raises DecodeError if the key is empty or too long."""
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
-        raise key_problem(field, key)
+        raise key_error(field, key)
     return key if units is None else units.placed(key)
 
 

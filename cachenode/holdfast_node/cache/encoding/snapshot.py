@@ -471,8 +471,8 @@ class Builder:
         """Adds the next chunk. Raises CorruptImageError if it is invalid."""
         try:
             self._take(pb.Chunk.FromString(chunk))
-        except (WireError, ValueError, LookupError, struct.error) as problem:
-            raise CorruptImageError(f"snapshot chunk refused: {problem}") from problem
+        except (WireError, ValueError, LookupError, struct.error) as error:
+            raise CorruptImageError(f"snapshot chunk refused: {error}") from error
         self._seal.update(_SIZE.pack(len(chunk)))
         self._seal.update(chunk)
 

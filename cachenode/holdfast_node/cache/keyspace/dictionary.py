@@ -39,8 +39,8 @@ class Dictionary:
                 dict_data=parsed, compression_params=_PARAMETERS
             ).compress
             self.decompress = zstandard.ZstdDecompressor(parsed, format=_PARAMETERS.format).decompress
-        except zstandard.ZstdError as problem:
-            raise ValueError(f"a dictionary is damaged: {problem}") from None
+        except zstandard.ZstdError as error:
+            raise ValueError(f"a dictionary is damaged: {error}") from None
 
 
 _loaded: Final[WeakValueDictionary[bytes, Dictionary]] = WeakValueDictionary()

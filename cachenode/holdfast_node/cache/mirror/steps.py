@@ -23,7 +23,7 @@ from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.bounds import DecodeError, checked_value, key_problem
+from holdfast_node.cache.bounds import DecodeError, checked_value, key_error
 from holdfast_node.cache.keyspace.eviction import RECENCY_NEW
 from holdfast_node.cache.keyspace.history import DELETED, EVICTED, EXPIRED, PUT
 from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES, counted_bytes, renumbered
@@ -79,7 +79,7 @@ def decode_step(step: pb.MirrorStep, span: KeyRange, units: Units | None) -> Mir
 def _change(change: pb.Change, units: Units | None) -> MirroredChange:
     kind, key, ttl_ms = change.kind, change.key, change.ttl_ms
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
-        raise key_problem("page.changes.key", key)
+        raise key_error("page.changes.key", key)
     if kind not in (PUT, DELETED, EXPIRED, EVICTED) or ttl_ms > NUMBER_MAX:
         raise DecodeError("page.changes", f"has kind {kind} with ttl_ms {ttl_ms}, which no Take returns")
     value = checked_value("page.changes.value", change.value)

@@ -15,7 +15,7 @@ from holdfast_node.placement.plan import Kind, Shape
 from holdfast_node.placement.policies.reported_loads import Loads
 
 
-def disk_problem(content: Content, loads: Loads, shape: Shape, proposed: Sequence[Shape] = ()) -> str:
+def disk_obstacle(content: Content, loads: Loads, shape: Shape, proposed: Sequence[Shape] = ()) -> str:
     """Returns why a lack of disk space prevents the plan now, or '' if it may start.
 
     `proposed` lists the plans that will start before this one.

@@ -29,7 +29,7 @@ from holdfast.units import even_cuts
 from holdfast_node.placement.cluster import REPLICAS_USUAL, Namespace, Node, PlannerRule, Refusal, ids, some
 from holdfast_node.placement.commands import CreateNamespace
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.namespaces import creation_problem, shard_count_problem
+from holdfast_node.placement.namespaces import creation_refusal, shard_count_refusal
 from holdfast_node.placement.plan import Part
 from holdfast_node.placement.policies.projection import SHARD_BYTES, ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import Loads
@@ -223,8 +223,8 @@ def new_namespace(
     is_even = shards is None or (namespace.hashed and not cuts and len({node.weight for node in takers}) == 1)
     shards = max(1, len(takers)) if shards is None else shards
     # This check comes first, because the work below grows with the number of shards.
-    if problem := shard_count_problem(content, max(shards, len(cuts) + 1)):
-        return problem
+    if refusal := shard_count_refusal(content, max(shards, len(cuts) + 1)):
+        return refusal
     if namespace.hashed and not cuts:
         cuts = even_cuts(max(1, shards))
     if shards > 1 and len(cuts) + 1 != shards:
@@ -239,8 +239,8 @@ def new_namespace(
     replicas = placed or [(min(content.members()),)] * (len(cuts) + 1)
     ranges = itertools.pairwise((b"", *cuts, b""))
     parts = tuple(Part(start, end, nodes) for (start, end), nodes in zip(ranges, replicas, strict=True))
-    if problem := creation_problem(content, namespace, parts):
-        return problem
+    if refusal := creation_refusal(content, namespace, parts):
+        return refusal
     return CreateNamespace(namespace, parts) if placed else _shortage(cluster, count)
 
 

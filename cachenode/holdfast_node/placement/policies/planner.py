@@ -5,7 +5,7 @@ proposals. The controller runs it again after each round, because every proposal
 see. The policies run in order of precedence: lost replicas, draining nodes, splits and merges, and then
 balance.
 
-admin_plans.py handles operators' requests, and `plans.shape_problem` decides whether a shape can become a
+admin_plans.py handles operators' requests, and `plans.shape_refusal` decides whether a shape can become a
 plan.
 """
 

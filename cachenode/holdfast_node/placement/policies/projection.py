@@ -27,7 +27,7 @@ from holdfast_node.placement.cluster import Node, PlannerRule, ShardRow
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.plans import why_cordons_forbid
-from holdfast_node.placement.policies.disk_space import disk_problem
+from holdfast_node.placement.policies.disk_space import disk_obstacle
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, Loads, Memory, ShardLoad, Trial
 from holdfast_node.placement.policies.ties import Ties
 
@@ -211,8 +211,8 @@ class ProjectedCluster:
         shape = Shape(kind, sources, parts, self.content.epoch)
         earlier = [each.shape for each in self.proposals if each.shape]
         cordons = why_cordons_forbid(self.content, shape, self.now_ms)
-        if problem := cordons or disk_problem(self.content, self.loads, shape, earlier):
-            self.explain_idle(policy, problem)
+        if reason := cordons or disk_obstacle(self.content, self.loads, shape, earlier):
+            self.explain_idle(policy, reason)
             return False
         if not is_placement and self._blocks_replacements(parts, earlier):
             obstacle = f"a plan for shard {sources[0]} would wait for a node that is down"

@@ -141,7 +141,7 @@ class Work(ABC):
         """Starts what `take` has decoded."""
 
     @abstractmethod
-    def refuse(self, problem: HoldfastError) -> int:
+    def refuse(self, exc: HoldfastError) -> int:
         """Refuses the operations up to the next `Upkeep`, and returns the cost of doing so."""
 
 

@@ -289,9 +289,9 @@ class _FailedWrites:
         self._by_key: dict[bytes, HoldfastError] = {}
         self._has_range = False
 
-    def add(self, op: Op, problem: HoldfastError) -> None:
+    def add(self, op: Op, error: HoldfastError) -> None:
         if op.kind and not op.level:  # without a kind, it was refused before being decoded
-            self.latest = problem.under(Outcome.REFUSED)
+            self.latest = error.under(Outcome.REFUSED)
             self._by_key.update(dict.fromkeys(op.keys(), self.latest))
             self._has_range |= op.range is not None
 

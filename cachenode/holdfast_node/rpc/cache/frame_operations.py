@@ -45,16 +45,16 @@ def message_of(data: bytes) -> pb.Operation:
     """Parses an Operation message, or raises INVALID."""
     try:
         return parse(pb.Operation, data)
-    except WireError as problem:
-        raise messages.invalid("", f"the bytes are not a holdfast.v1.Operation: {problem}") from None
+    except WireError as error:
+        raise messages.invalid("", f"the bytes are not a holdfast.v1.Operation: {error}") from None
 
 
 def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Parsed:
     """Converts the operation in place, and finds what it reads or writes. Raises INVALID."""
     try:
         check_known("", operation)
-    except DecodeError as problem:
-        raise messages.refusal_of(problem) from None
+    except DecodeError as error:
+        raise messages.refusal_of(error) from None
     if has_session and not 1 <= operation.sequence <= limits.SEQUENCE_MAX:
         raise messages.invalid("sequence", "is required, at least 1 and below 2^63")
     if operation.not_after_ms and not has_session:
@@ -79,8 +79,8 @@ def _parsed_device_operation(operation: pb.Operation, kind: str) -> Parsed:
     request = getattr(operation, kind)
     try:
         check_device_operation(kind, operation, request)
-    except DecodeError as problem:
-        raise messages.refusal_of(problem) from None
+    except DecodeError as error:
+        raise messages.refusal_of(error) from None
     access = Access.READ if kind == "get_device" else Access.WRITE
     return Parsed(operation, access, (request.device.encode(),), is_changed=False, is_for_device=True)
 

@@ -44,10 +44,10 @@ class HistoryCalls:
         while True:
             try:
                 return await self._attempt(request, call)
-            except HoldfastError as problem:
-                is_changing = bool(problem.shards)
-                step = attempts.failed(problem, self._context.now(), random.random(), is_changing=is_changing)
-                if isinstance(step, retry.GiveUp) or call.is_forwarded or problem.field == CUT_OFF:
+            except HoldfastError as error:
+                is_changing = bool(error.shards)
+                step = attempts.failed(error, self._context.now(), random.random(), is_changing=is_changing)
+                if isinstance(step, retry.GiveUp) or call.is_forwarded or error.field == CUT_OFF:
                     raise
             await asyncio.sleep(step.after_ms / 1000)
 

@@ -33,9 +33,9 @@ def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
     if context.feature_level < IDEMPOTENCY_LEVEL:
         advice = "finish `holdfast cluster upgrade`, or send a request id"
-        problem = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
+        error = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
         # An older node ignores the key, and another one may have reached the level already.
-        raise problem.under(Outcome.UNKNOWN) if call.is_repeated else problem
+        raise error.under(Outcome.UNKNOWN) if call.is_repeated else error
     asked.operation.sequence = _begin(call, asked.operation.key or _first_key(asked.operation))
     asked.session = _session_of(call.caller.name, call.caller.device)
     return asked

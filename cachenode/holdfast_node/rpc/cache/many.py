@@ -234,8 +234,8 @@ class _Run:
                 self._under_way[at] = self._runner.gateway.submit(
                     asked, self._call, partial(self._end_row, at), key
                 )
-            except HoldfastError as problem:
-                self._found[at] = problem.with_traceback(None)
+            except HoldfastError as exc:
+                self._found[at] = exc.with_traceback(None)
         if self._next < stop or not self._under_way:
             self._wake()
         elif self._next < self._end:

@@ -56,8 +56,8 @@ class _Walk:
         try:
             if not self._call.is_over:
                 self._gateway.submit(replace(self._asked, operation=operation), self._call, take)
-        except HoldfastError as problem:
-            take(problem.with_traceback(None))
+        except HoldfastError as exc:
+            take(exc.with_traceback(None))
 
 
 class ScanWalk(_Walk):
@@ -157,23 +157,21 @@ class DeleteWalk(_Walk):
         self._total.more, self._total.next = following is not None, following or b""
         self._done(Answered(self._earlier[-1], self._total), self._earlier[:-1])
 
-    def _failed(self, problem: HoldfastError) -> None:
-        first = next((each.range for each in problem.shards if self._part.start in each.range), None)
-        if problem.reason is Reason.CROSS_SHARD and first and not first.covers(self._part):
-            if problem.outcome is Outcome.REFUSED:  # the shard has just been split
+    def _failed(self, exc: HoldfastError) -> None:
+        first = next((each.range for each in exc.shards if self._part.start in each.range), None)
+        if exc.reason is Reason.CROSS_SHARD and first and not first.covers(self._part):
+            if exc.outcome is Outcome.REFUSED:  # the shard has just been split
                 self._step(first)
                 return
-            problem = _reshaped()
-        elif problem.reason is Reason.SEQUENCE_REUSED and not is_below_mark(problem.reason, problem.message):
+            exc = _reshaped()
+        elif exc.reason is Reason.SEQUENCE_REUSED and not is_below_mark(exc.reason, exc.message):
             if self._earlier:  # by an earlier attempt, or by an earlier part whose shard has merged
                 self.is_uncounted = True
                 self._finish(self._part.start)
                 return
             advice = "Or the shards have changed since an earlier attempt: send this page with a new id"
-            problem = error(
-                problem.reason, f"{problem.message}. {advice}", outcome=Outcome.UNKNOWN, field=problem.field
-            )
-        self._done(problem.under(Outcome.UNKNOWN) if self._total.deleted else problem, [])
+            exc = error(exc.reason, f"{exc.message}. {advice}", outcome=Outcome.UNKNOWN, field=exc.field)
+        self._done(exc.under(Outcome.UNKNOWN) if self._total.deleted else exc, [])
 
 
 def _reshaped() -> HoldfastError:

@@ -251,8 +251,8 @@ class Relay:
     def _guarded(self, act: Callable[[Operation], None], operation: Operation) -> None:
         try:
             act(operation)
-        except HoldfastError as problem:
-            self._fail(operation, problem.with_traceback(None))
+        except HoldfastError as exc:
+            self._fail(operation, exc.with_traceback(None))
         except Exception:  # no timer would end the operation
             log.exception("relay.failed")
             message = "an operation failed inside the node; its log has the stack: please report it"
@@ -473,26 +473,21 @@ class Relay:
         self._relays.waiting.expire_now()
         return self._context.now()
 
-    def _fail(self, operation: Operation, problem: HoldfastError, origin: Origin | None = None) -> None:
+    def _fail(self, operation: Operation, exc: HoldfastError, origin: Origin | None = None) -> None:
         """Ends an operation with an error, unless it has ended."""
         if operation.is_over or operation.result:
             return
-        if problem.reason in VERDICTS:
+        if exc.reason in VERDICTS:
             self._note_progress(operation)
         turn, request = operation.turn, operation.request
-        if (
-            turn
-            and turn.access not in _READS
-            and operation.of.frame.session
-            and retry.may_pass(problem.reason)
-        ):
-            operation.of.order.refuse_writes(turn, problem.under(Outcome.REFUSED))
-        self._context.traffic.failed(problem.reason)
+        if turn and turn.access not in _READS and operation.of.frame.session and retry.may_pass(exc.reason):
+            operation.of.order.refuse_writes(turn, exc.under(Outcome.REFUSED))
+        self._context.traffic.failed(exc.reason)
         origin = origin or (request.refused_by if request else None) or Origin(self._context.node)
         result = pb.Result(
-            sequence=operation.sequence, error=messages.error_message(problem), revision=problem.revision
+            sequence=operation.sequence, error=messages.error_message(exc), revision=exc.revision
         )
-        self._finish(operation, origin, result.SerializeToString(), problem.reason.name)
+        self._finish(operation, origin, result.SerializeToString(), exc.reason.name)
 
     def _finish(self, operation: Operation, origin: Origin, result: bytes, reason: str) -> None:
         context = self._context

@@ -137,7 +137,7 @@ class CacheService:
         asked = unary.asked(request)
         if call.metadata and call.idempotency_key and shape is not _scan:
             asked = idempotency.identified(asked, call, self._context)
-        if call.is_repeated and not asked.session and (refusal := unary.repeat_problem(asked.operation)):
+        if call.is_repeated and not asked.session and (refusal := unary.retry_error(asked.operation)):
             raise refusal
         answer = partial(self._answer, shape, request, asked, call, done)
         try:
@@ -147,8 +147,8 @@ class CacheService:
                 self._delete_page(request, asked, call, done)
             else:
                 self._gateway.submit(asked, call, answer)
-        except HoldfastError as problem:
-            answer(problem.with_traceback(None))
+        except HoldfastError as exc:
+            answer(exc.with_traceback(None))
 
     def _delete_page(self, request: pb.DeleteRequest, asked: Asked, call: Call, done: Done) -> None:
         def shape(result: Result) -> pb.DeleteResponse:
@@ -175,8 +175,8 @@ class CacheService:
         `earlier` holds the origins of the shards that the call has already passed.
         """
         if isinstance(found, HoldfastError):
-            problem = unary.as_given(found, request)
-            done(problem if shape is _scan else _status_of_write(request, call, problem))
+            failure = unary.as_given(found, request)
+            done(failure if shape is _scan else _status_of_write(request, call, failure))
             return
         response = shape(found.raw)
         if type(request) in _WITH_TEXT and request.text:
@@ -190,8 +190,8 @@ class CacheService:
 
     def _get_many(self, request: pb.GetManyRequest, call: Call, done: Done) -> None:
         def answer(found: list[many.Found]) -> bytes | Exception:
-            if problem := _failure_of(found):
-                return problem
+            if failure := _failure_of(found):
+                return failure
             response = self._rows.fill(pb.GetManyResponse(), found)
             if request.text:
                 add_text(response)
@@ -204,8 +204,8 @@ class CacheService:
             for at, row in enumerate(found):
                 if isinstance(row, HoldfastError):
                     found[at] = unary.as_given(unary.as_given(row, request.rows[at]), request)
-            if problem := _failure_of(found):
-                return _status_of_write(request, call, problem)
+            if failure := _failure_of(found):
+                return _status_of_write(request, call, failure)
             found = [_of_all_attempts(row, call) if isinstance(row, HoldfastError) else row for row in found]
             response = self._rows.fill(pb.PutManyResponse(), found, request.request_id.sequence)
             return self._counted(response.SerializeToString(), call)
@@ -214,12 +214,12 @@ class CacheService:
         if call.idempotency_key:
             plain = rows.asked
             rows = rows._replace(asked=lambda at: idempotency.identified(plain(at), call, self._context))
-        elif call.is_repeated and (refusal := unary.repeat_problem_of_rows(request)):
+        elif call.is_repeated and (refusal := unary.put_many_retry_error(request)):
             raise refusal
         try:
             self._rows.start(rows, call, answer, done)
-        except HoldfastError as problem:
-            done(_status_of_write(request, call, problem))
+        except HoldfastError as exc:
+            done(_status_of_write(request, call, exc))
 
     def _counted(self, response: bytes, call: Call) -> bytes:
         self._context.hold_response(call, len(response))
@@ -246,9 +246,9 @@ def _failure_of(found: list[many.Found]) -> HoldfastError | None:
     )
 
 
-def _of_all_attempts(problem: HoldfastError, call: Call) -> HoldfastError:
+def _of_all_attempts(exc: HoldfastError, call: Call) -> HoldfastError:
     """Returns a write's error with an outcome that covers the gRPC client's earlier attempts."""
-    return problem.under(Outcome.UNKNOWN) if call.is_repeated and problem.reason not in _SURE else problem
+    return exc.under(Outcome.UNKNOWN) if call.is_repeated and exc.reason not in _SURE else exc
 
 
 def _is_write(method: Method) -> bool:
@@ -258,15 +258,15 @@ def _is_write(method: Method) -> bool:
 def _may_repeat(request: Any) -> bool:
     """Returns whether the node would accept the write if the gRPC client retried it automatically."""
     if isinstance(request, pb.PutManyRequest):
-        return not unary.repeat_problem_of_rows(request)
-    return request.HasField("request_id") or not unary.repeat_problem(unary.asked(request).operation)
+        return not unary.put_many_retry_error(request)
+    return request.HasField("request_id") or not unary.retry_error(unary.asked(request).operation)
 
 
-def _status_of_write(request: Any, call: Call, problem: HoldfastError) -> StatusError:
+def _status_of_write(request: Any, call: Call, exc: HoldfastError) -> StatusError:
     """Converts a write's error to a status, allowing for a gRPC client's automatic retries."""
     # If the retry were refused, the caller would see that refusal instead of this error.
     may_repeat = bool(call.idempotency_key) or _may_repeat(request)
-    return errors.status_of(_of_all_attempts(problem, call), errors.code_of(problem), may_repeat=may_repeat)
+    return errors.status_of(_of_all_attempts(exc, call), errors.code_of(exc), may_repeat=may_repeat)
 
 
 # ---- answers --------------------------------------------------------------------------

@@ -341,12 +341,12 @@ def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
     return Asked(namespace, operation, name.session, answered_below=name.answered_below, is_row=True)
 
 
-def repeat_problem_of_rows(request: pb.PutManyRequest) -> HoldfastError | None:
+def put_many_retry_error(request: pb.PutManyRequest) -> HoldfastError | None:
     """Returns an error if a PutMany has a conditional put but no request id, so a retry is unsafe."""
     if request.HasField("request_id"):
         return None
     row = next((row for row in request.rows if has_condition(row.put)), None)
-    return None if row is None else repeat_problem(pb.Operation(put=row.put))
+    return None if row is None else retry_error(pb.Operation(put=row.put))
 
 
 def has_condition(put: pb.Put) -> bool:
@@ -354,7 +354,7 @@ def has_condition(put: pb.Put) -> bool:
     return put.HasField("if_revision") or put.if_absent or put.if_present
 
 
-def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
+def retry_error(operation: pb.Operation) -> HoldfastError | None:
     """Returns the error that refuses a gRPC client's automatic retry of a write without a request id.
 
     Returns None if applying the operation twice has the same effect as applying it once.
@@ -375,11 +375,11 @@ def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
     )
 
 
-def as_given(problem: HoldfastError, request: Any) -> HoldfastError:
+def as_given(exc: HoldfastError, request: Any) -> HoldfastError:
     """Returns the error with its field named as in the caller's request, not as in the operation."""
-    field, message = problem.field, problem.message
-    if problem.reason is not Reason.INVALID or not field:
-        return problem
+    field, message = exc.field, exc.message
+    if exc.reason is not Reason.INVALID or not field:
+        return exc
     known = request.DESCRIPTOR.fields_by_name
     for given, plain, name in _GIVEN_AS:
         is_meant = field == plain or field.startswith(plain + ".")
@@ -390,5 +390,5 @@ def as_given(problem: HoldfastError, request: Any) -> HoldfastError:
             message = named + message[len(field) :]
         elif given == "request_id":
             message = f"{named} {message}"
-        return error(problem.reason, message, outcome=problem.outcome, field=named)
-    return problem
+        return error(exc.reason, message, outcome=exc.outcome, field=named)
+    return exc

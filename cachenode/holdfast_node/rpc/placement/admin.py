@@ -26,7 +26,7 @@ from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import START_OR_RECOVER, Node, Refusal, ids, labels_of
 from holdfast_node.placement.content import Answer
-from holdfast_node.placement.nodes import address_taken, removal_problem, too_old
+from holdfast_node.placement.nodes import address_taken, removal_refusal, too_old
 from holdfast_node.placement.plan import Shape
 from holdfast_node.placement.plans import as_plan
 from holdfast_node.placement.policies.node_choice import new_namespace, shortage_notes
@@ -307,9 +307,9 @@ class PlacementAdmin:
 
     async def _remove_node(self, leading: Leading, request: Any) -> Any:
         down = [node for node in leading.state.nodes if leading.loads.node(node).down_ms]
-        problem = removal_problem(leading.state, request.node, down)
-        if problem is not None:
-            raise placement_convert.refusal(problem)
+        refusal = removal_refusal(leading.state, request.node, down)
+        if refusal is not None:
+            raise placement_convert.refusal(refusal)
         answer = await self._leader.propose(leading, commands.RemoveNode(request.node), request.dry_run)
         return pb.RemoveNodeResponse(node=self._node(leading, answer), explanation=answer.explanation)
 

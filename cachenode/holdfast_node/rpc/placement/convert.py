@@ -43,9 +43,9 @@ CORDON_MS_MAX = 30 * 24 * 3600 * 1000
 LIMITS = tuple(PLANNING_BOUNDS)
 
 
-def refusal(problem: Refusal) -> HoldfastError:
+def refusal(refused: Refusal) -> HoldfastError:
     """Converts a refusal to an error."""
-    return error(problem.reason, problem.message, field=problem.field)
+    return error(refused.reason, refused.message, field=refused.field)
 
 
 # ---- plans ---------------------------------------------------------------------------------------------
@@ -159,8 +159,8 @@ def address_of(request: pb.AddNodeRequest | pb.JoinClusterRequest) -> str:
     """Returns the node address in the request, or raises INVALID if it is malformed."""
     try:
         check_grpc_address("address", request.address)
-    except ConfigError as problem:
-        raise messages.invalid("address", problem.message) from None
+    except ConfigError as exc:
+        raise messages.invalid("address", exc.message) from None
     return request.address
 
 

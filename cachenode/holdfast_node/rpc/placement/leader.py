@@ -108,8 +108,8 @@ class LeaderCalls:
         if call.is_forwarded or (controller is not None and controller.leads):
             try:
                 return await self._act(act, message, call)
-            except HoldfastError as problem:
-                if call.is_forwarded or problem.reason is not Reason.NOT_LEADER:
+            except HoldfastError as exc:
+                if call.is_forwarded or exc.reason is not Reason.NOT_LEADER:
                     raise
         return await self._forward(act, message, call, waits=waits)
 
@@ -177,8 +177,8 @@ class LeaderCalls:
         except TimeoutError:
             if call.is_forwarded:
                 raise self.not_leading() from None
-        except HoldfastError as problem:
-            if call.is_forwarded or not may_pass(problem.reason):
+        except HoldfastError as exc:
+            if call.is_forwarded or not may_pass(exc.reason):
                 raise  # the first node asks another member
         return None
 

@@ -261,8 +261,8 @@ class PlacementService:
         """Transfers a leadership. Only the leader can do that, so other nodes forward the call to it."""
         try:
             return await self._transfer(request)
-        except HoldfastError as problem:
-            leader = problem.leader or self._leader_in(problem.shards)
+        except HoldfastError as exc:
+            leader = exc.leader or self._leader_in(exc.shards)
             if not leader or call.is_forwarded:
                 raise
         # The leader ends the transfer after `timeout_ms`, and its answer says how that went.

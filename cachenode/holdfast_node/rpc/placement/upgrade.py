@@ -104,13 +104,13 @@ class UpgradeCalls:
         while True:
             try:
                 answer: pb.FinalizeUpgradeResponse = await self._finalize_once(request, call)
-            except HoldfastError as problem:
-                was_interrupted |= problem.outcome is Outcome.UNKNOWN
+            except HoldfastError as exc:
+                was_interrupted |= exc.outcome is Outcome.UNKNOWN
                 has_time = self._context.now() + POLL_S < call.deadline
                 if call.is_forwarded or not was_interrupted:
                     raise
-                if problem.reason is not Reason.LEADERSHIP_LOST or not has_time:
-                    raise _interrupted(problem) from None
+                if exc.reason is not Reason.LEADERSHIP_LOST or not has_time:
+                    raise _interrupted(exc) from None
                 await asyncio.sleep(POLL_S)
             else:
                 # The interrupted attempt may have raised the level.
@@ -128,8 +128,8 @@ class UpgradeCalls:
         try:
             await self._store_everywhere(leading, level, members)
             answer = await self._leader.propose(leading, RaiseLevel(level, members), dry_run=False)
-        except HoldfastError as problem:
-            raise _interrupted(problem) from None
+        except HoldfastError as exc:
+            raise _interrupted(exc) from None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(GROUPS_S):
                 while _groups_behind(leading):  # noqa: ASYNC110 - reports arrive by callbacks
@@ -170,10 +170,10 @@ def _not_yet(obstacles: Sequence[str]) -> HoldfastError:
     return error(Reason.CONDITION_FAILED, f"the upgrade cannot be finalized: {'; '.join(obstacles)}")
 
 
-def _interrupted(problem: HoldfastError) -> HoldfastError:
+def _interrupted(exc: HoldfastError) -> HoldfastError:
     """Returns the error for a failure after the nodes were ordered to store the level."""
-    reason = Reason.LEADERSHIP_LOST if problem.reason is Reason.NOT_LEADER else problem.reason
-    return error(reason, problem.message.removesuffix(_AGAIN) + _AGAIN, outcome=Outcome.UNKNOWN)
+    reason = Reason.LEADERSHIP_LOST if exc.reason is Reason.NOT_LEADER else exc.reason
+    return error(reason, exc.message.removesuffix(_AGAIN) + _AGAIN, outcome=Outcome.UNKNOWN)
 
 
 def _groups_behind(leading: Leading) -> list[int]:

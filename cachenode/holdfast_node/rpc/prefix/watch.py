@@ -201,8 +201,8 @@ class PrefixWatch:
         request = self._request
         try:
             parts = point.decode(self._topic.subject, request.point)
-        except HoldfastError as problem:
-            if problem.reason is not Reason.COMPACTED or not request.or_snapshot:
+        except HoldfastError as exc:
+            if exc.reason is not Reason.COMPACTED or not request.or_snapshot:
                 raise
             self._begin()
             return
@@ -390,8 +390,8 @@ class PrefixWatch:
             else:  # a feed of its own finds out which parts need a snapshot
                 self._leave_feeds()
                 self._catch_up(feed.parts_in(self._places))
-        except HoldfastError as problem:
-            self._finish(problem)
+        except HoldfastError as exc:
+            self._finish(exc)
 
     def _check_rights(self) -> None:
         if self._context.gate.is_active:

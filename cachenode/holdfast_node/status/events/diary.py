@@ -151,18 +151,18 @@ class Diary:
         self.memo.phase = _SERVING
         self.save()
 
-    def close(self, problem: BaseException | str | None) -> None:
+    def close(self, error: BaseException | str | None) -> None:
         """Records the end of this process. The next process ends any ongoing events.
 
         Args:
-            problem: Why the process is exiting by itself, if it is.
+            error: Why the process is exiting by itself, if it is.
         """
         now_ms, name = self.now_ms(), f"node {self.node}"
-        if not problem or isinstance(problem, asyncio.CancelledError | KeyboardInterrupt):
+        if not error or isinstance(error, asyncio.CancelledError | KeyboardInterrupt):
             self._note_end(kinds.STOPPED, f"{name} was stopped", now_ms)
         else:
             what = "could not start" if self.memo.phase == _STARTING else "ended by itself"
-            why = one_line(redact(str(problem) or type(problem).__name__))  # a path may not be UTF-8
+            why = one_line(redact(str(error) or type(error).__name__))  # a path may not be UTF-8
             self._note_end(kinds.CRASHED, f"{name} {what}: {why}", now_ms)
         self.memo.phase = _ENDED
         self._writer.write(files.RUNNING, None)
@@ -217,15 +217,15 @@ class Diary:
         stored, samples, ran_until_ms = pb.ListEventsResponse(), pb.ListSamplesResponse(), 0
         try:
             ran_until_ms = (files.read(directory.path / files.SAMPLES, samples) or {}).get("saved_ms", 0)
-        except files.DamagedError as problem:
-            log.warning("events.samples_lost: the charts start again: %s", problem)
+        except files.DamagedError as error:
+            log.warning("events.samples_lost: the charts start again: %s", error)
         self.ring = Ring(samples.samples)
         try:
             head = files.read(directory.path / files.EVENTS, stored) or {}
-        except files.DamagedError as problem:
+        except files.DamagedError as error:
             head, text = (
                 {},
-                f"node {self.node} has lost its earlier events: their file is damaged ({problem})",
+                f"node {self.node} has lost its earlier events: their file is damaged ({error})",
             )
             log.warning("events.lost: %s", text)
             stored.events.add(

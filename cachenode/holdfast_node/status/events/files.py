@@ -58,9 +58,9 @@ def read(file: Path, body: Message) -> dict[str, Any] | None:
         return dict(json.loads(head))
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, TypeError, DecodeError) as problem:
+    except (OSError, ValueError, TypeError, DecodeError) as error:
         body.Clear()
-        raise DamagedError(getattr(problem, "strerror", None) or str(problem)) from None
+        raise DamagedError(getattr(error, "strerror", None) or str(error)) from None
 
 
 def running_ms(folder: Path) -> int | None:
@@ -135,8 +135,8 @@ class Writer:
         for name, data in due.items():
             try:
                 self._store(name, data)
-            except OSError as problem:
+            except OSError as error:
                 if not (is_logged or failed):
-                    log.warning("events.not_kept: they stay in memory until it can be written: %s", problem)
+                    log.warning("events.not_kept: they stay in memory until it can be written: %s", error)
                 failed[name] = data
         return failed

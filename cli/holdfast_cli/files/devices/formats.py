@@ -168,8 +168,8 @@ class Formats:
         if type(shadow) is str:
             try:
                 shadow = self.decoder.decode(shadow)
-            except ValueError as problem:
-                raise RowError(f"the shadow of {shown(name)} is not JSON", str(problem)) from None
+            except ValueError as error:
+                raise RowError(f"the shadow of {shown(name)} is not JSON", str(error)) from None
         if type(shadow) is not dict:
             raise RowError(f"the shadow of {shown(name)} must be a JSON object", f"not {shown(shadow)}")
         named = object_at(shadow, "name") if shadow is not value and "state" not in shadow else {}

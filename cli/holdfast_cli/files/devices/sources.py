@@ -72,9 +72,9 @@ class Sources:
                 try:
                     with nullcontext(sys.stdin.buffer) if file == STDIN else Path(file).open("rb") as opened:
                         yield from self._read(opened, _ShadowName(file, is_nested, self._remark))
-                except (FileError, TextFileError, OSError) as problem:
+                except (FileError, TextFileError, OSError) as error:
                     self.place, self._has_read_all = shown_file, False
-                    yield Mistake(getattr(problem, "strerror", None) or str(problem))
+                    yield Mistake(getattr(error, "strerror", None) or str(error))
             if not file:
                 self.place = patches.printable(given)
                 yield Mistake(f"the folder has no file that ends with {_ENDINGS_TEXT}")
@@ -131,7 +131,7 @@ class Sources:
         )
         for found in table.entries(_checked(lines)):
             self.place = f"{shown_file}: line {found[0]}"
-            yield Mistake(found.problem) if isinstance(found, BadRow) else found[1]
+            yield Mistake(found.message) if isinstance(found, BadRow) else found[1]
         self._titles |= table.titles
         self.guessed |= table.guessed
 
@@ -148,7 +148,7 @@ class Sources:
             self.place = f"{shown_file}: line {found[0]}" + f", entry {number}" * (found[0] == line_before)
             line_before = found[0]
             if isinstance(found, BadRow):
-                yield Mistake(found.problem)
+                yield Mistake(found.message)
                 return  # nothing after a syntax error can be trusted
             if shadow_name.is_taken:
                 yield Mistake("the first shadow does not name its thing, and is not alone in its file")
@@ -157,8 +157,8 @@ class Sources:
                 yield from self._formats.entries(
                     found[1], no_name if has_many or number > 1 else shadow_name.take
                 )
-            except RowError as problem:
-                yield Mistake(str(problem))
+            except RowError as error:
+                yield Mistake(str(error))
             except RecursionError:
                 yield Mistake(f"it has more than {patches.LEVELS_MAX} levels")
         if self._formats.is_more_announced:
@@ -203,11 +203,11 @@ def _stem(name: str) -> str:
 
 def _checked(lines: TextLines) -> Iterator[str]:
     for line in lines:
-        if not line.isascii() and (problem := undecoded(line, lines.encoding)):
+        if not line.isascii() and (error := undecoded(line, lines.encoding)):
             place = f"line {max(1, lines.line)}"
             if _HALF_CHARACTER_AT_END.match(line) and not next(lines, ""):
                 raise FileError(f"{place}: the file ends inside a character: it is cut off, or is not UTF-8")
-            raise FileError(f"{place}: {problem}, or name its code page with --encoding")
+            raise FileError(f"{place}: {error}, or name its code page with --encoding")
         yield line
 
 

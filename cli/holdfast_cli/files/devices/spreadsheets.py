@@ -72,8 +72,8 @@ class Spreadsheet:
                     self._read_header(line, row)
                 elif any(row) and not tables.is_rule(row):
                     yield line, self._entry(row)
-            except RowError as problem:
-                yield bad_row(line, problem)
+            except RowError as error:
+                yield bad_row(line, error)
         self._check_end()
         for column, types in self._types.items():
             if str in types and types & {int, float}:
@@ -114,8 +114,8 @@ class Spreadsheet:
         self._check_end()
         try:
             self._columns = headers.Header(titles, self._options, self._remark).columns()
-        except FileError as problem:
-            raise FileError(f"line {line}: {problem}") from None
+        except FileError as error:
+            raise FileError(f"line {line}: {error}") from None
         self.titles.update(titles)
         self._is_export = MORE in titles  # our exports quote all text that looks like a number
         roles = {column.role for column in self._columns}
@@ -144,10 +144,8 @@ class Spreadsheet:
             try:
                 if cell:
                     self._take(entry, column, cell)
-            except RowError as problem:
-                raise RowError(
-                    f"column {shown(column.title)}", f"{problem}{_advice(column, problem)}"
-                ) from None
+            except RowError as error:
+                raise RowError(f"column {shown(column.title)}", f"{error}{_advice(column, error)}") from None
         if len(row) == 1 < len(columns):
             raise RowError(f"{shown(row[0])} is not a row", "it has no separator")
         if not entry.name:
@@ -197,15 +195,15 @@ class Spreadsheet:
             _put(getattr(entry, column.role), column.path[:-1], name, inner)
 
 
-def _advice(column: Column, problem: RowError) -> str:
+def _advice(column: Column, error: RowError) -> str:
     """Suggests the option that gets past a refused cell without editing the file."""
-    if isinstance(problem, cells.DecimalSignError) or column.role not in SECTIONS:
+    if isinstance(error, cells.DecimalSignError) or column.role not in SECTIONS:
         return ""
     if not column.path:
         return f". For one field, use {option(column.title)}"
-    if isinstance(problem, cells.TextOrNumberError):
+    if isinstance(error, cells.TextOrNumberError):
         return f". Or use {column.as_kind('text')} or {column.as_kind('number')}"
-    if isinstance(problem, cells.TextError) or column.kind == "number":
+    if isinstance(error, cells.TextError) or column.kind == "number":
         return f". For text, use {column.as_kind('text')}"
     return f". To leave the column out, use {option(column.title, 'skip')}"
 

@@ -59,8 +59,8 @@ class Staging:
             raise RowError("a device needs a name that is text", f"not {shown(entry.name)}")
         try:
             request = self._request(entry)
-        except HoldfastError as problem:
-            raise RowError(f"device {shown(entry.name)}", problem.message) from None
+        except HoldfastError as error:
+            raise RowError(f"device {shown(entry.name)}", error.message) from None
         except UnicodeError:
             raise RowError(f"device {shown(entry.name)} has half a character (a lone surrogate)") from None
         except RecursionError:

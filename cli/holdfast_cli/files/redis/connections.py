@@ -98,15 +98,15 @@ class Connection:
                     f"{self.address} requires a password, or has refused this one: set"
                     f" {PASSWORD_VARIABLES[0]}, and name a user as in redis://USER@HOST"
                 ) from None
-            except self._errors.ResponseError as problem:  # AUTH or SELECT failed
-                self.sure(problem)
-            except (self._errors.RedisError, OSError, ValueError) as problem:
+            except self._errors.ResponseError as error:  # AUTH or SELECT failed
+                self.sure(error)
+            except (self._errors.RedisError, OSError, ValueError) as error:
                 self.close()
-                if self._by_cluster_name is not None and _lacks_ip_address(problem):
+                if self._by_cluster_name is not None and _lacks_ip_address(error):
                     self._socket, self._by_cluster_name = self._by_cluster_name, None
                     continue
                 if (pause := next(pauses, None)) is None:
-                    raise self._unreachable(problem) from None
+                    raise self._unreachable(error) from None
                 time.sleep(pause)
                 must_check = True
 
@@ -117,8 +117,8 @@ class Connection:
         for _ in commands:
             try:
                 replies.append(self._socket.read_response())
-            except self._errors.ResponseError as problem:
-                replies.append(problem.with_traceback(None))
+            except self._errors.ResponseError as error:
+                replies.append(error.with_traceback(None))
         return replies
 
     def _check(self, reply: bytes) -> None:
@@ -139,8 +139,8 @@ class Connection:
     def _still_loading(self) -> FileError:
         return FileError(f"{self.address} is still loading its keys: wait until it is done")
 
-    def _unreachable(self, problem: Exception) -> FileError:
-        cause = self._without_secrets(problem).rstrip(".")
+    def _unreachable(self, error: Exception) -> FileError:
+        cause = self._without_secrets(error).rstrip(".")
         if self.info:
             return FileError(f"the connection to {self.address} is lost: {cause}")
         advice = "check the address; a server with TLS needs rediss://"
@@ -150,14 +150,14 @@ class Connection:
             advice += ". If the provider publishes none, ?ssl_cert_reqs=none trusts any server that answers"
         return FileError(f"cannot connect to {self.address} ({cause}): {advice}")
 
-    def _without_secrets(self, problem: Exception) -> str:
+    def _without_secrets(self, error: Exception) -> str:
         """Returns the error text without arguments, which a server that lacks AUTH would echo."""
-        return str(problem).partition(", with args beginning")[0]
+        return str(error).partition(", with args beginning")[0]
 
 
-def _lacks_ip_address(problem: Exception) -> bool:
+def _lacks_ip_address(error: Exception) -> bool:
     """Returns whether redis-py's error wraps a TLS failure for a mismatched IP address."""
-    return getattr(problem.__context__, "verify_code", None) == _IP_ADDRESS_MISMATCH
+    return getattr(error.__context__, "verify_code", None) == _IP_ADDRESS_MISMATCH
 
 
 def _dialling(library: Any, ip_address: str) -> Any:

@@ -81,7 +81,7 @@ def _with_names(pieces: Iterator[str]) -> Iterator[json_rows.Found]:
     for name in found:
         item = name if isinstance(name, BadRow) else next(found, None)
         if isinstance(item, BadRow):  # after an error, a hash field might be mistaken for a key
-            yield item._replace(problem=f"{item.problem}; the rest of the file is not read")
+            yield item._replace(message=f"{item.message}; the rest of the file is not read")
             return
         if item is None or not isinstance(item[1], dict):
             yield bad_row(name[0], RowError("this is not a Redis key; the rest of the file is not read"))
@@ -108,8 +108,8 @@ def _key(found: json_rows.Found) -> RedisKey | BadRow:
         elif kind in STORED_TYPES and not isinstance(value, list | dict):
             raise TypeError(kind)  # noqa: TRY301 - like a missing field
         return RedisKey(line, db, name, kind, value, _expires_ms(fields), is_of_text=True)
-    except RowError as problem:
-        return bad_row(line, problem)
+    except RowError as error:
+        return bad_row(line, error)
     except (LookupError, TypeError, AttributeError, ValueError, OverflowError):
         return bad_row(line, RowError("this is not a Redis key with type, value and time", str(fields)[:80]))
 

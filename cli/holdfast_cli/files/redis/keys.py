@@ -79,8 +79,8 @@ def rows(keys: Iterable[RedisKey | BadRow], db: int | None, remark: Remark) -> I
             continue
         try:
             yield _row(key, first, left_ms)
-        except RowError as problem:
-            yield BadRow(key.line, f"{key.name[:80]!r}: {problem}", problem.cause)
+        except RowError as error:
+            yield BadRow(key.line, f"{key.name[:80]!r}: {error}", error.cause)
 
 
 def _row(key: RedisKey, db: int, left_ms: int | None) -> Row:

@@ -39,8 +39,8 @@ def read(content: BinaryIO) -> Iterator[RedisKey]:
             return _keys(items, missing, expiring_fields.names(path) if is_new else set())
     except gzip.BadGzipFile:
         raise  # `content` explains it
-    except OSError as problem:
-        raise FileError(f"cannot copy the snapshot to {tempfile.gettempdir()} (TMPDIR): {problem}") from None
+    except OSError as error:
+        raise FileError(f"cannot copy the snapshot to {tempfile.gettempdir()} (TMPDIR): {error}") from None
 
 
 def _check(decoder: Callable[[Path], Iterator[Any]], path: Path) -> dict[int, int]:
@@ -57,9 +57,9 @@ def _check(decoder: Callable[[Path], Iterator[Any]], path: Path) -> dict[int, in
                 missing[db] = missing.get(db, 0) - 1
             elif item["type"] == "checksum" and _END.fullmatch(item["checksum"]):
                 return missing
-    except ValueError as problem:
+    except ValueError as error:
         raise FileError(
-            f"the Redis snapshot is cut off, damaged or too new ({problem}): {FROM_SERVER}"
+            f"the Redis snapshot is cut off, damaged or too new ({error}): {FROM_SERVER}"
         ) from None
     raise FileError(f"something follows the snapshot, as in an append-only file or joined files: {ADVICE}")
 

@@ -121,8 +121,8 @@ def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
     for plan, reply in zip(group, server.ask([_page(plan, 0) for plan in group]), strict=True):
         try:
             values.append(Value(plan.name, plan.kind, _content(server, plan, reply)))
-        except RowError as problem:
-            values.append(Value(plan.name, plan.kind, problem))
+        except RowError as error:
+            values.append(Value(plan.name, plan.kind, error))
     hashes = [value for value in values if value.kind == "hash" and isinstance(value.content, dict)]
     commands: list[Command] = [("PTTL", value.name) for value in values]
     commands += [("HPTTL", value.name, "FIELDS", len(value.content), *value.content) for value in hashes]

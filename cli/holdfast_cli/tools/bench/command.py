@@ -192,11 +192,11 @@ async def _delete_all(client: Client, plan: Plan) -> bool:
     try:
         for prefix in plan.prefixes:
             await client.delete_range(prefix=prefix, timeout_s=max(DELETE_S, client.timeout_s))
-    except BaseException as problem:
-        why = explain(problem) if isinstance(problem, HoldfastError) else "interrupted"
+    except BaseException as error:
+        why = explain(error) if isinstance(error, HoldfastError) else "interrupted"
         commands = "; ".join(_delete_command(plan, prefix) for prefix in plan.prefixes)
         note(f"the keys of the bench could not be deleted ({why}). Delete them with: {commands}")
-        if not isinstance(problem, HoldfastError):
+        if not isinstance(error, HoldfastError):
             raise
         return False
     return True

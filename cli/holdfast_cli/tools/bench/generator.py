@@ -96,10 +96,10 @@ class Generator:
         kind, key = next(self._operations)
         try:
             result = await self._actions[kind](key)
-        except HoldfastError as problem:
+        except HoldfastError as error:
             if is_counted:
-                outcome = "done" if problem.outcome is None else problem.outcome.name.lower()
-                self._counts.failed[Failure(kind, problem.reason.name, outcome)] += 1
+                outcome = "done" if error.outcome is None else error.outcome.name.lower()
+                self._counts.failed[Failure(kind, error.reason.name, outcome)] += 1
             return
         if is_counted:
             counts = self._counts

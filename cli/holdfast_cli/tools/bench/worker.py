@@ -58,8 +58,8 @@ async def work() -> None:
             api_token=Path(plan.token_file) if plan.token_file else plan.api_token,
         ) as client:
             await _run(Generator(client, plan, _send_second), plan)
-    except HoldfastError as problem:
-        send("failed", {"sentence": explain(problem), "exit_code": exit_code_of(problem)})
+    except HoldfastError as error:
+        send("failed", {"sentence": explain(error), "exit_code": exit_code_of(error)})
 
 
 async def _run(generator: Generator, plan: Plan) -> None:

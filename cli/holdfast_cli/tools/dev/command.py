@@ -231,10 +231,10 @@ def _start_broker(stack: ExitStack, folder: Path, shape: Shape) -> mosquitto.Mos
     port = shape.base_port + BROKER_OFFSET
     try:
         return stack.enter_context(mosquitto.Mosquitto(folder.absolute() / running.BROKER_FOLDER, port=port))
-    except RuntimeError as problem:
-        raise CommandError(str(problem)) from None
-    except OSError as problem:
-        raise CommandError(f"no broker can start on port {port}: {problem}") from None
+    except RuntimeError as error:
+        raise CommandError(str(error)) from None
+    except OSError as error:
+        raise CommandError(f"no broker can start on port {port}: {error}") from None
 
 
 def _write_files(folder: Path, shape: Shape) -> None:

@@ -178,10 +178,10 @@ def _read(folder: Path) -> Shape | None:
                 f"{folder} is not empty and has no {SHAPE_FILE}: choose another --data"
             ) from None
         return None
-    except OSError as problem:
-        raise CommandError(f"cannot read {file}: {problem.strerror}") from None
-    except (KeyError, TypeError, ValueError) as problem:
-        raise CommandError(f"{file} is damaged ({problem}): restore it, or choose another --data") from None
+    except OSError as error:
+        raise CommandError(f"cannot read {file}: {error.strerror}") from None
+    except (KeyError, TypeError, ValueError) as error:
+        raise CommandError(f"{file} is damaged ({error}): restore it, or choose another --data") from None
 
 
 def write(folder: Path, shape: Shape) -> None:
@@ -209,10 +209,10 @@ def _write_file(file: Path, text: str) -> None:
             return
         new.write_text(text, encoding="utf-8")
         new.replace(file)
-    except OSError as problem:
+    except OSError as error:
         with suppress(OSError):
             new.unlink(missing_ok=True)
-        raise CommandError(f"cannot write {file}: {problem.strerror}") from None
+        raise CommandError(f"cannot write {file}: {error.strerror}") from None
 
 
 def node_home(folder: Path, node: int) -> Path:
@@ -296,8 +296,8 @@ def locked(folder: Path) -> Iterator[None]:
     try:
         folder.mkdir(parents=True, exist_ok=True)
         lock = os.open(folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
-    except OSError as problem:
-        raise CommandError(f"cannot use {folder}: {problem.strerror}") from None
+    except OSError as error:
+        raise CommandError(f"cannot use {folder}: {error.strerror}") from None
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         with suppress(OSError):  # on a full disk: the pid is only used in a message

@@ -87,8 +87,8 @@ class Program:
             self._group = os.posix_spawnp(
                 self._words[0], list(self._words), environment, setpgroup=0, setsigdef=ignored_by_python
             )
-        except OSError as problem:
-            raise CommandError(f"cannot run {self._words[0]!r}: {problem.strerror}", CANNOT_RUN) from None
+        except OSError as error:
+            raise CommandError(f"cannot run {self._words[0]!r}: {error.strerror}", CANNOT_RUN) from None
 
     def _finish(self, how: int) -> None:
         _move_terminal(self._group, os.getpgrp())

@@ -143,8 +143,8 @@ class Run:
                 note(f"the devices of the namespace {namespace} can connect to {self.broker.url}")
             elif (self.folder / BROKER_FOLDER).exists() and not self.shape.secure:
                 await dev_worker.pause_bridge(self.shape, namespace)
-        except (HoldfastError, CommandError) as problem:
-            note(f"the cluster continues without the fleet: {problem}")
+        except (HoldfastError, CommandError) as error:
+            note(f"the cluster continues without the fleet: {error}")
             return False
         return bool(self.devices)
 
@@ -153,8 +153,8 @@ class Run:
         plan = fleet.Plan(devices=self.devices or 0, bad=simulate.BAD)
         try:
             await simulate.simulate(self._options(), simulate.NAMESPACE, plan, None, address, is_quiet=True)
-        except (HoldfastError, CommandError) as problem:
-            note(f"the cluster continues without the fleet: {problem}")
+        except (HoldfastError, CommandError) as error:
+            note(f"the cluster continues without the fleet: {error}")
 
     def _options(self) -> Options:
         options = Options()

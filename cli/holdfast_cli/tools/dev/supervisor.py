@@ -246,7 +246,7 @@ class Supervisor:
         nodes = self._shape.node_ids()
         ca = dev_layout.certs_home(self._folder) / "ca.crt"
         tls = ssl.create_default_context(cafile=ca) if self._shape.secure else None
-        answers = await asyncio.gather(*(readiness_problem(self._shape.http(node), tls) for node in nodes))
+        answers = await asyncio.gather(*(not_ready_reason(self._shape.http(node), tls) for node in nodes))
         return {node: why for node, why in zip(nodes, answers, strict=True) if why}
 
     async def _serves(self) -> bool:
@@ -287,7 +287,7 @@ def _end_text(status: int | None) -> str:
     return f"exited with status {status}"
 
 
-async def readiness_problem(http: str, tls: ssl.SSLContext | None = None) -> str:
+async def not_ready_reason(http: str, tls: ssl.SSLContext | None = None) -> str:
     """Probes a node's /readyz, and returns why it is not ready, or an empty string if it is."""
     host, _, port = http.rpartition(":")
     try:

@@ -107,10 +107,10 @@ def add_destination(folder: Path, key: str, address: str) -> str:
             document = tomlkit.parse(file.read_text(encoding="utf-8"))
             document.setdefault("destinations", tomlkit.table(is_super_table=True))[name] = {key: address}
             safe_files.replace_file(file, tomlkit.dumps(document).encode())
-    except ConfigError as problem:
-        raise CommandError(str(problem).removeprefix("destination 'new': ")) from None
-    except OSError as problem:
-        raise CommandError(f"cannot write {file}: {problem.strerror}") from None
+    except ConfigError as error:
+        raise CommandError(str(error).removeprefix("destination 'new': ")) from None
+    except OSError as error:
+        raise CommandError(f"cannot write {file}: {error.strerror}") from None
     return name
 
 

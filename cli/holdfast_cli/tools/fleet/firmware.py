@@ -40,7 +40,7 @@ class Firmware:
 
     Attributes:
         settled: Set while the device is connected, has its shadow, and its last report was accepted.
-        problem: The reason why the device is not settled.
+        unsettled_reason: The reason why the device is not settled.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Firmware:
             take: Applies a delta or all desired fields, and returns what to report, if anything.
             resumes: Whether to use a persistent session and fetch the shadow only once, as AWS's samples do.
         """
-        self.settled, self.problem = asyncio.Event(), "it is not connected"
+        self.settled, self.unsettled_reason = asyncio.Event(), "it is not connected"
         self._broker, self._name, self._take, self._resumes = broker, name, take, resumes
         level = re.sub("[%/+#]", lambda found: f"%{ord(found[0]):02X}", name)
         self._topic = f"$aws/things/{level}/shadow/"
@@ -73,8 +73,8 @@ class Firmware:
             client = Client(CallbackAPIVersion.VERSION2, self._name, clean_session=not self._resumes)
             try:
                 await asyncio.to_thread(client.connect, *self._broker)
-            except OSError as problem:
-                self.problem = f"it cannot connect: {problem}"
+            except OSError as error:
+                self.unsettled_reason = f"it cannot connect: {error}"
             else:
                 await self._serve(client)
             await asyncio.sleep(random.uniform(*RECONNECT_S))
@@ -106,7 +106,7 @@ class Firmware:
 
         client.on_connect, client.on_message, client.on_socket_close = self._connected, self._received, forget
         client.on_subscribe = self._subscribed
-        self._client, self.problem = client, "the broker does not answer"
+        self._client, self.unsettled_reason = client, "the broker does not answer"
         if not self._resumes:
             self._open, self._version = {}, 0
         loop.add_reader(link.fileno(), read)
@@ -124,7 +124,7 @@ class Firmware:
 
     def _connected(self, client: Client, _data: object, _flags: object, reason: Any, _more: object) -> None:
         if reason.is_failure:
-            self.problem = f"the broker refuses it: {reason}"
+            self.unsettled_reason = f"the broker refuses it: {reason}"
         else:
             client.subscribe([(self._topic + each, 1) for each in TOPICS])
 
@@ -138,7 +138,7 @@ class Firmware:
         if self._client is None:
             return
         if not token:
-            token, self.problem = secrets.token_hex(8), f"no bridge answers {self._topic}{verb}"
+            token, self.unsettled_reason = secrets.token_hex(8), f"no bridge answers {self._topic}{verb}"
         self._open[verb] = _Request(token, body, time.monotonic())
         self.settled.clear()
         self._client.publish(self._topic + verb, json.dumps(body | {"clientToken": token}), qos=1)
@@ -155,7 +155,7 @@ class Firmware:
             self._apply(body["version"], Changes(body["state"], ""), differs=True)
         elif verb in self._open and body.get("clientToken") == self._open[verb].token:
             if kind == "rejected" and body["code"] != NOT_FOUND:
-                self.problem = f"its {verb} is rejected: {body['message']}"
+                self.unsettled_reason = f"its {verb} is rejected: {body['message']}"
                 return
             del self._open[verb]
             if verb == "get":

@@ -219,10 +219,10 @@ class Fleet:
         while True:
             try:
                 return await call()
-            except HoldfastError as problem:
-                is_told = isinstance(problem, BusyError)
+            except HoldfastError as error:
+                is_told = isinstance(error, BusyError)
                 failures += not is_told
-                decision = attempts.failed(problem, now=0.0, jitter=self._rng.random())
+                decision = attempts.failed(error, now=0.0, jitter=self._rng.random())
                 if isinstance(decision, retry.GiveUp) or failures > FAILURES_MAX:
                     raise
                 self.counts["told_to_wait" if is_told else "errors"] += 1

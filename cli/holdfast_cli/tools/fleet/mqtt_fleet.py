@@ -66,7 +66,7 @@ class MqttFleet(Fleet):
                     await firmware.settled.wait()
             except TimeoutError:
                 advice = "check the broker, and that `holdfast job list` has a running job of the kind mqtt"
-                raise CommandError(f"{device.name}: {firmware.problem}; {advice}") from None
+                raise CommandError(f"{device.name}: {firmware.unsettled_reason}; {advice}") from None
             connection.cancel()
 
     def _received(self, device: Simulated, changes: Changes) -> dict[str, Any] | None:

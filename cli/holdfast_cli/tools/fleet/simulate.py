@@ -159,8 +159,8 @@ def _check_broker(broker: tuple[str, int], devices: int) -> None:
     mqtt_fleet.check_system()
     try:
         socket.create_connection(broker, timeout=5).close()
-    except OSError as problem:
-        raise CommandError(f"no broker answers at {broker[0]}:{broker[1]}: {problem}") from None
+    except OSError as error:
+        raise CommandError(f"no broker answers at {broker[0]}:{broker[1]}: {error}") from None
 
 
 def _line(figures: dict[str, int]) -> str:
@@ -215,10 +215,10 @@ async def simulate(
             await devices.live(seconds)
             wrong = await devices.check()
         except ExceptionGroup as group:
-            problem: Exception = group
-            while isinstance(problem, ExceptionGroup):
-                problem = problem.exceptions[0]
-            raise problem from None
+            error: Exception = group
+            while isinstance(error, ExceptionGroup):
+                error = error.exceptions[0]
+            raise error from None
         finally:
             reporter.cancel()
     return devices.figures(), wrong

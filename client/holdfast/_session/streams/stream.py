@@ -379,8 +379,8 @@ class NodeStream(Link):
 
     def _settle_rows(self, rows: Rows, result: wire.Result, served: Served) -> None:
         left = iter(rows.settle(result.many, served))
-        for problem, call in zip(rows.errors(result), left, strict=False):
-            self._listener.on_failure(call, self, wire.failure(problem))
+        for call_error, call in zip(rows.errors(result), left, strict=False):
+            self._listener.on_failure(call, self, wire.failure(call_error))
         self._listener.on_rows(len(result.many.revisions), list(left))
 
     def _finish(self, frame: Frame) -> None:

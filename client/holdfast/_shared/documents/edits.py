@@ -33,10 +33,10 @@ class Edit:
         )
         for path in self._replaced:
             if patches.at(given, path) is None:
-                problem = (
+                message = (
                     f"{patches.where(path)} is not set by this update: name an object such as desired/wifi"
                 )
-                raise invalid("replace_paths", problem)
+                raise invalid("replace_paths", message)
         if resend and not given.get("desired"):
             raise invalid("resend", "needs the desired fields that are to be sent again")
 

@@ -46,8 +46,8 @@ async def _scan(
         scan["limit"] = SCAN_KEYS if asked.limit and search.selection.is_open else SEARCH_KEYS
     try:
         page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
-    except InvalidError as problem:
-        if problem.field == "scan.from":
+    except InvalidError as exc:
+        if exc.field == "scan.from":
             raise invalid("page", "must be the `next` of the previous page, with the same prefix") from None
         raise
     items = page.items[:]

@@ -67,8 +67,8 @@ async def _look(store: Store, device: str, *, is_fetch: bool, is_unasked: bool =
         try:
             if await write_document(store, document):
                 return document
-        except HoldfastError as problem:
-            if problem.reason not in FULL:
+        except HoldfastError as error:
+            if error.reason not in FULL:
                 raise
             document = await read_document(store, device)
             break
@@ -150,11 +150,11 @@ class _Sync(writing.Write):
 async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncResponse:
     try:
         document = (await _Sync(request).run(store)).document
-    except HoldfastError as problem:
-        if problem.reason in FULL:
+    except HoldfastError as error:
+        if error.reason in FULL:
             # A device that receives a retry delay waits and repeats its report, so it gets no settings for as
             # long as there is no capacity. Without a delay, it syncs without the report.
-            problem.retry_after_ms = 0
+            error.retry_after_ms = 0
         raise
     document.withhold_unfetched()
     return pb.DevicesSyncResponse(

@@ -47,8 +47,8 @@ def loads(text: str) -> Any:
 
     try:
         return msgspec.json.decode(text)
-    except msgspec.DecodeError as problem:
-        raise ValueError(str(problem)) from None
+    except msgspec.DecodeError as error:
+        raise ValueError(str(error)) from None
 
 
 def pointer(path: Iterable[object]) -> str:
@@ -108,8 +108,8 @@ def parsed(text: str, section: str) -> Json:
         value = _decode(text)
     except RecursionError:
         raise TooDeepError.of(section, f"has more than {LEVELS_MAX} levels") from None
-    except ValueError as problem:
-        raise invalid(section, f"is not JSON: {str(problem).partition(';')[0]}") from None
+    except ValueError as error:
+        raise invalid(section, f"is not JSON: {str(error).partition(';')[0]}") from None
     if not isinstance(value, dict):
         raise invalid(section, f'must be a JSON object such as {{"mode": 1}}, not {printable(text[:40])}')
     if (

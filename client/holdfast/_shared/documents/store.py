@@ -136,8 +136,8 @@ async def unless_changed(store: Store, document: Document, operation: cache.Oper
     operation.key = document.device.encode()
     try:
         return (await store.ask(operation)).revision
-    except HoldfastError as problem:
-        if problem.reason is Reason.CONDITION_FAILED:
+    except HoldfastError as error:
+        if error.reason is Reason.CONDITION_FAILED:
             return 0
         raise
 
@@ -152,8 +152,8 @@ async def keep_version(store: Store, document: Document) -> None:
     put = cache.Put(value=b"%d" % document.version, ttl_ms=DELETED_MS)
     try:
         await store.ask(cache.Operation(key=DELETED_PREFIX + document.device.encode(), put=put))
-    except HoldfastError as problem:
-        if problem.reason not in FULL:
+    except HoldfastError as error:
+        if error.reason not in FULL:
             raise
 
 

@@ -73,8 +73,8 @@ class Write(ABC):
                 return draft
             try:
                 draft.stored = await write_document(store, document)
-            except HoldfastError as problem:
-                if problem.reason not in FULL or draft.must_write:
+            except HoldfastError as error:
+                if error.reason not in FULL or draft.must_write:
                     raise
                 # A full cluster still sends devices their settings.
                 return Draft(await read_or_begin(store, self.request.device), draft.revision)

@@ -139,8 +139,8 @@ class Http1:
     def _next_event(self) -> Any:
         try:
             return self._h11.next_event()
-        except h11.RemoteProtocolError as problem:
-            cause = str(problem).partition(": ")[0]  # the rest quotes the request, perhaps with a token
+        except h11.RemoteProtocolError as error:
+            cause = str(error).partition(": ")[0]  # the rest quotes the request, perhaps with a token
             raise BadRequestError(400, f"this is not a valid HTTP/1.1 request: {cause}") from None
 
     # ---- responses ----

@@ -110,8 +110,8 @@ class PageServer:
                 while not http1.is_last:
                     try:
                         page = await self._answer(await self._read_request(http1, reader), writer)
-                    except BadRequestError as problem:
-                        page, http1.is_last = text(problem.status, str(problem)), True
+                    except BadRequestError as error:
+                        page, http1.is_last = text(error.status, str(error)), True
                     _send(http1, page)
                     await writer.drain()
                     http1.start_next()

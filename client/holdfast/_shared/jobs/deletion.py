@@ -31,12 +31,12 @@ def check_deletion(namespace: str, entries: Sequence[Entry]) -> None:
         )
 
 
-def in_the_way(problem: str, entries: Sequence[Entry]) -> HoldfastError:
-    """Returns an error that asks the user to delete these jobs. `problem` must name the first one."""
+def in_the_way(message: str, entries: Sequence[Entry]) -> HoldfastError:
+    """Returns an error that asks the user to delete these jobs. `message` must name the first one."""
     more = (
         f", and {len(entries) - 1} more: delete them first, this one" if entries[1:] else ": delete it first"
     )
-    return error(Reason.CONDITION_FAILED, f"{problem}{more} with `{_command(entries[0])}`", field="jobs")
+    return error(Reason.CONDITION_FAILED, f"{message}{more} with `{_command(entries[0])}`", field="jobs")
 
 
 @contextmanager

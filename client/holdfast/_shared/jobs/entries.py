@@ -105,8 +105,8 @@ def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, 
     try:
         job = msgspec.json.decode(definition, type=Job)
         flaw = _flaw(job, path, msgspec.json.decode(definition, type=dict[str, msgspec.Raw]))
-    except (msgspec.DecodeError, ValueError, RecursionError) as problem:
-        flaw = str(problem)
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        flaw = str(error)
     if flaw:
         job = Job(namespace=namespace, name=name, kind="", id="", created_ms=0)
     holder = "" if lease is None else (decoded(lease, Worker) or Worker(name="unknown")).name
@@ -118,8 +118,8 @@ def _flaw(job: Job, path: str, fields: Container[str]) -> str:
         return f"it calls itself {job.path[:140]!r}"
     try:
         check(job)
-    except InvalidError as problem:
-        return problem.message
+    except InvalidError as error:
+        return error.message
     return "" if "id" in fields else "it has no id"
 
 

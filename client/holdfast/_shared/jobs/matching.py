@@ -51,9 +51,9 @@ def why_unheld(job: Job, workers: Sequence[Worker]) -> str:
 def explain(entry: Entry, workers: Sequence[Worker]) -> str:
     """Returns why the job is not working, including a lack of workers, or "" if nothing is wrong."""
     if entry.flaw:
-        problem = f"its definition cannot be read: {entry.flaw}"
+        reason = f"its definition cannot be read: {entry.flaw}"
     elif entry.phase == "waiting":
-        problem = why_unheld(entry.job, workers)
+        reason = why_unheld(entry.job, workers)
     else:
-        problem = entry.status.problem if entry.status and entry.phase in {"retrying", "stopped"} else ""
-    return one_line(" ".join(problem.split()))
+        reason = entry.status.problem if entry.status and entry.phase in {"retrying", "stopped"} else ""
+    return one_line(" ".join(reason.split()))

@@ -92,10 +92,10 @@ class DirectDialer:
                 for message in target.greeting:
                     await connection.write(message)
                 target.check(await connection.read())
-        except BaseException as problem:
+        except BaseException as error:
             connection.cancel()  # if it is cancelled after a TLS handshake, asyncio only begins to close
-            if not isinstance(problem, Exception):
+            if not isinstance(error, Exception):
                 raise
-            log.info("no direct path to %s:%d (%s); using gRPC", target.host, target.port, describe(problem))
+            log.info("no direct path to %s:%d (%s); using gRPC", target.host, target.port, describe(error))
             return None
         return connection

@@ -47,10 +47,10 @@ def _read(file: Path) -> Metadata:
     try:
         with file.open("rb") as source:
             data = source.read(FILE_BYTES_MAX)
-    except OSError as problem:
+    except OSError as exc:
         name = "the file: give its name, not the token" if _TOKEN.fullmatch(file.name) else file
         raise error(
-            Reason.INVALID, f"api_token: cannot read {name}: {problem.strerror}", field="api_token"
+            Reason.INVALID, f"api_token: cannot read {name}: {exc.strerror}", field="api_token"
         ) from None
     encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
     return _metadata(data.decode(encoding, errors="replace"), str(file))
@@ -59,8 +59,6 @@ def _read(file: Path) -> Metadata:
 def _metadata(text: str, source: str, hint: str = "") -> Metadata:
     token = text.strip().removeprefix("Bearer ")
     if not _TOKEN.fullmatch(token):
-        problem = (
-            "is not one word holdfast_..., as `holdfast token create` prints it" if token else "is empty"
-        )
-        raise error(Reason.INVALID, f"api_token: {source} {problem}{hint}", field="api_token")
+        reason = "is not one word holdfast_..., as `holdfast token create` prints it" if token else "is empty"
+        raise error(Reason.INVALID, f"api_token: {source} {reason}{hint}", field="api_token")
     return (("authorization", f"Bearer {token}"),)

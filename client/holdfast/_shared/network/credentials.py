@@ -71,7 +71,7 @@ class CredentialFiles:
     """A set of certificate files that can be reloaded, keeping the last valid version in `current`.
 
     Attributes:
-        problem: Why the files on disk are not in use, or "" if they are.
+        reload_error: Why the files on disk are not in use, or "" if they are.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class CredentialFiles:
         self.paths = {field: _path(field, name) for field, name in given.items() if name}
         self._server_name = settings.server_name
         self._check = check
-        self.problem = ""
+        self.reload_error = ""
         self._loaded: Pem
         self._load_again_at = math.inf
         self.current = self._load(self._read())
@@ -104,12 +104,12 @@ class CredentialFiles:
             pem = self._read()
             if pem != self._loaded or system.wall() > self._load_again_at:
                 self.current = self._load(pem)
-        except CredentialsError as problem:
-            if str(problem) != self.problem:
-                log.warning("tls.reload_failed: %s. The previous certificates stay in use", problem)
-            self.problem = str(problem)
+        except CredentialsError as error:
+            if str(error) != self.reload_error:
+                log.warning("tls.reload_failed: %s. The previous certificates stay in use", error)
+            self.reload_error = str(error)
         else:
-            self.problem = ""
+            self.reload_error = ""
         return self.current
 
     def context(self, *, server: bool, trusts_clients: bool = False) -> ssl.SSLContext:
@@ -132,15 +132,15 @@ class CredentialFiles:
         try:
             if cert is not None:
                 context.load_cert_chain(cert, key, password="")
-        except OSError as problem:
-            if getattr(problem, "reason", "") in {"KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}:
+        except OSError as error:
+            if getattr(error, "reason", "") in {"KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}:
                 raise CredentialsError(
                     "key",
                     f"{key} is not the key of {cert}: use the pair that was made together, and put"
                     " intermediates behind the certificate",
                 ) from None
             raise CredentialsError(
-                "cert", f"{cert} or {key} cannot be used ({problem}): issue them again"
+                "cert", f"{cert} or {key} cannot be used ({error}): issue them again"
             ) from None
         return context
 
@@ -207,8 +207,8 @@ def _content(field: str, path: Path) -> bytes:
         if path.stat().st_size > FILE_BYTES_MAX or not path.is_file():
             raise CredentialsError(field, f"{path} is not a regular file of at most {FILE_BYTES_MAX} bytes")
         data = path.read_bytes()
-    except OSError as problem:
-        raise CredentialsError(field, f"cannot read {path}: {problem.strerror}") from None
+    except OSError as error:
+        raise CredentialsError(field, f"cannot read {path}: {error.strerror}") from None
     if (_KEY if field == "key" else _CERTIFICATE) not in data:
         what = "private key" if field == "key" else "certificate"
         raise CredentialsError(

@@ -58,8 +58,8 @@ class Race:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        problems = [problem for task in tasks if (problem := task.result())]
-        raise max(problems, key=lambda problem: isinstance(problem, ssl.SSLError | ConnectionResetError))
+        errors = [error for task in tasks if (error := task.result())]
+        raise max(errors, key=lambda error: isinstance(error, ssl.SSLError | ConnectionResetError))
 
     async def _try(self, dial: Dial) -> OSError | None:
         attempt = _Attempt(self, dial)
@@ -68,12 +68,12 @@ class Race:
                 await dial(lambda: attempt)
             async with asyncio.timeout(self._step_s):
                 await attempt.is_decided.wait()
-        except OSError as problem:
-            attempt.problem = problem  # a busy loop may find the answer together with the timeout
+        except OSError as error:
+            attempt.error = error  # a busy loop may find the answer together with the timeout
         finally:
             if self.winner is not attempt:
                 attempt.give_up()
-        return None if self.winner is attempt else attempt.problem
+        return None if self.winner is attempt else attempt.error
 
 
 class _Attempt(asyncio.Protocol):
@@ -81,7 +81,7 @@ class _Attempt(asyncio.Protocol):
 
     def __init__(self, race: Race, dial: Dial) -> None:
         self.is_decided = asyncio.Event()
-        self.problem: OSError = ConnectionResetError("Socket closed")
+        self.error: OSError = ConnectionResetError("Socket closed")
         self._race = race
         self._dial = dial
         self._transport: asyncio.Transport | None = None
@@ -107,10 +107,10 @@ class _Attempt(asyncio.Protocol):
         if self._race.winner is self:
             self._race.protocol.data_received(data)
 
-    def connection_lost(self, problem: Exception | None) -> None:
+    def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
         if self._race.winner is self:
-            self._race.protocol.connection_lost(problem)
-        elif isinstance(problem, OSError):
-            self.problem = problem
+            self._race.protocol.connection_lost(error)
+        elif isinstance(error, OSError):
+            self.error = error
         self.is_decided.set()

@@ -53,9 +53,9 @@ def find_credentials(
             raise InvalidTypeError(Reason.INVALID, message, field=f"tls.{field}")
     try:
         return CredentialFiles(settings).reload
-    except CredentialsError as problem:
-        field = f"tls.{problem.field}"
-        raise TlsError(Reason.INVALID, f"{field}: {problem}", field=field) from None
+    except CredentialsError as error:
+        field = f"tls.{error.field}"
+        raise TlsError(Reason.INVALID, f"{field}: {error}", field=field) from None
 
 
 def find_token(given: str | os.PathLike[str] | None, *, has_tls: bool) -> ApiToken:

@@ -51,35 +51,35 @@ _BY_REASON: Final = {
 }
 
 
-def explain(problem: ssl.SSLError, certificate: str = "its certificate") -> str:
+def explain(error: ssl.SSLError, certificate: str = "its certificate") -> str:
     """Describes the cause and remedy of a TLS error, as a sentence about the peer.
 
     `certificate` is how the sentence refers to the certificate that was verified.
     """
-    if isinstance(problem, ssl.SSLCertVerificationError):
-        return f"{certificate} {_verification(problem)}"
-    reason = getattr(problem, "reason", None) or str(problem)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"{certificate} {_verification(error)}"
+    reason = getattr(error, "reason", None) or str(error)
     known = (text for name, text in _BY_REASON.items() if reason.upper().endswith(name))
     return next(known, f"the TLS handshake failed ({reason})")
 
 
-def _verification(problem: ssl.SSLCertVerificationError) -> str:
+def _verification(error: ssl.SSLCertVerificationError) -> str:
     clock = f"this machine's clock, which shows {time.strftime('%Y-%m-%d %H:%M', time.gmtime())} UTC"
-    if problem.verify_code == _EXPIRED:
+    if error.verify_code == _EXPIRED:
         return f"or its CA has expired: renew it, or correct {clock}"
-    if problem.verify_code == _NOT_YET_VALID:
+    if error.verify_code == _NOT_YET_VALID:
         return f"is not valid yet: wait, or correct {clock}"
-    if problem.verify_code in _UNKNOWN_ISSUER:
+    if error.verify_code in _UNKNOWN_ISSUER:
         return (
             "is signed by a CA that is not in our CA file: give a CA file with its issuer or root, and put"
             " any intermediates behind the certificate"
         )
-    if problem.verify_code in _WRONG_HOST:
-        host = problem.verify_message.rpartition(" ")[2].rstrip(".")
+    if error.verify_code in _WRONG_HOST:
+        host = error.verify_message.rpartition(" ")[2].rstrip(".")
         return f"is not valid for {host}: use a host that it names, or issue one for this host"
-    if problem.verify_code == _WRONG_PURPOSE:
+    if error.verify_code == _WRONG_PURPOSE:
         return "is not a node certificate, which needs the key usages serverAuth and clientAuth"
-    return f"cannot be verified: {problem.verify_message}"
+    return f"cannot be verified: {error.verify_message}"
 
 
 def explain_silent_close(credentials: Credentials) -> str:

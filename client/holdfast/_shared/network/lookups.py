@@ -115,9 +115,9 @@ class _Name:
             self.addresses = _ask(self._server, self._host) if self._server else _system_addresses(self._host)
         except UnicodeError:
             self.failure = socket.EAI_NONAME, "not a valid name"
-        except OSError as problem:
-            self.failure = problem.errno or socket.EAI_FAIL, problem.strerror or str(problem)
-            if problem.errno == socket.EAI_NONAME:
+        except OSError as error:
+            self.failure = error.errno or socket.EAI_FAIL, error.strerror or str(error)
+            if error.errno == socket.EAI_NONAME:
                 self.addresses = ()
             elif self.addresses:
                 trouble = "failed"

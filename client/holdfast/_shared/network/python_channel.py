@@ -264,12 +264,12 @@ class _Connection(asyncio.Protocol):
             async with asyncio.timeout(self._patience.connect_s):  # the answer may be incomplete
                 await self.attempt_ended()
             self._keep_alive()
-        except OSError as problem:
-            self._end(_describe(problem), problem)
+        except OSError as error:
+            self._end(_describe(error), error)
         except NotImplementedError:
             self._end("this system has no Unix sockets: use HOST:PORT")
-        except (ValueError, RuntimeError) as problem:  # a name that TLS cannot carry; no thread for a lookup
-            self._end(str(problem), problem)
+        except (ValueError, RuntimeError) as error:  # a name that TLS cannot carry; no thread for a lookup
+            self._end(str(error), error)
 
     async def _dials(self, lookups: Lookups) -> list[Dial]:
         if self._address.startswith("unix:"):
@@ -450,23 +450,23 @@ class _Connection(asyncio.Protocol):
                     self._retire(event.last_stream_id or 0)
                 elif call := self.streams.get(getattr(event, "stream_id", 0)):
                     call.receive(event)
-        except ProtocolError as problem:
-            self._end(f"not HTTP/2: {problem}", problem)
+        except ProtocolError as error:
+            self._end(f"not HTTP/2: {error}", error)
         self.flush()
         self.admit()
         self._changed.set()
 
-    def connection_lost(self, problem: Exception | None) -> None:
-        self._end(_describe(problem) if isinstance(problem, OSError) else "Socket closed", problem)
+    def connection_lost(self, error: Exception | None) -> None:
+        self._end(_describe(error) if isinstance(error, OSError) else "Socket closed", error)
 
 
-def _describe(problem: OSError) -> str:
-    if isinstance(problem, socket.gaierror):
-        return f"the lookup failed: {problem.strerror}"
-    if isinstance(problem, TimeoutError):
+def _describe(error: OSError) -> str:
+    if isinstance(error, socket.gaierror):
+        return f"the lookup failed: {error.strerror}"
+    if isinstance(error, TimeoutError):
         return "no connection in time"
-    is_of_system = not isinstance(problem, ssl.SSLError)
-    return os.strerror(problem.errno) if problem.errno and is_of_system else str(problem) or "Socket closed"
+    is_of_system = not isinstance(error, ssl.SSLError)
+    return os.strerror(error.errno) if error.errno and is_of_system else str(error) or "Socket closed"
 
 
 class _Call:
@@ -499,7 +499,7 @@ class _Call:
         self._unacknowledged_bytes = 0
         self._arrived = asyncio.Event()
         self._has_ended = False
-        self._problem: BaseException | None = None
+        self._error: BaseException | None = None
         connection.calls[self] = None
         if connection.failure:
             self.fail(connection.failure, connection.cause)
@@ -529,7 +529,7 @@ class _Call:
     async def _until(self, holds: Callable[[], bool]) -> None:
         await self._connection.until(lambda: self._has_ended or holds())
         if self._has_ended:
-            raise self._problem or TransportError(StatusCode.UNAVAILABLE, "the node has ended the call")
+            raise self._error or TransportError(StatusCode.UNAVAILABLE, "the node has ended the call")
 
     async def read(self) -> object:
         """Returns the next message, or EOF."""
@@ -537,8 +537,8 @@ class _Call:
             request, self._request = self._request, None
             await self.write(request, is_last=True)
         while (message := self._take_message()) is None:
-            if self._problem is not None:
-                raise self._problem
+            if self._error is not None:
+                raise self._error
             if self._has_ended:
                 return direct.EOF
             self._acknowledge()
@@ -549,8 +549,8 @@ class _Call:
     def _take_message(self) -> bytes | None:
         try:
             return direct.take_message(self._buffer, skip=len(_UNCOMPRESSED))
-        except ConnectionError as problem:
-            raise TransportError(StatusCode.RESOURCE_EXHAUSTED, str(problem)) from None
+        except ConnectionError as error:
+            raise TransportError(StatusCode.RESOURCE_EXHAUSTED, str(error)) from None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         while isinstance(message := await self.read(), bytes):
@@ -605,10 +605,10 @@ class _Call:
         """Ends the call without a status from the peer."""
         self.end(TransportError(StatusCode.UNAVAILABLE, why, cause=cause, was_sent=self.was_sent))
 
-    def end(self, problem: BaseException | None) -> None:
+    def end(self, error: BaseException | None) -> None:
         """Ends the call, unless it has ended. Messages that have arrived can still be read."""
         if not self._has_ended:
-            self._has_ended, self._problem = True, problem
+            self._has_ended, self._error = True, error
             self._acknowledge()
             self._connection.remove(self)
             self._has_left_queue.set()

@@ -125,8 +125,8 @@ def error_of(
     return error(if_lost if outcome is Outcome.UNKNOWN else Reason.STOPPED, message, outcome=outcome)
 
 
-def describe(problem: BaseException) -> str:
+def describe(exc: BaseException) -> str:
     """Returns a short description of the exception that ended a call or a connection."""
-    if isinstance(problem, TransportError):
-        return str(problem)
-    return f"{type(problem).__name__}: {problem}" if str(problem) else type(problem).__name__
+    if isinstance(exc, TransportError):
+        return str(exc)
+    return f"{type(exc).__name__}: {exc}" if str(exc) else type(exc).__name__

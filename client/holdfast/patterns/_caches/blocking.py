@@ -100,7 +100,7 @@ class BlockingCached(Generic[K, V]):
         caller, scope = inner._caller(), inner._scope(keys)
         try:
             yield
-        except BaseException as problem:
-            finished(inner._writer.after_block(caller, scope, problem))
+        except BaseException as error:
+            finished(inner._writer.after_block(caller, scope, error))
             raise
         finished(inner._writer.after_block(caller, scope, None))

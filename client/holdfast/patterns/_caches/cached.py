@@ -270,8 +270,8 @@ class Cached(Generic[K, V]):
             return self._caller()
         try:
             return None if switch.is_off() else self._caller()
-        except HoldfastError as problem:  # raised by the function that returns the client
-            if not is_outage(problem):
+        except HoldfastError as error:  # raised by the function that returns the client
+            if not is_outage(error):
                 raise
             return None
 
@@ -319,11 +319,11 @@ class Cached(Generic[K, V]):
             if inspect.isawaitable(pending := result):
                 result = await (self._caller().call(lambda: pending) if self._blocks else pending)
             return loader.values_of(result, wanted, self._settings)
-        except Exception as problem:
-            answer = loader.answer_to(problem, wanted[0].key, self._settings)
-            if answer is None or answer is problem:
+        except Exception as error:
+            answer = loader.answer_to(error, wanted[0].key, self._settings)
+            if answer is None or answer is error:
                 raise
-            raise answer from problem
+            raise answer from error
 
     async def settled(self) -> None:
         """Waits for background refreshes to finish, which is useful in tests.
@@ -414,8 +414,8 @@ class Cached(Generic[K, V]):
         caller, scope = self._caller(), self._scope(keys)
         try:
             yield
-        except BaseException as problem:
-            await self._writer.after_block(caller, scope, problem)
+        except BaseException as error:
+            await self._writer.after_block(caller, scope, error)
             raise
         await self._writer.after_block(caller, scope, None)
 
@@ -448,11 +448,11 @@ class Cached(Generic[K, V]):
     def _writing_caller(self) -> Caller:
         try:
             return self._caller()
-        except HoldfastError as problem:
-            if not is_outage(problem):
+        except HoldfastError as error:
+            if not is_outage(error):
                 raise
-            message = f"there is no client ({problem}), so old values stay: connect with `wait=False`"
-            raise InvalidationError(message) from problem
+            message = f"there is no client ({error}), so old values stay: connect with `wait=False`"
+            raise InvalidationError(message) from error
 
 
 def _checked(ttl: Ttl) -> Ttl:

@@ -258,9 +258,9 @@ class Reader:
             await caller.run(loads.claim_refresh(turn))
             if turn.tickets:
                 await self._filler.fill(caller, loads, turn, loader)
-        except Exception as problem:  # noqa: BLE001 - the function may raise anything
-            is_expected = isinstance(problem, (CircuitOpenError, HoldfastError, *self._settings.passes))
-            why = problem if isinstance(problem, LoadError) else f"its function raised {problem!r}"
+        except Exception as error:  # noqa: BLE001 - the function may raise anything
+            is_expected = isinstance(error, (CircuitOpenError, HoldfastError, *self._settings.passes))
+            why = error if isinstance(error, LoadError) else f"its function raised {error!r}"
             (log.debug if is_expected else log.warning)("%r was not refreshed: %s", first.wanted.key, why)
         finally:
             if not turn.is_detached:

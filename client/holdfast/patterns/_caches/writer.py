@@ -64,14 +64,14 @@ class Writer:
         """Repeats an invalidation after a commit, which may run in any thread, not only the caller's."""
         return from_anywhere(caller.cluster, partial(self._begin, caller, scope, False))
 
-    async def after_block(self, caller: Caller, scope: Scope, problem: BaseException | None) -> None:
+    async def after_block(self, caller: Caller, scope: Scope, exc: BaseException | None) -> None:
         """Invalidates after code that writes to the database. If it raised, it may still have committed."""
-        if problem is None:
+        if exc is None:
             await self.invalidate(caller, scope)
             return
-        if isinstance(problem, asyncio.CancelledError):
+        if isinstance(exc, asyncio.CancelledError):
             caller.soon(lambda: caller.cluster.later(COMMIT_S, scope))
-        with noted_on(problem):
+        with noted_on(exc):
             await self.invalidate(caller, scope)
 
     async def set(self, caller: Caller, wanted: Wanted, value: Any, codec: Codec, ttl: Ttl) -> None:
@@ -150,9 +150,9 @@ class Writer:
             finally:
                 step()
                 caller.soon(lambda: slots.release(holder))
-        except BaseException as problem:
+        except BaseException as exc:
             if is_called:
-                await self.after_block(caller, scope, problem)
+                await self.after_block(caller, scope, exc)
             raise
         if not is_called:
             message = (
@@ -168,8 +168,8 @@ class Writer:
             result = store() if is_direct else await call_in_thread(store, self._settings.cleanup)
             if inspect.isawaitable(result):
                 result = await (caller.call(lambda: result) if is_thread else result)
-        except Exception as problem:
-            raise StoreError(f"the store of {key!r} raised {problem!r}") from problem
+        except Exception as exc:
+            raise StoreError(f"the store of {key!r} raised {exc!r}") from exc
         return result
 
     # ---- writing behind ----
@@ -249,10 +249,8 @@ async def write_behind(
     try:
         if wait:
             await client.changes.wait(key, revision)
-    except HoldfastError as problem:  # this error would wrongly suggest that nothing has changed
-        raise NotStoredError(
-            f"{key!r} is changed in the cluster, but not in the database: {problem}"
-        ) from problem
+    except HoldfastError as exc:  # this error would wrongly suggest that nothing has changed
+        raise NotStoredError(f"{key!r} is changed in the cluster, but not in the database: {exc}") from exc
 
 
 async def _check_stored(client: Client, key: bytes) -> None:

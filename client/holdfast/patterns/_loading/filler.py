@@ -101,8 +101,8 @@ class Filler:
         with transactions.view(loader.arguments) as view, enclosing(settings.prefix, keys):
             try:
                 await self._produce(caller, turn, loader)
-            except Exception as problem:  # noqa: BLE001 - `fill` raises it
-                turn.problem, turn.answer = problem, loader.answer_to(problem, min(keys), settings)
+            except Exception as error:  # noqa: BLE001 - `fill` raises it
+                turn.problem, turn.answer = error, loader.answer_to(error, min(keys), settings)
             if settings.minds_transactions:
                 turn.since_ms = min(turn.since_ms, view.since_ms)
                 turn.is_private |= view.has_written
@@ -159,11 +159,11 @@ class Filler:
             if limit.expired():
                 raise self._late(turn.mine[0].wanted.key) from None
             raise
-        except asyncio.CancelledError as problem:
+        except asyncio.CancelledError as error:
             task = asyncio.current_task()
             if loader.kind == "call" or (task and task.cancelling()):
                 raise
             # Something that `load` has awaited was cancelled, not its caller. So it is an ordinary failure.
-            raise concurrent.futures.CancelledError from problem
+            raise concurrent.futures.CancelledError from error
         finally:
             turn.is_awaiting = False

@@ -138,16 +138,16 @@ class Loader(NamedTuple):
         names = [each.name for each in wanted]
         return partial(self.function, names if self.kind == "keys" else names[0])
 
-    def answer_to(self, problem: Exception, key: bytes, settings: Settings) -> Exception | None:
+    def answer_to(self, error: Exception, key: bytes, settings: Settings) -> Exception | None:
         """Returns the error that all callers of the key get, or None if it concerns only this caller."""
-        if isinstance(problem, settings.passes):
-            return problem
+        if isinstance(error, settings.passes):
+            return error
         if self.kind == "call":
             return None
-        if isinstance(problem, BadValueError | LoadTimeoutError):
-            return problem
-        wrapped = LoadError(f"the load of {key!r} raised {problem!r}")
-        wrapped.__cause__ = problem
+        if isinstance(error, BadValueError | LoadTimeoutError):
+            return error
+        wrapped = LoadError(f"the load of {key!r} raised {error!r}")
+        wrapped.__cause__ = error
         return wrapped
 
     def values_of(self, result: Any, wanted: list[Wanted], settings: Settings) -> list[Any]:

@@ -143,8 +143,8 @@ class Loads:
                 await self._claim_key(turn, ticket, seen)
             elif not markers.is_placeholder(seen):  # its transaction is too old; the next one can store
                 self._ages.saw(key, await self._write_marker(key, seen, PLACEHOLDER_MS))
-        except HoldfastError as problem:
-            self._not_taken(key, problem)
+        except HoldfastError as error:
+            self._not_taken(key, error)
 
     async def _write_marker(self, key: bytes, seen: Reading, ttl_ms: int) -> int:
         """Writes the loading marker and returns its revision, or 0 if the key has changed."""
@@ -192,10 +192,10 @@ class Loads:
         keys = [each.wanted.key for each in turn.mine if turn.is_refresh or not each.mark]
         try:
             await wait_until_stored(self._cluster, keys, self._settings, is_refresh=turn.is_refresh)
-        except NotStoredError as problem:
+        except NotStoredError as error:
             self._counts["failures"] += 1
             if len(turn.mine) == 1:  # otherwise each waiter would repeat the same wait
-                self._share(turn.mine[0], Shared(problem, math.inf))
+                self._share(turn.mine[0], Shared(error, math.inf))
             raise
 
     async def _renew(self, turn: Turn) -> None:
@@ -262,13 +262,13 @@ class Loads:
 
     # ---- after the load ----
 
-    def overdue(self, turn: Turn, problem: LoadTimeoutError) -> None:
+    def overdue(self, turn: Turn, error: LoadTimeoutError) -> None:
         """Fails the waiters of a load that timed out. The load continues and may still store its value."""
-        self._failed(turn, problem)
+        self._failed(turn, error)
         if turn.renewer is not None:
             turn.renewer.cancel()
         for ticket in turn.mine:
-            self._share(ticket, Shared(problem, math.inf))
+            self._share(ticket, Shared(error, math.inf))
             if ticket.claim and not turn.is_refresh:
                 self._shards.start(renew(self._client, *ticket.claim, PLACEHOLDER_MS))
             ticket.claim = None
@@ -305,9 +305,9 @@ class Loads:
             for ticket in storing:
                 self._share_result(turn, ticket)
 
-    def _failed(self, turn: Turn, problem: Exception) -> None:
+    def _failed(self, turn: Turn, error: Exception) -> None:
         self._counts["failures"] += 1
-        self.source.failed(turn.mine[0].wanted.key, problem)
+        self.source.failed(turn.mine[0].wanted.key, error)
 
     def _left_out(self, turn: Turn, ticket: Ticket) -> None:
         self._counts["not_stored"] += turn.is_loaded
@@ -355,23 +355,23 @@ class Loads:
             )
         except ConditionFailedError:
             return
-        except HoldfastError as problem:
-            self._not_taken(key, problem)
-            if ticket.claim == (key, ticket.mark) or problem.reason is Reason.OUT_OF_SPACE:
+        except HoldfastError as error:
+            self._not_taken(key, error)
+            if ticket.claim == (key, ticket.mark) or error.reason is Reason.OUT_OF_SPACE:
                 await self._client.delete(key, if_revision=ticket.mark)  # others must not wait for it
             return
         self._cluster.invalidations.written(key)
         ticket.stored_ms, self._is_full = sent_ms, False
 
-    def _not_taken(self, key: bytes, problem: HoldfastError) -> None:
-        if not is_outage(problem):
-            raise problem
-        if is_unstored(problem):
+    def _not_taken(self, key: bytes, error: HoldfastError) -> None:
+        if not is_outage(error):
+            raise error
+        if is_unstored(error):
             return
-        self.obstacle = problem
-        if problem.reason is Reason.OUT_OF_SPACE and not self._is_full:
+        self.obstacle = error
+        if error.reason is Reason.OUT_OF_SPACE and not self._is_full:
             self._is_full = True
-            log.warning("%r cannot be cached: %s", key, problem)
+            log.warning("%r cannot be cached: %s", key, error)
 
     # ---- writes that continue if their caller leaves ----
 
@@ -407,9 +407,9 @@ async def wait_until_stored(
     """
     for first in range(0, len(keys), WAITS_MAX):
         waits = [_wait(cluster, key, settings, is_refresh) for key in keys[first : first + WAITS_MAX]]
-        for problem in await asyncio.gather(*waits, return_exceptions=True):
-            if problem is not None:
-                raise problem
+        for error in await asyncio.gather(*waits, return_exceptions=True):
+            if error is not None:
+                raise error
 
 
 async def _wait(cluster: Cluster, key: bytes, settings: Settings, is_refresh: bool) -> None:
@@ -420,10 +420,10 @@ async def _wait(cluster: Cluster, key: bytes, settings: Settings, is_refresh: bo
     try:
         if await is_stored(client, key):
             await client.changes.wait(key, timeout_s=min(client.timeout_s, settings.wait_s))
-    except HoldfastError as problem:
-        if not is_outage(problem):
+    except HoldfastError as error:
+        if not is_outage(error):
             raise
         # A refresh could cache the row just after an operator has had the write tried again.
-        is_final = problem.reason is Reason.NOT_STORED and not is_refresh
-        if not (is_final or problem.reason is Reason.UNKNOWN_CONSUMER):
-            raise NotStoredError(f"{unknown}: {problem}") from problem
+        is_final = error.reason is Reason.NOT_STORED and not is_refresh
+        if not (is_final or error.reason is Reason.UNKNOWN_CONSUMER):
+            raise NotStoredError(f"{unknown}: {error}") from error

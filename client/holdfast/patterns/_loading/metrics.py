@@ -32,8 +32,8 @@ def export_metrics(registry: Any = None) -> None:
     """
     try:
         from prometheus_client import REGISTRY, Counter, Histogram  # only programs that ask for it need it
-    except ImportError as problem:
-        raise ImportError("metrics need another package: pip install prometheus-client") from problem
+    except ImportError as error:
+        raise ImportError("metrics need another package: pip install prometheus-client") from error
     registry = REGISTRY if registry is None else registry
     if registry not in _exported:
         times: dict[str, Any] = {"buckets": BUCKETS_S, "registry": registry}

@@ -24,15 +24,15 @@ _FAILURE_NAMES: Final = frozenset({
 })  # fmt: skip
 
 
-def is_failure(problem: BaseException, settings: Settings) -> bool:
+def is_failure(error: BaseException, settings: Settings) -> bool:
     """Returns whether an exception means that the database failed, rather than being a result or a bug."""
-    if isinstance(problem, settings.passes):
+    if isinstance(error, settings.passes):
         return False
-    if isinstance(problem, (socket.gaierror, *settings.failures)):
+    if isinstance(error, (socket.gaierror, *settings.failures)):
         return True
-    if isinstance(problem, BaseExceptionGroup):
-        return any(is_failure(each, settings) for each in problem.exceptions)
-    return any(kind.__name__ in _FAILURE_NAMES for kind in type(problem).__mro__)
+    if isinstance(error, BaseExceptionGroup):
+        return any(is_failure(each, settings) for each in error.exceptions)
+    return any(kind.__name__ in _FAILURE_NAMES for kind in type(error).__mro__)
 
 
 class Slots:
@@ -114,8 +114,8 @@ class Source:
     def succeeded(self) -> None:
         self._failed.clear()
 
-    def failed(self, key: bytes, problem: BaseException) -> None:
+    def failed(self, key: bytes, error: BaseException) -> None:
         if not self._is_open(key):
             self._failed[key] += 1
             self._probe_at = self._clock_ms() + self._pause_ms
-        self._last = repr(problem)
+        self._last = repr(error)

@@ -64,7 +64,7 @@ async def _renew(cluster: Cluster, key: bytes) -> Reading | None:
     try:
         await caching(cluster.client).txn([Compare.absent(key)], [create], [Step.touch(key, ttl_ms=TTL_MS)])
         return await cluster.client.get(key, level=Level.LINEARIZABLE)
-    except HoldfastError as problem:
-        if not is_outage(problem):
+    except HoldfastError as error:
+        if not is_outage(error):
             raise
         return None

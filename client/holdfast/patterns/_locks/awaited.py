@@ -31,8 +31,8 @@ class _Question(Coroutine[Any, Any, Any]):
     def send(self, value: Any) -> Any:
         return self._work.send(value)
 
-    def throw(self, *problem: Any) -> Any:
-        return self._work.throw(*problem)
+    def throw(self, *exc_info: Any) -> Any:
+        return self._work.throw(*exc_info)
 
     def close(self) -> None:
         self._work.close()

@@ -41,8 +41,8 @@ class Block:
         assert self.claim.lease is not None
         self.claim.lease.check()
 
-    async def _given_back(self, problem: BaseException | None) -> None:
-        is_in_a_hurry = self.claim.lease is None or not isinstance(problem, Exception | None)
+    async def _given_back(self, error: BaseException | None) -> None:
+        is_in_a_hurry = self.claim.lease is None or not isinstance(error, Exception | None)
         with contextlib.suppress(ClientUnusableError):
             await self._caller.run(self.claim.given_back(GIVE_BACK_S if is_in_a_hurry else None))
 
@@ -59,15 +59,15 @@ class ThreadBlock(Block):
 
         try:
             return finished(self._caller.run(take()))
-        except BaseException as problem:
-            self.leave(problem)
+        except BaseException as error:
+            self.leave(error)
             raise
 
-    def leave(self, problem: BaseException | None) -> None:
+    def leave(self, error: BaseException | None) -> None:
         self.claim.end()
         if not sys.is_finalizing():  # a generator can be closed when the client's thread no longer runs
-            finished(self._given_back(problem))
-        if problem is None and self.claim.was_lost:
+            finished(self._given_back(error))
+        if error is None and self.claim.was_lost:
             self.check()
 
 
@@ -93,8 +93,8 @@ class TaskBlock(Block):
         try:
             self.continue_here()
             return await self._caller.run(self._take(wait_s))
-        except BaseException as problem:
-            await self.leave(problem)
+        except BaseException as error:
+            await self.leave(error)
             raise
 
     def continue_here(self) -> None:
@@ -107,15 +107,15 @@ class TaskBlock(Block):
             task.add_done_callback(self._on_holder_done)
         self.is_running = True
 
-    async def leave(self, problem: BaseException | None) -> None:
+    async def leave(self, error: BaseException | None) -> None:
         self.claim.end()
         self.is_running, holder = False, self._holder()
         self._forget_holder()
         is_only_ours = self._has_cancelled and holder is not None and holder.uncancel() <= self._cancellations
         if running_loop() is self._loop:  # not so if the garbage collector closes a coroutine
-            await _despite_cancellation(asyncio.create_task(self._given_back(problem)))
-        was_interrupted = is_only_ours and isinstance(problem, asyncio.CancelledError)
-        if was_interrupted or (problem is None and self.claim.was_lost):
+            await _despite_cancellation(asyncio.create_task(self._given_back(error)))
+        was_interrupted = is_only_ours and isinstance(error, asyncio.CancelledError)
+        if was_interrupted or (error is None and self.claim.was_lost):
             self.check()
 
     async def _take(self, wait_s: float) -> Lease:

@@ -149,8 +149,8 @@ class Claim:
             try:
                 with lease._binding.applied():
                     await client.delete(lease._key, if_revision=lease.token)
-            except HoldfastError as problem:
-                self.was_lost |= isinstance(problem, ConditionFailedError) or lease._binding.is_broken
+            except HoldfastError as error:
+                self.was_lost |= isinstance(error, ConditionFailedError) or lease._binding.is_broken
         await asyncio.gather(*self._in_doubt.values(), return_exceptions=True)
         for key in self._in_doubt:
             with contextlib.suppress(HoldfastError), Binding().applied():

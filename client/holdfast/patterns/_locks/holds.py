@@ -49,14 +49,14 @@ class Hold:
         in_generator = bool(sys._getframe(1).f_code.co_flags & inspect.CO_GENERATOR)
         return self._new_block(ThreadBlock).enter(self._wait_s, in_generator=in_generator)
 
-    def __exit__(self, kind: object, problem: BaseException | None, trace: object) -> None:
-        cast("ThreadBlock", self._block).leave(problem)
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        cast("ThreadBlock", self._block).leave(error)
 
     async def __aenter__(self) -> Lease:
         return await self._new_block(TaskBlock).enter(self._wait_s)
 
-    async def __aexit__(self, kind: object, problem: BaseException | None, trace: object) -> None:
-        await cast("TaskBlock", self._block).leave(problem)
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        await cast("TaskBlock", self._block).leave(error)
 
     def __del__(self) -> None:
         """Releases the lock if Ctrl-C interrupted the `with` statement before it could call `__exit__`."""

@@ -50,11 +50,11 @@ async def check_never_evicts(client: Client) -> None:
     client._home.check()
     try:
         evicts = await client._backend.evicts(client.namespace, client.timeout_s)
-    except HoldfastError as problem:
-        if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+    except HoldfastError as exc:
+        if exc.reason is not Reason.UNKNOWN_NAMESPACE:
             raise
         advice = f"create it with `holdfast namespace create {client.namespace} --noevict`"
-        raise error(problem.reason, f"{problem.message}: {advice}", field=problem.field) from None
+        raise error(exc.reason, f"{exc.message}: {advice}", field=exc.field) from None
     if evicts:
         raise NamespaceEvictsError(
             f"namespace {client.namespace!r} evicts keys, so it could lose a lock or a count: connect to"

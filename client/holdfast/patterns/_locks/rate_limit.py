@@ -100,11 +100,11 @@ class _RateLimit:
         try:
             caller = caller_of(self._client, blocks=self._blocks)
             decision = await caller.run(self._decide(caller.cluster, name, cost))
-        except HoldfastError as problem:
-            if not (self._fails_open and is_outage(problem)) or problem.reason is Reason.WRONG_TYPE:
+        except HoldfastError as exc:
+            if not (self._fails_open and is_outage(exc)) or exc.reason is Reason.WRONG_TYPE:
                 raise
             if not self._has_warned:
-                log.warning("the rate limit at %r lets requests pass uncounted (%s)", self._prefix, problem)
+                log.warning("the rate limit at %r lets requests pass uncounted (%s)", self._prefix, exc)
             self._has_warned = True
             return _FailedOpen(True, self._limit - cost, 0.0)
         self._has_warned = False
@@ -149,8 +149,8 @@ class _RateLimit:
 
         try:
             used = await self._answer(cluster, name, increment(), insists=insists)
-        except HoldfastError as problem:
-            if problem.reason is not Reason.CONDITION_FAILED:  # even if an earlier attempt is in doubt
+        except HoldfastError as exc:
+            if exc.reason is not Reason.CONDITION_FAILED:  # even if an earlier attempt is in doubt
                 raise
             return await self._refusal(cluster, name, first)
         return Decision(True, self._limit - used, 0.0)
@@ -160,8 +160,8 @@ class _RateLimit:
         reading = cluster.client.get(name, level=Level.LINEARIZABLE)
         try:
             found = await self._answer(cluster, name, reading, insists=not self._fails_open)
-        except HoldfastError as problem:
-            if not is_outage(problem):
+        except HoldfastError as exc:
+            if not is_outage(exc):
                 raise
             return Decision(False, 0, self._per_ms / 1000)
         window = first if first.used and not found else _Window(int(found.value or 0), found.ttl_ms)

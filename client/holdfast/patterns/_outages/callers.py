@@ -75,8 +75,8 @@ class Caller:
         began_ms = elapsed_ms()
         try:
             return if_current(await self._get(key, cluster.first_try_s(limit_s), how))
-        except HoldfastError as problem:
-            return await self.run(cluster.read_again(key, how, began_ms, limit_s, problem))
+        except HoldfastError as error:
+            return await self.run(cluster.read_again(key, how, began_ms, limit_s, error))
 
     async def _get(self, key: bytes, limit_s: float, how: dict[str, Any]) -> Reading:
         return await self.run(self.cluster.client.get(key, timeout_s=limit_s, **how))
@@ -140,15 +140,15 @@ def finished(work: Coroutine[Any, Any, T]) -> T:
             call = work.send(outcome)  # it suspends only in `called_shallow`
             try:
                 outcome = call(), None
-            except BaseException as problem:  # noqa: BLE001 - the coroutine raises it
-                outcome = None, problem
+            except BaseException as error:  # noqa: BLE001 - the coroutine raises it
+                outcome = None, error
     except StopIteration as end:
         result: T = end.value
         return result
-    except RuntimeError as problem:
-        if not (isinstance(problem.__cause__, StopIteration) and str(problem).startswith("coroutine raised")):
+    except RuntimeError as error:
+        if not (isinstance(error.__cause__, StopIteration) and str(error).startswith("coroutine raised")):
             raise
-        own = problem.__cause__  # the user's function raised this, and Python wrapped it
+        own = error.__cause__  # the user's function raised this, and Python wrapped it
     finally:
         outcome = None  # an exception would refer to itself through this frame
         work.close()
@@ -158,9 +158,9 @@ def finished(work: Coroutine[Any, Any, T]) -> T:
 async def called_shallow(call: Callable[[], T]) -> T:
     """Has `finished` make the call, so that a recursive function does not fill the stack with SDK frames."""
     result: T
-    result, problem = await _suspended(call)
-    if problem is not None:
-        raise problem
+    result, error = await _suspended(call)
+    if error is not None:
+        raise error
     return result
 
 
@@ -182,8 +182,8 @@ def from_anywhere(cluster: Cluster, step: Callable[[], Awaitable[object]]) -> Aw
             pending = pending or step()
             has_begun.set()
             await pending
-        except HoldfastError as problem:
-            log.warning("an invalidation has failed: %s", problem)
+        except HoldfastError as error:
+            log.warning("an invalidation has failed: %s", error)
 
     if loop is None or loop.is_closed():
         log.warning("an invalidation has failed: %s", CLOSED)

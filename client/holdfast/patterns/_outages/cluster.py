@@ -19,8 +19,8 @@ T = TypeVar("T")
 WARN_EVERY_MS: Final = 60_000
 
 
-def _names_limit(problem: HoldfastError) -> bool:
-    return problem.reason is Reason.OUT_OF_SPACE or is_of_limit(problem)
+def _names_limit(error: HoldfastError) -> bool:
+    return error.reason is Reason.OUT_OF_SPACE or is_of_limit(error)
 
 
 def if_current(reading: Reading | None) -> Reading | None:
@@ -98,17 +98,17 @@ class Cluster:
         return [if_current(found[key]) for key in keys]
 
     async def read_again(
-        self, key: bytes, how: dict[str, Any], began_ms: float, limit_s: float, problem: HoldfastError
+        self, key: bytes, how: dict[str, Any], began_ms: float, limit_s: float, error: HoldfastError
     ) -> Reading | None:
         """Continues a read whose first try has failed, unless its shard has refused it and answers nobody."""
-        if not is_outage(problem):
-            raise problem
+        if not is_outage(error):
+            raise error
         shards, first_try_s = self.shards, self.first_try_s(limit_s)
         spent_s, silent_s = (elapsed_ms() - began_ms) / 1000, shards.silent_s(key)
-        if problem.field == MIRROR:  # the shard answers, but is too far behind its primary
-            shards.lost(key, problem, how)
+        if error.field == MIRROR:  # the shard answers, but is too far behind its primary
+            shards.lost(key, error, how)
             return None
-        was_slow = spent_s >= first_try_s or problem.reason is Reason.BUSY
+        was_slow = spent_s >= first_try_s or error.reason is Reason.BUSY
         if (was_slow or silent_s < shards.limit_s(limit_s)) and not shards.is_down(key):
             task = shards.start(self.client.get(key, **how))
             if not await shards.wait(key, task, limit_s, silent_s=min(spent_s, silent_s, first_try_s)):
@@ -121,7 +121,7 @@ class Cluster:
                 if is_of_limit(second):  # The shard is up, so only this caller goes without it.
                     self._warn_of_limit("a read bypasses the cache because of a limit", second)
                     return None
-        self.shards.lost(key, problem)
+        self.shards.lost(key, error)
         return None
 
     # ---- writing ----
@@ -147,11 +147,11 @@ class Cluster:
             if not await shards.wait(key, task, limit_s, is_write=True, patience=patience):
                 return None
             result = task.result()
-        except HoldfastError as problem:
-            if isinstance(problem, ConditionFailedError) or not is_outage(problem):
+        except HoldfastError as error:
+            if isinstance(error, ConditionFailedError) or not is_outage(error):
                 has_settled = True
                 raise
-            self._not_written(key, problem)
+            self._not_written(key, error)
             return None
         else:
             has_settled = True
@@ -182,17 +182,17 @@ class Cluster:
         has_ended = await shards.wait(key, task, limit_s, is_write=True, patience=patience)
         try:
             return task.result() if has_ended else None
-        except HoldfastError as problem:
-            if not is_outage(problem) or (raises_limits and _names_limit(problem)):
+        except HoldfastError as error:
+            if not is_outage(error) or (raises_limits and _names_limit(error)):
                 raise
-            self._not_written(key, problem)
+            self._not_written(key, error)
             return None
 
-    def _not_written(self, key: bytes, problem: HoldfastError) -> None:
+    def _not_written(self, key: bytes, error: HoldfastError) -> None:
         """Logs a failed write. It warns about a limit, which unlike an outage has no other warning."""
-        log.info("%r is not cached: %s", key, problem)
-        if _names_limit(problem):
-            self._warn_of_limit("the cache refuses writes", problem)
+        log.info("%r is not cached: %s", key, error)
+        if _names_limit(error):
+            self._warn_of_limit("the cache refuses writes", error)
 
     def _warn_of_limit(self, effect: str, refusal: HoldfastError) -> None:
         if elapsed_ms() >= self._warn_at_ms:

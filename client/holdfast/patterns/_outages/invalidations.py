@@ -162,15 +162,15 @@ class Invalidations:
             self._repeat(group, batch)
             return 0
         attempt = self._start(self._first_attempt(group, batch), scope)
-        problem = None
+        error = None
         if await shards.wait(key, attempt, limit_s, is_write=True, is_range=is_range, patience=patience):
-            problem = attempt.exception()
-            if not (isinstance(problem, HoldfastError) and is_outage(problem)):
+            error = attempt.exception()
+            if not (isinstance(error, HoldfastError) and is_outage(error)):
                 return int(attempt.result())
         if must_confirm:
-            why = problem or "the cluster does not answer"
+            why = error or "the cluster does not answer"
             message = f"{scope} may still be cached ({why}); this client retries the invalidation"
-            raise InvalidationError(message) from problem
+            raise InvalidationError(message) from error
         return 0
 
     async def _first_attempt(self, group: int, batch: _Batch) -> int:
@@ -178,8 +178,8 @@ class Invalidations:
         try:
             while batch:
                 existed += await self._delete_some(group, batch, AT_ONCE, self._client.timeout_s)
-        except HoldfastError as problem:
-            if is_outage(problem):
+        except HoldfastError as error:
+            if is_outage(error):
                 self._repeat(group, batch)
             else:
                 self._release(group, batch.items())
@@ -233,10 +233,10 @@ class Invalidations:
                 await self._delete_some(group, queue, most, PROBE_S)
             except ClientUnusableError:
                 raise
-            except HoldfastError as problem:
-                is_brief = is_outage(problem) and problem.reason is not Reason.READ_ONLY
+            except HoldfastError as error:
+                is_brief = is_outage(error) and error.reason is not Reason.READ_ONLY
                 if not (is_brief or has_warned):
-                    log.warning("an invalidation is refused (%s); it is retried until it succeeds", problem)
+                    log.warning("an invalidation is refused (%s); it is retried until it succeeds", error)
                     has_warned = True
                 # One key finds out when the shard is back. They take turns: one may be refused for good.
                 first, most = next(iter(queue)), 1

@@ -50,9 +50,9 @@ _MISTAKES: Final = frozenset(
 )
 
 
-def is_outage(problem: HoldfastError) -> bool:
+def is_outage(error: HoldfastError) -> bool:
     """Returns whether an error is an outage, during which the program should continue without the cache."""
-    return problem.reason not in _MISTAKES and not isinstance(problem, ClientUnusableError)
+    return error.reason not in _MISTAKES and not isinstance(error, ClientUnusableError)
 
 
 class Patience(enum.Enum):
@@ -281,10 +281,10 @@ class Shards:
             try:
                 async with self._probes:
                     await self._client.get(key, timeout_s=PROBE_S, **how)
-            except HoldfastError as problem:
-                if not is_outage(problem):
+            except HoldfastError as error:
+                if not is_outage(error):
                     raise  # the next caller gets it too
-                if not is_of_limit(problem):
+                if not is_of_limit(error):
                     await asyncio.sleep(PAUSE_S)
                     continue
             self._answering.add(group)

@@ -120,9 +120,9 @@ class Codec:
         try:
             data = self._default.dumps_plain(value)
             return rows.write(value, doubts) if doubts else data
-        except Exception as problem:
-            message = f"{_named(value, key)} cannot be written as JSON ({_reason(problem)}): {_CURE_OF_ROW}"
-            raise BadValueError(message) from problem
+        except Exception as error:
+            message = f"{_named(value, key)} cannot be written as JSON ({_reason(error)}): {_CURE_OF_ROW}"
+            raise BadValueError(message) from error
 
     def decode(self, data: bytes) -> Any:
         """Deserializes a value. It may raise any exception, which callers treat as a miss."""
@@ -143,12 +143,12 @@ class Codec:
         try:
             data = self._default.dumps(value)
             return Encoded(data, self._default.loads(data))
-        except Exception as problem:
-            reason = _reason(problem)
+        except Exception as error:
+            reason = _reason(error)
             if not _was_accepted(value):
                 raise BadValueError(
                     f"{_named(value, key)} cannot be serialized ({reason}): {_CURE}"
-                ) from problem
+                ) from error
         self._warn_once(f"{_named(value, key)} is not cached ({reason})", _CURE)
         return Encoded(None, value)
 
@@ -157,9 +157,9 @@ class Codec:
             made = serializer.dumps(value)
             data = made.encode() if isinstance(made, str) else as_bytes(made)
             copy = serializer.loads(data)
-        except Exception as problem:
-            message = f"{_named(value, key)} cannot be serialized ({problem}): convert it"
-            raise BadValueError(f"{message}, or pass another `serializer`") from problem
+        except Exception as error:
+            message = f"{_named(value, key)} cannot be serialized ({error}): convert it"
+            raise BadValueError(f"{message}, or pass another `serializer`") from error
         found = None if serializer.loads in NOT_COMPARED else difference(value, copy)
         if found and found.is_loss:
             self._warn_once(f"{_named(value, key)} is not cached ({found.text})", "leave out `serializer`")
@@ -185,12 +185,10 @@ def _named(value: Any, key: bytes) -> str:
     return f"the {type(value).__name__} for {key!r}"
 
 
-def _reason(problem: Exception) -> str:
-    if isinstance(problem, Unsupported):
-        return f"value{problem.path} holds an object of type {problem.kind.__qualname__}"
-    return (
-        "it contains itself, or is nested too deeply" if isinstance(problem, RecursionError) else str(problem)
-    )
+def _reason(error: Exception) -> str:
+    if isinstance(error, Unsupported):
+        return f"value{error.path} holds an object of type {error.kind.__qualname__}"
+    return "it contains itself, or is nested too deeply" if isinstance(error, RecursionError) else str(error)
 
 
 def _was_accepted(value: Any) -> bool:

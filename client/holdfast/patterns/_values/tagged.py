@@ -136,8 +136,8 @@ class Tree:
         for name, item in items:
             try:
                 nodes.append(self._node(item))
-            except Unsupported as problem:
-                problem.path = step.format(name) + problem.path
+            except Unsupported as error:
+                error.path = step.format(name) + error.path
                 raise
         return nodes
 

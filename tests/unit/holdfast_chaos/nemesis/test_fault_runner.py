@@ -95,7 +95,7 @@ def test_overlapping_faults_are_no_minority_faults(tmp_path: Path) -> None:
 def test_a_failed_fault_ends_the_schedule(tmp_path: Path) -> None:
     """The kind of its error is noted. Later faults would prove nothing."""
     kinds = []
-    for at, problem in enumerate(
+    for at, error in enumerate(
         (
             NodeEndedError("gone"),
             ServedDamageError("it served"),
@@ -104,15 +104,15 @@ def test_a_failed_fault_ends_the_schedule(tmp_path: Path) -> None:
         )
     ):
 
-        async def fail(_: FaultContext, problem: Exception = problem) -> None:
-            raise problem
+        async def fail(_: FaultContext, error: Exception = error) -> None:
+            raise error
 
         (tmp_path / str(at)).mkdir()
         desk, fault_runner = carried(tmp_path / str(at), {"kill-one": fail, "pause-leader": calm})
         notes = [event.value for event in desk.events() if event.f == "fault"]
         kinds += [value["kind"] for value in notes if value["phase"] == "error"]
         assert [value["phase"] for value in notes] == ["begin", "error", "healed"]
-        assert fault_runner.problems
+        assert fault_runner.errors
 
     assert kinds == ["stuck", "served", "lost", "nemesis"]
 
@@ -126,7 +126,7 @@ def test_a_fault_whose_node_is_down_has_no_proof(tmp_path: Path) -> None:
     desk, fault_runner = carried(tmp_path, {"kill-one": too_late, "pause-leader": calm})
 
     assert [fault.proofs for fault in faults_of(desk.events(), 0)] == [0, 1]
-    assert not fault_runner.problems
+    assert not fault_runner.errors
 
 
 def test_the_number_of_noted_proofs_is_limited(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ class Read:
         self.file = open_file(source, Asked(**asked), lambda line, cause, text: self.remarks.append(text))
         found = list(self.file.rows)
         self.rows = [row for row in found if isinstance(row, Row)]
-        self.bad = {row.line: row.problem for row in found if isinstance(row, BadRow)}
+        self.bad = {row.line: row.message for row in found if isinstance(row, BadRow)}
 
     @property
     def keys(self) -> dict[str, str]:

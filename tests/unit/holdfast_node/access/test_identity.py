@@ -78,7 +78,7 @@ def test_a_subject_that_names_no_user_is_told_so(company, names):
     holder = company.holder(*names, usages=[CLIENT], hosts=hosts)
 
     assert (holder.name, holder.is_shut_out) == (ANONYMOUS, False)
-    assert (f"common name {names[-1]!r}" if names else "no common name") in holder.problem
+    assert (f"common name {names[-1]!r}" if names else "no common name") in holder.error_message
 
 
 def test_the_port_for_nodes_needs_both_usages_too(company):
@@ -131,4 +131,4 @@ def test_a_device_is_named_by_a_uri_or_by_a_subject_that_is_no_users(company, na
     holder = company.holder(name, usages=[CLIENT], hosts=[*map(UniformResourceIdentifier, uris)])
 
     assert (holder.name, holder.device) == (user, device)
-    assert device or "needs one URI" in holder.problem
+    assert device or "needs one URI" in holder.error_message

@@ -12,7 +12,7 @@ from holdfast_node.cache.bounds import (
     checked_level,
     checked_ttl,
     checked_value,
-    key_problem,
+    key_error,
 )
 
 
@@ -52,5 +52,5 @@ def test_a_value_outside_its_bounds_names_the_field(check: Callable[[], object],
 
 def test_a_key_problem_distinguishes_absent_and_too_long() -> None:
     """The message contains the reason and the bound."""
-    assert key_problem("key", b"").message == "is required"
-    assert "1024" in key_problem("key", bytes(1025)).message
+    assert key_error("key", b"").message == "is required"
+    assert "1024" in key_error("key", bytes(1025)).message

@@ -291,6 +291,6 @@ def test_the_http_port_is_100_above_the_grpc_port_by_default() -> None:
 @pytest.mark.parametrize("key", ["zone", "data_dir", "address", "weight"])
 def test_a_secret_in_another_setting_is_refused_and_not_shown(key: str) -> None:
     """It would appear in the names of files and in `node list`."""
-    problem = refusal({**BASE, key: "https://me:hunter2@host:1"})
+    error = refusal({**BASE, key: "https://me:hunter2@host:1"})
 
-    assert (problem.key, "hunter2" in str(problem)) == (key, False)
+    assert (error.key, "hunter2" in str(error)) == (key, False)

@@ -21,8 +21,8 @@ from tests.unit.holdfast_node.statuses import abort
 class Peer:
     """A node that returns one prepared error or answer. It records the metadata of each call."""
 
-    def __init__(self, problem: HoldfastError | None = None) -> None:
-        self.problem = problem
+    def __init__(self, exc: HoldfastError | None = None) -> None:
+        self.problem = exc
         self.calls: list[Any] = []
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast.errors import Reason
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.content import Answer
-from holdfast_node.placement.nodes import removal_problem
+from holdfast_node.placement.nodes import removal_refusal
 from holdfast_node.placement.plan import Phase
 
 from tests.placement_world import cluster, move, refusal
@@ -174,16 +174,16 @@ def test_a_removal_considers_nodes_that_are_down():
     """With another replica down, it would break the majority."""
     state = cluster(3).state
 
-    assert "majority" not in removal_problem(state, 1).message
-    assert "majority of shards 2, 3" in removal_problem(state, 1, down=[2]).message
-    assert "holdfast recover plan" in removal_problem(state, 1, down=[1, 2]).message, "no drain could work"
+    assert "majority" not in removal_refusal(state, 1).message
+    assert "majority of shards 2, 3" in removal_refusal(state, 1, down=[2]).message
+    assert "holdfast recover plan" in removal_refusal(state, 1, down=[1, 2]).message, "no drain could work"
 
 
 def test_a_node_of_the_placement_group_cannot_be_removed():
     """Even if it holds no shards."""
     state = cluster(4, shards=1).state
 
-    assert "majority" in removal_problem(state, 1, down=[2]).message
+    assert "majority" in removal_refusal(state, 1, down=[2]).message
     state.placement = state.placement._replace(replicas=(4,))
     message = refusal(state.apply(c.RemoveNode(4))).message
     assert "placement group" in message

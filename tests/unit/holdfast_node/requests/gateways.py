@@ -65,5 +65,5 @@ async def outcome_of(call: Awaitable[Any]) -> Any:
     """The result of a call, or the reason and the outcome of its error."""
     try:
         return await call
-    except HoldfastError as problem:
-        return problem.reason, problem.outcome
+    except HoldfastError as error:
+        return error.reason, error.outcome

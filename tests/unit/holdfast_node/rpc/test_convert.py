@@ -198,10 +198,10 @@ def test_the_largest_catalog_of_a_restore_is_parsed() -> None:
 def test_frame_limits_are_refused_by_name() -> None:
     many = private.RawStreamRequest(operations=[b""] * (limits.FRAME_OPERATIONS_MAX + 1))
 
-    assert convert.frame_problem(limits.FRAME_BYTES_MAX, private.RawStreamRequest()) is None
-    large = convert.frame_problem(limits.FRAME_BYTES_MAX + 1, private.RawStreamRequest())
-    packed = convert.frame_problem(10, many)
-    late = convert.frame_problem(10, private.RawStreamRequest(timeout_ms=limits.TIMEOUT_MS_MAX + 1))
+    assert convert.frame_error(limits.FRAME_BYTES_MAX, private.RawStreamRequest()) is None
+    large = convert.frame_error(limits.FRAME_BYTES_MAX + 1, private.RawStreamRequest())
+    packed = convert.frame_error(10, many)
+    late = convert.frame_error(10, private.RawStreamRequest(timeout_ms=limits.TIMEOUT_MS_MAX + 1))
 
     assert large is not None
     assert str(limits.FRAME_BYTES_MAX) in large.message
@@ -255,12 +255,12 @@ def test_a_token_survives_conversion() -> None:
 
 
 def test_an_error_carries_every_hint() -> None:
-    problem = error(
+    exc = error(
         Reason.WRONG_SHARD, "m", field="f", retry_after_ms=3, leader="l:1", shards=(SHARD,), applied_index=4,
         oldest_revision=5,
     )  # fmt: skip
 
-    message = messages.error_message(problem)
+    message = messages.error_message(exc)
 
     assert (message.reason, message.outcome, message.message, message.field) == (3, 1, "m", "f")
     assert (message.retry_after_ms, message.leader, message.applied_index, message.oldest_revision) == (

@@ -36,9 +36,9 @@ def test_every_reason_has_a_status(reason: Reason) -> None:
 @pytest.mark.parametrize("reason", list(Reason))
 def test_an_unknown_outcome_never_leaves_as_unavailable(reason: Reason) -> None:
     """Generic clients retry UNAVAILABLE by themselves, so a write could take effect twice."""
-    problem = error(reason, "m", outcome=Outcome.UNKNOWN)
+    exc = error(reason, "m", outcome=Outcome.UNKNOWN)
 
-    assert errors.code_of(problem) is not Code.UNAVAILABLE
+    assert errors.code_of(exc) is not Code.UNAVAILABLE
 
 
 def test_an_error_of_another_node_is_passed_on() -> None:
@@ -86,11 +86,11 @@ def long_shard(group: int) -> Shard:
 )
 def test_trailers_stay_below_the_client_limit(message: str, shards: tuple[Shard, ...]) -> None:
     """Above 8 KiB a client would get neither reason nor outcome."""
-    problem = error(Reason.CROSS_SHARD, message, shards=shards)
+    exc = error(Reason.CROSS_SHARD, message, shards=shards)
 
-    pairs = dict(errors.status_of(problem).trailers)
+    pairs = dict(errors.status_of(exc).trailers)
     binary = sum(len(key) + 4 * (len(value) // 3 + 1) + 32 for key, value in pairs.items())
-    percent_encoded = len(quote(errors.status_of(problem).message, safe=" ")) + 64
+    percent_encoded = len(quote(errors.status_of(exc).message, safe=" ")) + 64
     told = types.Error.FromString(pairs[errors.ERROR_KEY])  # type: ignore[arg-type]  # bytes by its name
 
     assert binary + percent_encoded < 7500
@@ -135,13 +135,13 @@ def test_pushback_names_the_wait_or_stops_a_useless_retry(problem, may_repeat, p
 
 def test_trailers_hold_a_google_rpc_status() -> None:
     """Its details contain code, message and the error with its type URL."""
-    problem = error(Reason.BUSY, "full")
+    exc = error(Reason.BUSY, "full")
 
-    details = private.RpcStatus.FromString(dict(errors.status_of(problem).trailers)[errors.DETAILS_KEY])
+    details = private.RpcStatus.FromString(dict(errors.status_of(exc).trailers)[errors.DETAILS_KEY])
 
     detail = details.details[0]
     assert (details.code, detail.type_url) == (8, "type.googleapis.com/holdfast.v1.Error")
-    assert types.Error.FromString(detail.value) == messages.error_message(problem)
+    assert types.Error.FromString(detail.value) == messages.error_message(exc)
 
 
 def test_a_refusal_of_another_node_contains_the_present_revision() -> None:

@@ -51,7 +51,7 @@ def formed_context(traffic: Traffic) -> NodeContext:
 
 def serve(
     traffic: Traffic,
-    problem: Exception | None,
+    exc: Exception | None,
     *,
     method: str = "Put",
     is_repeated: bool = False,
@@ -60,9 +60,9 @@ def serve(
     """The response or status of a call of Cache, on a node whose gateway fails with this error."""
 
     def submit(_asked: Any, _call: Call, done: Any, _key: bytes = b"") -> None:
-        if problem is not None and not isinstance(problem, HoldfastError):
-            raise problem
-        asyncio.get_running_loop().call_soon(done, problem or Answered(Origin(1), pb.Result(revision=1)))
+        if exc is not None and not isinstance(exc, HoldfastError):
+            raise exc
+        asyncio.get_running_loop().call_soon(done, exc or Answered(Origin(1), pb.Result(revision=1)))
 
     async def main() -> Any:
         context = formed_context(traffic)
@@ -76,8 +76,8 @@ def serve(
     return asyncio.run(main())
 
 
-def refused(traffic: Traffic, problem: Exception | None, **named: Any) -> tuple[StatusError, types.Error]:
-    status = serve(traffic, problem, **named)
+def refused(traffic: Traffic, exc: Exception | None, **named: Any) -> tuple[StatusError, types.Error]:
+    status = serve(traffic, exc, **named)
     assert isinstance(status, StatusError)
     return status, types.Error.FromString(dict(status.trailers)[errors.ERROR_KEY])
 

@@ -23,9 +23,9 @@ def test_a_sealed_replica_serves_only_any(level: Level) -> None:
     replica = follower(b"a")
     replica.group.follow(SEAL)
 
-    problem = error_of(read(replica, level, get(b"a"), bound_ms=60_000, token=Token()))
+    error = error_of(read(replica, level, get(b"a"), bound_ms=60_000, token=Token()))
 
-    assert (problem.reason, [s.group for s in problem.shards]) == (Reason.WRONG_SHARD, [10])
+    assert (error.reason, [s.group for s in error.shards]) == (Reason.WRONG_SHARD, [10])
     assert answer_of(read(replica, Level.ANY, get(b"a"))).results[0].value == b"v"  # type: ignore[union-attr]
 
 

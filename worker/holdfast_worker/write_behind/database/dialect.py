@@ -203,23 +203,23 @@ class Dialect(abc.ABC):
     # ---- errors and the connection ----
 
     @abc.abstractmethod
-    def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
+    def refusal(self, error: Any, needs: frozenset[Name]) -> Refusal | None:
         """Converts a driver error to a refusal, or returns None if no row is to blame.
 
         `needs` names the tables to wait for if a foreign key has failed.
         """
 
-    def is_late(self, _problem: Any) -> bool:
+    def is_late(self, _error: Any) -> bool:
         """Returns whether a driver error is a statement timeout."""
         return False
 
-    def is_lock(self, _problem: Any) -> bool:
+    def is_lock(self, _error: Any) -> bool:
         """Returns whether a driver error may mean that a row is locked."""
         return False
 
-    def cause(self, problem: Any) -> str:
+    def cause(self, error: Any) -> str:
         """Describes a driver error in one line."""
-        return " ".join(str(problem).split()) or type(problem).__name__
+        return " ".join(str(error).split()) or type(error).__name__
 
     def displace_others(self, connection: sql.Connection) -> None:
         """Ends the transactions of earlier workers, which may be frozen, as far as that is possible."""

@@ -38,8 +38,8 @@ def merged(
             result.append(row._replace(cells=made.patched(row.key, patch, stored), is_new=not stored))
         except Misfit as misfit:
             refusals[row.key] = Refusal(str(misfit))
-        except (ValueError, TypeError, LookupError, ArithmeticError, RecursionError) as problem:
-            refusals[row.key] = Refusal(f"the value cannot be read: {problem}")
+        except (ValueError, TypeError, LookupError, ArithmeticError, RecursionError) as error:
+            refusals[row.key] = Refusal(f"the value cannot be read: {error}")
     return result, refusals
 
 

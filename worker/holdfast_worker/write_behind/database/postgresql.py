@@ -269,25 +269,25 @@ class Postgresql(Dialect):
     def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:
         connection.exec_driver_sql(f"SET LOCAL lock_timeout = {wait_ms}")
 
-    def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
-        code = problem.sqlstate or ""
-        if code.startswith(_CODES_OF_ROWS) or problem.diag.source_function in _SOURCES_OF_ROWS:
+    def refusal(self, error: Any, needs: frozenset[Name]) -> Refusal | None:
+        code = error.sqlstate or ""
+        if code.startswith(_CODES_OF_ROWS) or error.diag.source_function in _SOURCES_OF_ROWS:
             needs = needs if code in _CODES_OF_LINKS else frozenset()
-            return Refusal(self.cause(problem), code in _CODES_OF_ORDER, needs)
+            return Refusal(self.cause(error), code in _CODES_OF_ORDER, needs)
         return None
 
-    def is_late(self, problem: Any) -> bool:
-        return bool(problem.sqlstate == "57014")
+    def is_late(self, error: Any) -> bool:
+        return bool(error.sqlstate == "57014")
 
-    def is_lock(self, problem: Any) -> bool:
-        return problem.sqlstate in _CODES_OF_LOCKS
+    def is_lock(self, error: Any) -> bool:
+        return error.sqlstate in _CODES_OF_LOCKS
 
-    def cause(self, problem: Any) -> str:
-        if self.is_lock(problem):
+    def cause(self, error: Any) -> str:
+        if self.is_lock(error):
             return "another transaction keeps the table or one of its rows locked"
-        if not (message := problem.diag.message_primary):
-            return super().cause(problem)
-        detail = None if problem.sqlstate in _CODES_WITH_THE_ROW else problem.diag.message_detail
+        if not (message := error.diag.message_primary):
+            return super().cause(error)
+        detail = None if error.sqlstate in _CODES_WITH_THE_ROW else error.diag.message_detail
         return f"{message}: {detail.removesuffix('.')}" if detail else str(message)
 
     def displace_others(self, connection: sql.Connection) -> None:

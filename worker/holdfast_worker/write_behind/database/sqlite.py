@@ -153,8 +153,8 @@ class Sqlite(Dialect):
         driver = connection.connection.cursor()  # SQLAlchemy would take longer than the query for each row
         try:
             return [found for at, row in enumerate(rows) for found in driver.execute(query, (*row, at))]
-        except sqlite3.Error as problem:
-            raise sql.exc.DBAPIError(query, None, problem) from None
+        except sqlite3.Error as error:
+            raise sql.exc.DBAPIError(query, None, error) from None
 
     @contextlib.contextmanager
     def counting(
@@ -180,20 +180,20 @@ class Sqlite(Dialect):
         for at in range(len(events)):
             connection.exec_driver_sql(f"DROP TRIGGER temp.holdfast_{at}")
 
-    def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
-        reason = self.cause(problem)
-        if isinstance(problem, sqlite3.IntegrityError | sqlite3.DataError) or reason in _ERRORS_OF_ROWS:
+    def refusal(self, error: Any, needs: frozenset[Name]) -> Refusal | None:
+        reason = self.cause(error)
+        if isinstance(error, sqlite3.IntegrityError | sqlite3.DataError) or reason in _ERRORS_OF_ROWS:
             is_link = reason.startswith("FOREIGN KEY")
             if is_link and needs:  # SQLite does not say which foreign key failed
                 reason += f", with table {' or '.join(sorted(table for _, table in needs))}"
             return Refusal(reason, is_link or reason.startswith("UNIQUE"), needs if is_link else frozenset())
         return None
 
-    def cause(self, problem: Any) -> str:
-        if str(problem) == "database is locked":
+    def cause(self, error: Any) -> str:
+        if str(error) == "database is locked":
             advice = "With PRAGMA journal_mode = WAL, readers no longer block the job"
             return f"another program keeps the file {self._path} locked. {advice}"
-        return super().cause(problem)
+        return super().cause(error)
 
     def check_commit(self) -> None:
         if not self._path.exists() or self._path.stat().st_ino != self._file:

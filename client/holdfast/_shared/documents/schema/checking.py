@@ -131,8 +131,8 @@ class _Rules:
             next(self._work)
         except StopIteration:
             self.is_ready = True
-        except HoldfastError as problem:
-            self.is_ready, self.fault = True, problem
+        except HoldfastError as error:
+            self.is_ready, self.fault = True, error
             self._measures.clear()
 
     async def finish(self, pause: Pause) -> None:
@@ -174,8 +174,8 @@ class _Rules:
                 validate_formats=True,
                 ignore_unknown_formats=not is_new,
             )
-        except ValueError as problem:
-            raise _explained("schema", schema, problem) from None
+        except ValueError as error:
+            raise _explained("schema", schema, error) from None
 
     def _compile_patterns(self, patterns: list[tuple[Location, str]], bytes_max: int) -> Iterator[None]:
         total = 0
@@ -231,27 +231,27 @@ def check(text: str, desired: patches.Json) -> None:
         raise invalid("desired", "does not satisfy the schema, and has too many values to tell where")
     try:
         rules.validator.validate(desired)
-    except ValueError as problem:
-        raise _explained("desired", desired, problem, ", by the schema of the namespace") from None
+    except ValueError as error:
+        raise _explained("desired", desired, error, ", by the schema of the namespace") from None
 
 
-def _causes(problem: Any) -> list[Any]:
+def _causes(error: Any) -> list[Any]:
     """Returns the error itself or, for anyOf and oneOf, the errors of the closest choices."""
-    kind = getattr(problem, "kind", None)
+    kind = getattr(error, "kind", None)
     choices = getattr(kind, "context", None)
     if not choices or not all(choices):  # a oneOf of which several hold has choices without errors
-        return [problem]
+        return [error]
 
     def closeness(errors: list[Any]) -> tuple[bool, int]:
-        names = {(each.kind.name, len(each.instance_path) - len(problem.instance_path)) for each in errors}
+        names = {(each.kind.name, len(each.instance_path) - len(error.instance_path)) for each in errors}
         return names.isdisjoint({("type", 0), ("const", 1)}), len(errors[0].instance_path)
 
     closest = max(map(closeness, choices))
     return [cause for errors in choices if closeness(errors) == closest for cause in _causes(errors[0])]
 
 
-def _explained(section: str, value: Any, problem: Any, suffix: str = "") -> Exception:
-    first, *others = _causes(problem)
+def _explained(section: str, value: Any, error: Any, suffix: str = "") -> Exception:
+    first, *others = _causes(error)
     path = _path_of(first, section, value)
     alike = [first, *(each for each in others[:2] if each.instance_path == first.instance_path)]
     messages = dict.fromkeys(getattr(each, "message", str(each)) for each in alike)
@@ -263,9 +263,9 @@ def _explained(section: str, value: Any, problem: Any, suffix: str = "") -> Exce
     )
 
 
-def _path_of(problem: Any, section: str, value: Any) -> list[object]:
+def _path_of(error: Any, section: str, value: Any) -> list[object]:
     path: list[object] = [section]
-    for step in getattr(problem, "instance_path", ()):
+    for step in getattr(error, "instance_path", ()):
         name = step
         if isinstance(value, dict) and isinstance(step, int):  # the library reads the name 007 as a number
             alike = [each for each in value if each.isdecimal() and each.lstrip("0") == str(step).lstrip("0")]
@@ -274,7 +274,7 @@ def _path_of(problem: Any, section: str, value: Any) -> list[object]:
         value = (
             value.get(name) if isinstance(value, dict) else value[name] if isinstance(value, list) else None
         )
-    kind: Any = getattr(problem, "kind", None)
+    kind: Any = getattr(error, "kind", None)
     return path + (
         getattr(kind, "unexpected", [])[:1] or ([kind.property] if hasattr(kind, "property") else [])
     )

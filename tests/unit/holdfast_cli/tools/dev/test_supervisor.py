@@ -40,10 +40,10 @@ def test_the_reason_comes_from_the_node(problems, why):
     async def ask() -> tuple[str, str]:
         server, port = await _page_of(problems)
         try:
-            there = await supervisor.readiness_problem(f"127.0.0.1:{port}")
+            there = await supervisor.not_ready_reason(f"127.0.0.1:{port}")
         finally:
             await server.close()
-        return there, await supervisor.readiness_problem(f"127.0.0.1:{port}")
+        return there, await supervisor.not_ready_reason(f"127.0.0.1:{port}")
 
     there, gone = asyncio.run(ask())
 

@@ -130,10 +130,10 @@ class Frame(Work):
         if not (self.left or self.in_progress):
             self.done.set()
 
-    def refuse(self, problem):
+    def refuse(self, exc):
         count, self.left = self.left, 0
-        self.problem = problem
-        self.cluster.refusals.append(problem)
+        self.problem = exc
+        self.cluster.refusals.append(exc)
         delay_s = 0.001
         if self.unary:  # as in the gateway
             delay_s = min(self.tenant.queue.rest_until(REFUSAL_S) - now(), (self.deadline - now()) / 2)

@@ -95,8 +95,8 @@ class Others:
             call.is_repeated = is_repeated
             try:
                 method.serve(request, call, answered.set_result)
-            except HoldfastError as problem:
-                answered.set_result(problem)
+            except HoldfastError as exc:
+                answered.set_result(exc)
             await asyncio.wait((answered,), timeout=cancel_after_s)
             self.unsent_bytes = node.context.unsent.bytes
             call.end()

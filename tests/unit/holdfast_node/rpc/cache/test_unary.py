@@ -169,10 +169,10 @@ def test_only_idempotent_writes_can_be_repeated_without_a_request_id(
     operation: pb.Operation, may_repeat: bool
 ) -> None:
     """Others are refused with an unknown outcome, because the first attempt may have taken effect."""
-    problem = requests.repeat_problem(operation)
+    exc = requests.retry_error(operation)
 
-    assert (problem is None) == may_repeat
-    assert problem is None or problem.outcome is Outcome.UNKNOWN
+    assert (exc is None) == may_repeat
+    assert exc is None or exc.outcome is Outcome.UNKNOWN
 
 
 @pytest.mark.parametrize(
@@ -197,6 +197,6 @@ def test_a_refusal_names_the_field_that_the_caller_gave(
 
 def test_other_refusals_stay_as_they_are() -> None:
     """Only INVALID names a field of the request."""
-    problem = error(Reason.CONDITION_FAILED, "m", revision=4)
+    exc = error(Reason.CONDITION_FAILED, "m", revision=4)
 
-    assert requests.as_given(problem, pb.PutRequest(request_id=NAME)) is problem
+    assert requests.as_given(exc, pb.PutRequest(request_id=NAME)) is exc

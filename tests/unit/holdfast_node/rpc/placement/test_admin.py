@@ -303,9 +303,9 @@ def test_planning_can_be_read_and_changed(tmp_path: Path) -> None:
 class Peer:
     """Another node that returns one prepared error or answer. It records requests."""
 
-    def __init__(self, number: int, problem: HoldfastError | None = None, *, drops: bool = False) -> None:
+    def __init__(self, number: int, exc: HoldfastError | None = None, *, drops: bool = False) -> None:
         """drops: the connection ends without an answer."""
-        self.number, self.problem, self.drops = number, problem, drops
+        self.number, self.problem, self.drops = number, exc, drops
         self.asked = 0
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
 

@@ -44,9 +44,9 @@ def refusal(act: Any) -> HoldfastError:
 
 def test_a_refusal_keeps_its_reason_and_field() -> None:
     """The client receives the reason and message of the placement group."""
-    problem = convert.refusal(Refusal(Reason.BUSY, "a plan is under way", "group"))
+    error = convert.refusal(Refusal(Reason.BUSY, "a plan is under way", "group"))
 
-    assert (problem.reason, problem.message, problem.field) == (Reason.BUSY, "a plan is under way", "group")
+    assert (error.reason, error.message, error.field) == (Reason.BUSY, "a plan is under way", "group")
 
 
 @pytest.mark.parametrize(
@@ -155,9 +155,9 @@ def test_a_new_namespace_has_defaults() -> None:
 )
 def test_an_invalid_namespace_is_refused(fields: dict[str, Any], field: str) -> None:
     """The error names the field, and nothing is proposed."""
-    problem = refusal(lambda: convert.namespace_asked(pb.Namespace(name="jobs", **fields)))
+    error = refusal(lambda: convert.namespace_asked(pb.Namespace(name="jobs", **fields)))
 
-    assert (problem.reason, problem.field) == (Reason.INVALID, field)
+    assert (error.reason, error.field) == (Reason.INVALID, field)
 
 
 def test_a_new_namespace_has_as_many_shards_as_its_cuts_make() -> None:
