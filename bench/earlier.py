@@ -72,7 +72,7 @@ def measured(bench: Bench, release: str, rows: Sequence[str]) -> dict[str, Runs]
     if any(row in standard_rows.ROWS for row in rows):
         go_driver.built()
     environment = environment_of(release, bench.folder / "before")
-    found: dict[str, Runs] = {}
+    runs_by_row: dict[str, Runs] = {}
     for setup, loads in LOADS.items():
         chosen = {
             row: {side: Entry(side, load) for side in SIDES} for row, load in loads.items() if row in rows
@@ -81,8 +81,8 @@ def measured(bench: Bench, release: str, rows: Sequence[str]) -> dict[str, Runs]
             print(f"--- {', '.join(chosen)}", flush=True)
             now = partial(started, bench, setup)
             starts = {"now": now, "before": partial(now, environment=environment)}
-            found |= turns.compared(bench.schedule, starts, chosen)
-    return found
+            runs_by_row |= turns.compared(bench.schedule, starts, chosen)
+    return runs_by_row
 
 
 def our_cpu_us(run: Run) -> float:
@@ -110,16 +110,16 @@ MEDIANS = {"us now / before": our_cpu_us, "MB now / before": memory_mb}
 LEGEND = "±: the 95 % confidence interval of the rounds. ~: the difference is within the noise."
 
 
-def table(found: Mapping[str, Runs]) -> list[str]:
+def table(runs_by_row: Mapping[str, Runs]) -> list[str]:
     """Formats the now/before ratios of each row and of all rows together, followed by any failures."""
     lines = [["row", *FIGURES, *MEDIANS]]
     # A run without one success has no CPU time per operation.
     void = [
         row
-        for row, runs in found.items()
+        for row, runs in runs_by_row.items()
         if not all(run.operations for each in runs.values() for run in each)
     ]
-    valid = {row: runs for row, runs in found.items() if row not in void}
+    valid = {row: runs for row, runs in runs_by_row.items() if row not in void}
     for row, runs in valid.items():
         ratios = (cell(of, [runs]) for of in FIGURES.values())
         lines.append([row, *ratios, *(medians(of, runs) for of in MEDIANS.values())])
@@ -133,7 +133,7 @@ def table(found: Mapping[str, Runs]) -> list[str]:
         *(f"{row}: NOT SHOWN, because no request succeeded in a round" for row in void),
         *(
             note
-            for row, runs in found.items()
+            for row, runs in runs_by_row.items()
             for side in SIDES
             for note in notes(runs[side], f"{row}, {side}")
         ),

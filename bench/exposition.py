@@ -8,14 +8,14 @@ Samples = dict[str, dict[str, float]]
 
 def parsed(page: str) -> Samples:
     """Parses all samples of a page."""
-    found: Samples = {}
+    samples: Samples = {}
     for line in page.splitlines():
         if not line or line.startswith("#"):
             continue
         series, _, value = line.rpartition(" ")
         name, _, labels = series.partition("{")
-        found.setdefault(name, {})[labels.rstrip("}")] = float(value)
-    return found
+        samples.setdefault(name, {})[labels.rstrip("}")] = float(value)
+    return samples
 
 
 def total(samples: Samples, name: str) -> float:

@@ -247,10 +247,10 @@ def returned(fleet: Fleet, lines: list[str], **flags: object) -> float:
     )
     print(f"  a second, by {WINDOW_S} s: {[windows[n] // WINDOW_S for n in range(max(windows) + 1)]}")
     print(f"  a sync: bytes {sizes}, nodes {nodes_us:.0f} us, devices {devices_us:.0f} us; {stolen}")
-    for name, found in others.items():
-        took = sorted(ms for window in found.result() for ms in window)
+    for name, future in others.items():
+        took = sorted(ms for window in future.result() for ms in window)
         p50, p99 = (percentiles.at(took, point) for point in (50, 99))
-        longest = [*map(max, found.result())]
+        longest = [*map(max, future.result())]
         print(
             f"  {len(took)} of {name}, ms: p50 {p50}, p99 {p99}; longest by {WINDOW_S} s: {longest}",
             flush=True,

@@ -130,8 +130,8 @@ class Run:
             for key in self.kept[-1:]:
                 began = time.monotonic()
                 try:
-                    found = await client.get(key, timeout_s=TIMEOUT_S)
-                    assert found.value == value_of(key), f"{key} is lost"
+                    item = await client.get(key, timeout_s=TIMEOUT_S)
+                    assert item.value == value_of(key), f"{key} is lost"
                     self.outcomes["read"] += 1
                 except HoldfastError as error:
                     self.outcomes[f"read {error.reason.name}"] += 1
@@ -180,9 +180,9 @@ class Run:
         step = max(1, min(BATCH_KEYS, 16 * MIB // max(self.options.sizes)))
         for at in range(0, len(self.kept), step):
             keys = self.kept[at : at + step]
-            for key, found in zip(keys, await client.get_many(keys, timeout_s=TIMEOUT_S), strict=True):
+            for key, item in zip(keys, await client.get_many(keys, timeout_s=TIMEOUT_S), strict=True):
                 expected = random_value_of(key) if key in self.overwritten else value_of(key)
-                assert found.value == expected, f"{key} is lost"
+                assert item.value == expected, f"{key} is lost"
         self.say("all acknowledged keys are there")
         await asyncio.to_thread(self.cluster.wait_ready)
         await asyncio.to_thread(eventually, self.cluster.digests_agree, "equal replicas", 10 * TIMEOUT_S)

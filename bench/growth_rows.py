@@ -65,17 +65,20 @@ def more_nodes(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
         "stubs": {side: Entry(side, GoLoad("stub", rate=rates[side], put_share=PUT_SHARE)) for side in sizes},
         "SDK": {side: Entry(side, Load("mixed", "", rate=rates[side])) for side in sizes},
     }
-    found = turns.compared(bench.schedule, starts, loads)
+    runs_by_client = turns.compared(bench.schedule, starts, loads)
     cpu = {
         who: {side: [run.servers_cpu_us for run in runs[side]] for side in sizes}
-        for who, runs in found.items()
+        for who, runs in runs_by_client.items()
     }
     return [
         RowResult(
             row,
             [measure(f"CPU, {who}", "us a call", us[row], us[few], few) for who, us in cpu.items()],
             notes=[
-                note for runs in found.values() for side in (row, few) for note in notes(runs[side], side)
+                note
+                for runs in runs_by_client.values()
+                for side in (row, few)
+                for note in notes(runs[side], side)
             ],
         )
         for row in rows

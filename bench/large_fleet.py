@@ -87,8 +87,8 @@ class Run:
 
     async def check_sample(self, count: int) -> list[int]:
         numbers = [random.randrange(self.key_count) for _ in range(count)]
-        found = await self.client.get_many(list(map(key_of, numbers)))
-        assert [item.value for item in found] == list(map(settings_of, numbers)), "a record is wrong"
+        items = await self.client.get_many(list(map(key_of, numbers)))
+        assert [item.value for item in items] == list(map(settings_of, numbers)), "a record is wrong"
         return numbers
 
     async def keep_busy(self) -> None:

@@ -25,8 +25,8 @@ def asked(*command: str) -> str:
 
 def first_version(text: str) -> str:
     """Returns the first version number in a text, or an empty string if there is none."""
-    found = re.search(r"\d+\.\d+(\.\d+)?", text)
-    return found.group() if found else ""
+    match = re.search(r"\d+\.\d+(\.\d+)?", text)
+    return match.group() if match else ""
 
 
 def etcd_version() -> str:

@@ -46,7 +46,7 @@ class Probe(NamedTuple):
 
 async def probe(endpoints: str, seconds: float) -> list[Probe]:
     """Sends a put and a get in turn for some seconds, at a low rate."""
-    found: list[Probe] = []
+    probes: list[Probe] = []
     async with holdfast.connect(endpoints, timeout_s=PATIENCE_S) as client, asyncio.TaskGroup() as tasks:
 
         async def one(number: int) -> None:
@@ -55,14 +55,14 @@ async def probe(endpoints: str, seconds: float) -> list[Probe]:
             try:
                 await (client.put(key, b"v") if number % 2 else client.get(key))
             except holdfast.HoldfastError:
-                found.append(Probe(began, time.monotonic() - began, good=False))
+                probes.append(Probe(began, time.monotonic() - began, good=False))
             else:
-                found.append(Probe(began, time.monotonic() - began, good=True))
+                probes.append(Probe(began, time.monotonic() - began, good=True))
 
         for number in range(int(seconds * PROBES_A_SECOND)):
             tasks.create_task(one(number))
             await asyncio.sleep(1 / PROBES_A_SECOND)
-    return sorted(found)
+    return sorted(probes)
 
 
 def p90_ms(probes: Sequence[Probe]) -> float:

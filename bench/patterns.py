@@ -43,8 +43,8 @@ async def burst_process(endpoints: str, loads: str) -> None:
         return "new"
 
     async def timed(due: float) -> tuple[float, bool]:
-        found = await rows.fetch("key")
-        return time.time() - due, found.stale
+        fetched = await rows.fetch("key")
+        return time.time() - due, fetched.stale
 
     async with holdfast.connect(endpoints, timeout_s=120) as client:
         rows = Cached(client, prefix="row/", load=load, ttl=600, stale_for=600)
@@ -52,8 +52,8 @@ async def burst_process(endpoints: str, loads: str) -> None:
         say({"event": "warm"})
         while line := await asyncio.to_thread(sys.stdin.readline):
             await asyncio.sleep(float(line) - time.time())
-            found = await asyncio.gather(*(timed(float(line)) for _ in range(CALLERS)))
-            say({"event": "read", "found": found})
+            readings = await asyncio.gather(*(timed(float(line)) for _ in range(CALLERS)))
+            say({"event": "read", "found": readings})
 
 
 def stampede(bench: Bench, side: Holdfast) -> None:
@@ -74,8 +74,10 @@ def stampede(bench: Bench, side: Holdfast) -> None:
             due = time.time() + 0.3
             for each in crowd:
                 print(due, file=each.process.stdin, flush=True)
-            found = [pair for each in crowd for pair in each.expect("read")["found"]]
-            return 1000 * percentiles.at(sorted(s for s, _ in found), 99), sum(stale for _, stale in found)
+            readings = [pair for each in crowd for pair in each.expect("read")["found"]]
+            return 1000 * percentiles.at(sorted(s for s, _ in readings), 99), sum(
+                stale for _, stale in readings
+            )
 
         burst(1200)
         wait(2)

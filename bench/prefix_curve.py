@@ -70,8 +70,8 @@ def prefixes(bench: Bench, points: Sequence[float]) -> Points:
                 assert not run("namespace", "create", "wide", "--hashed", "--shards", "16").status
                 runner = stack.enter_context(asyncio.Runner())
                 names = [pattern.format(number) for number in range(int(count))]
-                found = runner.run(_idle(stack, node, names, IDLE_S * bench.scale))
-                figures |= {f"{name}_{key}": value for key, value in found.items()}
+                idle_stats = runner.run(_idle(stack, node, names, IDLE_S * bench.scale))
+                figures |= {f"{name}_{key}": value for key, value in idle_stats.items()}
                 if name == "own":
                     figures |= runner.run(_large(stack, node, min(READERS, int(count))))
         yield count, figures

@@ -22,8 +22,8 @@ def cpu_seconds(pid: int) -> float:
 
 def children(pid: int) -> list[int]:
     """Returns the ids of a process's children."""
-    found = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True, check=False)
-    return [*map(int, found.stdout.split())]
+    pgrep = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True, check=False)
+    return [*map(int, pgrep.stdout.split())]
 
 
 def rss_bytes(pid: int) -> int:

@@ -45,7 +45,7 @@ def show(name: str, files: Sequence[Path]) -> None:
         stack, _, count = line.rpartition(" ")
         function = stack.rpartition(";")[2]
         functions[function] += int(count)
-        folders[found[1] if (found := FOLDER.search(function)) else "other"] += int(count)
+        folders[match[1] if (match := FOLDER.search(function)) else "other"] += int(count)
     print(f"  {name}, {functions.total()} samples")
     print("    " + ", ".join(f"{each} {n / folders.total():.0%}" for each, n in folders.most_common(SHOWN)))
     for function, count in functions.most_common(SHOWN):

@@ -52,11 +52,11 @@ def against_etcd(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     chosen = {row: entries(row) for row in PAIRINGS if row in rows}
     skipped = ""
     try:
-        found = turns.compared(bench.schedule, {"etcd": bench.etcd, "Holdfast": bench.ours}, chosen)
+        runs_by_row = turns.compared(bench.schedule, {"etcd": bench.etcd, "Holdfast": bench.ours}, chosen)
     except PeerAbsentError as error:
         skipped = str(error)
-        found = turns.compared(bench.schedule._replace(rounds=1), {"Holdfast": bench.ours}, chosen)
-    return [(sessions if row == SESSIONS else paired)(row, found[row], skipped) for row in rows]
+        runs_by_row = turns.compared(bench.schedule._replace(rounds=1), {"Holdfast": bench.ours}, chosen)
+    return [(sessions if row == SESSIONS else paired)(row, runs_by_row[row], skipped) for row in rows]
 
 
 def entries(row: str) -> Row:

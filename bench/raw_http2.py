@@ -123,8 +123,8 @@ class Response:
         decoder.data_to_send()
         frames = (frame(HEADERS, END_HEADERS | at, 1, each) for at, each in enumerate(self.blocks))
         decoder.receive_data(frame(SETTINGS) + b"".join(frames))
-        found = (pair for event in decoder.events() for pair in getattr(event, "headers", ()))
-        return {name.decode(): value.decode() for name, value in found}
+        pairs = (pair for event in decoder.events() for pair in getattr(event, "headers", ()))
+        return {name.decode(): value.decode() for name, value in pairs}
 
     @property
     def status(self) -> int:

@@ -73,8 +73,8 @@ def read(documents: Sequence[Mapping[str, Any]]) -> Results:
         if len(versions) > 1:
             raise ValueError(f"the results are of {peer} {' and '.join(versions)}: measure all beside one")
         systems.append(f"{peer} {versions[0]}")
-    found = {row["row"]: row for document in documents for row in document["rows"] if row["peer_name"]}
-    lines = [line for name in ROWS if name in found for line in _lines_of(found[name])]
+    rows_by_name = {row["row"]: row for document in documents for row in document["rows"] if row["peer_name"]}
+    lines = [line for name in ROWS if name in rows_by_name for line in _lines_of(rows_by_name[name])]
     complete = {line.row for line in lines if line.of_redis}
     if missing := [row for row in STANDARD if row not in complete]:
         raise ValueError(

@@ -226,12 +226,12 @@ def main() -> None:
     options = parser.parse_args()
     extra = "[wal]\nsegment_bytes = 67108864\n"
     with tempfile.TemporaryDirectory() as home, running(Path(home), nodes=4, extra=extra) as cluster:
-        found = asyncio.run(measure(cluster, options))
-    text = json.dumps(found, indent=1)
+        results = asyncio.run(measure(cluster, options))
+    text = json.dumps(results, indent=1)
     print(text)
     if options.results is not None:
         options.results.write_text(text + "\n")
-    if found["problems"]:
+    if results["problems"]:
         raise SystemExit("promises were broken")
 
 

@@ -165,11 +165,11 @@ CURVES: dict[str, Curve] = {
 
 def drawn(name: str, curve: Curve, record: Record) -> Figure:
     """Draws the charts of a curve, leaving out those without data."""
-    found = [(plot, scale_record.series(record.points(name), plot.names)) for plot in curve.plots]
-    found = [(plot, series) for plot, series in found if series]
-    figure = Figure(figsize=(9, 3.2 * max(1, len(found))), layout="constrained")
-    for place, (plot, series) in enumerate(found, 1):
-        axes = figure.add_subplot(len(found), 1, place)
+    charts = [(plot, scale_record.series(record.points(name), plot.names)) for plot in curve.plots]
+    charts = [(plot, series) for plot, series in charts if series]
+    figure = Figure(figsize=(9, 3.2 * max(1, len(charts))), layout="constrained")
+    for place, (plot, series) in enumerate(charts, 1):
+        axes = figure.add_subplot(len(charts), 1, place)
         plots.lines(axes, series, title=plot.title, xlabel=curve.across, ylabel=plot.unit)
     return figure
 

@@ -29,12 +29,12 @@ class Record:
 
     def points(self, curve: str) -> list[tuple[float, Figures]]:
         """Returns the measured points of a curve in ascending order, each with its latest result."""
-        found = {
+        latest = {
             line["x"]: line["figures"]
             for line in self._lines
             if line["curve"] == curve and line["commit"] == self._commit
         }
-        return sorted(found.items())
+        return sorted(latest.items())
 
     def add(self, curve: str, x: float, figures: Mapping[str, float], facts: Mapping[str, Any]) -> None:
         """Appends a point. It is in the file when this returns."""
@@ -62,7 +62,7 @@ def series(
     """Returns the (x, y) points for each label of a chart, without missing or non-positive values."""
     made = {}
     for shown, name in names.items():
-        found = [(x, figures[name]) for x, figures in points if figures.get(name, 0) > 0]
-        if found:
-            made[shown] = found
+        line = [(x, figures[name]) for x, figures in points if figures.get(name, 0) > 0]
+        if line:
+            made[shown] = line
     return made

@@ -149,8 +149,8 @@ def beside_peers(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     needed = {entry.side for of_load in loads.values() for entry in of_load.values()}
     starts = {side: start for side, start in available.items() if side in needed}
 
-    def results(found: dict[str, Runs]) -> list[RowResult]:
-        return [result(row, found[ROWS[row].load]) for row in rows]
+    def results(runs_by_load: dict[str, Runs]) -> list[RowResult]:
+        return [result(row, runs_by_load[ROWS[row].load]) for row in rows]
 
     return results(turns.compared(bench.schedule, starts, loads, lambda found: bench.keep(results(found))))
 

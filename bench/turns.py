@@ -100,7 +100,7 @@ def compared(
 
     Sides that are not in `starts` get no runs. A side's first entry puts its keys.
     """
-    found: dict[str, Runs] = {row: {name: [] for name in entries} for row, entries in rows.items()}
+    runs_by_row: dict[str, Runs] = {row: {name: [] for name in entries} for row, entries in rows.items()}
     for number in range(schedule.rounds):
         print(f"    round {number + 1} of {schedule.rounds}", flush=True)
         with ExitStack() as stack:
@@ -112,9 +112,9 @@ def compared(
             for row, entries in rows.items():
                 present = {name: entry for name, entry in entries.items() if entry.side in sides}
                 for name, run in one_round(schedule, sides, present, number, empty).items():
-                    found[row][name].append(reported(f"{row}, {name}", run))
-        after_round(found)
-    return found
+                    runs_by_row[row][name].append(reported(f"{row}, {name}", run))
+        after_round(runs_by_row)
+    return runs_by_row
 
 
 def one_round(

@@ -122,17 +122,17 @@ def hit_ratio(name: str | None, batches: Iterable[list[Call]], entries: int) -> 
     reads = misses = 0
     for batch in batches:
         kind, keys = batch[0][0], [key for _, key in batch]
-        found = [key for key in keys if key in held]
+        hits = [key for key in keys if key in held]
         missing = list(dict.fromkeys(key for key in keys if key not in held))
         if kind == DELETE:
-            for key in found:
+            for key in hits:
                 held.remove(key)
                 policy.remove(key)
         elif kind == WRITE:
-            policy.overwrite(found)
+            policy.overwrite(hits)
         else:
             policy.miss(missing)
-            policy.read(found)
+            policy.read(hits)
         if kind in (READ, READ_THROUGH):
             reads, misses = reads + len(keys), misses + len(missing)
         if kind in (WRITE, READ_THROUGH):

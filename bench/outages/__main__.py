@@ -97,15 +97,15 @@ def measure(
             service.wait_ready()
         phases = asyncio.run(under_load(cache, running, options))
     for service in running:
-        found = [judge.figures(service.requests, phase, service.killed) for phase in phases]
+        phase_results = [judge.figures(service.requests, phase, service.killed) for phase in phases]
         record = {
-            "figures": [each._asdict() for each in found],
+            "figures": [each._asdict() for each in phase_results],
             "phases": [each._asdict() for each in phases],
             "killed": service.killed,
             "requests": [each._asdict() for each in service.requests],
         }
         (options.out / f"{service.name}-{label}.json").write_text(json.dumps(record))
-        yield service.name, found
+        yield service.name, phase_results
 
 
 def table(rows: list[judge.Figures]) -> str:

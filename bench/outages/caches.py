@@ -37,14 +37,14 @@ class HoldfastCluster:
         self.url, self.nodes = cluster.endpoints, list(cluster.nodes.values())
 
     def _leaders(self, nodes: Sequence[NodeProcess]) -> dict[int, NodeProcess]:
-        found = {}
+        leaders = {}
         for node in nodes:
             with suppress(grpc.RpcError):  # it is still starting
                 for replica in node.replicas():
                     leads = replica.role == ReplicaStatus.ROLE_LEADER and replica.has_quorum
                     if leads and replica.shard.namespace == NAMESPACE:
-                        found[replica.shard.group] = node
-        return found
+                        leaders[replica.shard.group] = node
+        return leaders
 
     def leader(self) -> NodeProcess:
         """Returns the node that leads the most shards."""

@@ -107,15 +107,15 @@ def figures(requests: Sequence[Request], phase: Phase, killed: Mapping[int, floa
     )
 
 
-def broken_promises(found: Figures) -> list[str]:
+def broken_promises(stats: Figures) -> list[str]:
     """Returns a message for each broken promise.
 
     The last check keeps a cache that is never used again from passing.
     """
     checks = {
-        f"{found.failed_reads} reads failed": found.failed_reads,
-        f"a read waited {found.cache_wait_s:.2f} s for the cache": found.cache_wait_s > WAIT_S_MAX,
-        f"{found.old_rows} old rows were served": found.old_rows,
-        "no read was a hit after the cache was back": not found.late_hits,
+        f"{stats.failed_reads} reads failed": stats.failed_reads,
+        f"a read waited {stats.cache_wait_s:.2f} s for the cache": stats.cache_wait_s > WAIT_S_MAX,
+        f"{stats.old_rows} old rows were served": stats.old_rows,
+        "no read was a hit after the cache was back": not stats.late_hits,
     }
     return [text for text, is_broken in checks.items() if is_broken]

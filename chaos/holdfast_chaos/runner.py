@@ -388,13 +388,13 @@ class Run:
 
     async def _beginning(self) -> tuple[WatchPoint, ...]:
         """Returns the earliest watch point of every shard that has watched keys."""
-        found = []
+        points = []
         last = (PREFIX[:-1] + chr(ord(PREFIX[-1]) + 1)).encode()
         for shard in await self._cluster.admin.shards():
             start, end = max(shard.start, PREFIX.encode()), min(shard.end or last, last)
             if start < end:
-                found.append(WatchPoint(shard.group, 0, start, end))
-        return tuple(found)
+                points.append(WatchPoint(shard.group, 0, start, end))
+        return tuple(points)
 
     async def _mark(self, client: holdfast.Client) -> dict[int, int]:
         """Writes a key into every shard with watched keys; returns the revisions by group."""

@@ -201,8 +201,8 @@ class Options:
     @property
     def tls(self) -> Tls | bool:
         """The `tls` argument for `holdfast.connect`."""
-        found = Tls(*(self._setting(f"tls_{field}") for field in Tls._fields))
-        return found if any(found) else endpoint_syntax.demands_tls(self.endpoints)
+        settings = Tls(*(self._setting(f"tls_{field}") for field in Tls._fields))
+        return settings if any(settings) else endpoint_syntax.demands_tls(self.endpoints)
 
     def _setting(self, field: str) -> str | None:
         """Returns a setting from the command line, the environment or the context.

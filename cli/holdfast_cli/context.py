@@ -83,9 +83,9 @@ def _new_name(_ctx: click.Context, _parameter: click.Parameter, name: str) -> st
     return name
 
 
-def _fields(found: context_file.Context, current: str | None) -> dict[str, Any]:
-    shown = {field: value and redact(value, guess=False) for field, value in found._asdict().items()}
-    return {**shown, "current": found.name == current}
+def _fields(context: context_file.Context, current: str | None) -> dict[str, Any]:
+    shown = {field: value and redact(value, guess=False) for field, value in context._asdict().items()}
+    return {**shown, "current": context.name == current}
 
 
 def _used(options: Options, known: context_file.Contexts) -> str | None:
@@ -184,7 +184,7 @@ def list_contexts(options: Options) -> None:
     """Lists all contexts. The one that commands use is marked."""
     known = context_file.read()
     used = _used(options, known)
-    rows = [_fields(found, used) for _, found in sorted(known.named.items())]
+    rows = [_fields(context, used) for _, context in sorted(known.named.items())]
     columns: Columns[Fields] = {
         " ": lambda row: "*" if row["current"] else " ", "NAME": "name", "ENDPOINTS": "endpoints",
         "NAMESPACE": "namespace", "TIMEOUT": "timeout",
@@ -226,12 +226,12 @@ def show(options: Options, name: str | None) -> None:
 def remove(options: Options, name: str) -> None:
     """Removes a context. The cluster is not affected."""
     known = context_file.read()
-    found = known.get(name)
+    context = known.get(name)
     with context_file.changing() as document:
         del document["contexts"][name]
         if document.get("current") == name:
             del document["current"]
-    print_result(options, _fields(found, None), f"context {name} is removed")
+    print_result(options, _fields(context, None), f"context {name} is removed")
     if known.current == name:
         remark(options, "no context is in use now; to choose one: holdfast context use NAME")
 

@@ -134,12 +134,12 @@ def _context(name: str, table: Any) -> Context:
         if field in table and not (isinstance(table[field], str) and table[field].strip()):
             text = f"contexts.{name}.{field} must be text in quotes, not {table[field]!r}"
             raise _WrongContentError(text)
-    found = Context(name, table["endpoints"], *map(table.get, Context._fields[2:]))
+    context = Context(name, table["endpoints"], *map(table.get, Context._fields[2:]))
     try:
-        found.timeout_s  # noqa: B018 it is parsed here, so that the message names the file
+        context.timeout_s  # noqa: B018 it is parsed here, so that the message names the file
     except ValueError as error:
         raise _WrongContentError(f"contexts.{name}.timeout: {error}") from None
-    return found
+    return context
 
 
 # ---- changes -----------------------------------------------------------------------

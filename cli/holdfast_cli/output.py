@@ -145,7 +145,7 @@ def json_fields(message: Any, names: str = "") -> Fields:
     public = (
         f.name for f in message.DESCRIPTOR.fields if f.name != "sha256" and not f.name.endswith("_text")
     )
-    found: Fields = {}
+    fields: Fields = {}
     for written in names.split() or public:
         name = written.removesuffix("?")
         field, value = known[name], getattr(message, name)
@@ -154,16 +154,16 @@ def json_fields(message: Any, names: str = "") -> Fields:
         if not is_set and (
             written != name or is_optional_part or (field.has_presence and isinstance(value, bytes))
         ):
-            found[name] = None
+            fields[name] = None
         elif isinstance(value, bytes):
-            found |= bytes_field(name, value)
+            fields |= bytes_field(name, value)
         elif isinstance(value, Mapping):
-            found[name] = dict(sorted(value.items()))
+            fields[name] = dict(sorted(value.items()))
         elif isinstance(value, MutableSequence):  # protobuf 5 and 7 share no way to ask the field
-            found[name] = [_json_value(field, each) for each in value]
+            fields[name] = [_json_value(field, each) for each in value]
         else:
-            found[name] = _json_value(field, value)
-    return found
+            fields[name] = _json_value(field, value)
+    return fields
 
 
 def _json_value(field: Any, value: Any) -> Any:
@@ -272,7 +272,7 @@ def json_line(document: Mapping[str, Any]) -> str:
 
 def _escaped(document: str) -> str:
     """Escapes the characters that `json` leaves in but that a terminal or line reader acts on."""
-    return _CONTROLS.sub(lambda found: "".join(f"\\u{ord(c):04x}" for c in found[0]), document)
+    return _CONTROLS.sub(lambda match: "".join(f"\\u{ord(c):04x}" for c in match[0]), document)
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:

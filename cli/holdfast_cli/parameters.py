@@ -64,8 +64,8 @@ def parse_duration(text: str) -> float:
         length = float(stripped) * 1000
     elif _MINUTES_OR_MONTHS.match(stripped):
         raise ValueError(f"{text!r} may mean minutes or months: write min for minutes, d for days")
-    elif found := _ISO.match(stripped) or re.fullmatch(_PARTS, stripped, re.IGNORECASE):
-        lengths = zip(found.groups(), _UNITS, strict=False)
+    elif match := _ISO.match(stripped) or re.fullmatch(_PARTS, stripped, re.IGNORECASE):
+        lengths = zip(match.groups(), _UNITS, strict=False)
         length = sum(float(number) * unit for number, (_, unit) in lengths if number)
     else:
         raise ValueError(f"{text!r} is not a duration such as 500ms, 30s, 5min, 1h30m, 2 hours, 7d")
@@ -103,10 +103,10 @@ def _size(text: str) -> int:
 
     A bare number is bytes. K, M, G and T are powers of 1024 however they are spelt.
     """
-    found = _SIZE.match(text.strip())
-    if found is None:
+    match = _SIZE.match(text.strip())
+    if match is None:
         raise ValueError(f"{text!r} is not a size such as 64KiB, 256 MB, 1.5GiB")
-    number, unit = found.groups()
+    number, unit = match.groups()
     scale = 1024 ** _POWERS.get((unit or "").lower(), 0)
     if scale == 1 and "." in number:
         raise ValueError(f"{text!r} is not a whole number of bytes; add a unit, such as {number}GiB")
@@ -139,10 +139,10 @@ def _bandwidth(text: str) -> int:
 
 def _count(text: str) -> int:
     """Parses a count such as 500, 20k, 1.5M or 1G, where k, M and G are powers of 1000."""
-    found = _COUNT.match(text.strip())
-    if found is None:
+    match = _COUNT.match(text.strip())
+    if match is None:
         raise ValueError(f"{text!r} is not a count such as 500, 20k, 1.5M")
-    number, unit = found.groups()
+    number, unit = match.groups()
     whole, _, fraction = number.partition(".")
     count, rest = divmod(int(whole + fraction) * 1000 ** _POWERS.get(unit.lower(), 0), 10 ** len(fraction))
     if rest or count >= 1 << 63:

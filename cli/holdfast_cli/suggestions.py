@@ -94,8 +94,8 @@ def _visible(group: click.Command | None, ctx: click.Context) -> dict[str, click
     """Returns the commands that a group's help page lists, or none if it is not a group."""
     if not isinstance(group, click.Group):
         return {}
-    found = {name: group.get_command(ctx, name) for name in group.list_commands(ctx)}
-    return {name: command for name, command in found.items() if command and not command.hidden}
+    commands = {name: group.get_command(ctx, name) for name in group.list_commands(ctx)}
+    return {name: command for name, command in commands.items() if command and not command.hidden}
 
 
 def _is_misspelt(word: str, name: str) -> bool:
@@ -132,7 +132,7 @@ def with_separator(command: click.Command, ctx: click.Context, words: Sequence[s
     values: dict[str, _Word] = {}  # placeholder -> a word that looks like an option
     while True:
         try:
-            found, _, _ = reader.make_parser(ctx).parse_args(list(own))
+            parsed, _, _ = reader.make_parser(ctx).parse_args(list(own))
             break
         except click.NoSuchOption as error:
             place = next((i for i, word in enumerate(own) if word.startswith(error.option_name)), None)
@@ -142,9 +142,9 @@ def with_separator(command: click.Command, ctx: click.Context, words: Sequence[s
             values[placeholder], own[place] = own[place], placeholder
         except click.UsageError:
             return ""
-    positions = {id(word) for word in found["values"]}
+    positions = {id(word) for word in parsed["values"]}
     kept = [word for word in own if id(word) not in positions and word != "--"]
-    line = ["holdfast", *before, *kept, "--", *(values.get(word, word) for word in found["values"])]
+    line = ["holdfast", *before, *kept, "--", *(values.get(word, word) for word in parsed["values"])]
     return " ".join(map(_quoted, line))
 
 

@@ -131,13 +131,13 @@ _HOME = {
 
 def __getattr__(name: str) -> object:
     if name == "__version__":
-        found = import_module(f"{__name__}._shared.distribution").installed_version()
+        value = import_module(f"{__name__}._shared.distribution").installed_version()
     elif name in __all__:
-        found = getattr(import_module(f"{__name__}.{_HOME.get(name, 'types')}"), name)
+        value = getattr(import_module(f"{__name__}.{_HOME.get(name, 'types')}"), name)
     else:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    globals()[name] = found
-    return found
+    globals()[name] = value
+    return value
 
 
 def __dir__() -> list[str]:

@@ -146,11 +146,11 @@ class FakeStore:
         return sorted(key for key in self.keys if key in keys)
 
     def _delete_range(self, delete: Any, result: wire.Result) -> None:
-        found = self._in(delete.range)
-        if len(found) > DELETE_KEYS_MAX and not delete.paged:
+        keys = self._in(delete.range)
+        if len(keys) > DELETE_KEYS_MAX and not delete.paged:
             raise Refused(Reason.TOO_MANY_KEYS, f"the range holds more than {DELETE_KEYS_MAX} keys")
-        result.deleted = self.remove(found[:DELETE_KEYS_MAX], EventKind.DELETED)
-        result.more = len(found) > DELETE_KEYS_MAX
+        result.deleted = self.remove(keys[:DELETE_KEYS_MAX], EventKind.DELETED)
+        result.more = len(keys) > DELETE_KEYS_MAX
         result.revision = self.revision if result.deleted else 0
 
     def _scan(self, scan: Any, result: wire.Result, now_ms: int) -> None:

@@ -72,12 +72,12 @@ def has_token(text: str) -> bool:
     return re.search(_HOLDFAST_FORM, text) is not None
 
 
-def _unless_a_path(found: re.Match[str]) -> str:
+def _unless_a_path(matched: re.Match[str]) -> str:
     """Returns `***` if the matched word looks random, and the word itself otherwise.
 
     Only the end is examined, because a secret that was mistaken for a file name is preceded by a directory.
     """
-    end = found[0][-_RANDOM_CHARS:]
+    end = matched[0][-_RANDOM_CHARS:]
     upper, lower = sum(map(str.isupper, end)), sum(map(str.islower, end))
     is_random = min(upper, lower) >= _RANDOM_CHARS // 6 and upper + lower + end.count("/") < _RANDOM_CHARS
-    return HIDDEN if is_random else found[0]
+    return HIDDEN if is_random else matched[0]

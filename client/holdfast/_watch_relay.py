@@ -199,15 +199,15 @@ class WatchRelay:
         A part that spans several ranges is split first.
         """
         starts = [piece.places.start for piece in point.pieces]
-        found: list[tuple[WatchPart, Piece]] = []
+        pairs: list[tuple[WatchPart, Piece]] = []
         for part in sorted(self._parts, key=lambda part: part.keys.start):
             at = bisect_right(starts, part.keys.start) - 1
             if point.pieces[at].places.covers(part.keys):
-                found.append((part, point.pieces[at]))
+                pairs.append((part, point.pieces[at]))
             else:
-                found += self._cut(part, point.pieces[at:])
-        self._parts[:] = [part for part, _ in found]
-        return found
+                pairs += self._cut(part, point.pieces[at:])
+        self._parts[:] = [part for part, _ in pairs]
+        return pairs
 
     def _cut(self, whole: WatchPart, pieces: list[Piece]) -> Iterator[tuple[WatchPart, Piece]]:
         for piece in pieces:
@@ -249,11 +249,11 @@ class WatchRelay:
     def _by_part(self, events: list[Event], watch: Watch) -> dict[WatchPart, list[Event]]:
         """Groups the events by part, and drops events for keys outside the watch."""
         starts = [part.keys.start for part in self._parts]
-        found: dict[WatchPart, list[Event]] = defaultdict(list)
+        grouped: dict[WatchPart, list[Event]] = defaultdict(list)
         for event in events:
             if event.key in watch.keys:
-                found[self._parts[bisect_right(starts, watch.units.placed(event.key)) - 1]].append(event)
-        return found
+                grouped[self._parts[bisect_right(starts, watch.units.placed(event.key)) - 1]].append(event)
+        return grouped
 
     def _add_to_seen(self, response: pb.WatchPrefixResponse, part: WatchPart) -> None:
         span, seen, token = span_of(self._namespace, part.keys), self._session.seen, response.token

@@ -207,9 +207,9 @@ class WatchSubscriptions:
         stream.can_prove |= response.feature_level >= wire.COLUMNS_LEVEL
         point = None
         if response.HasField("point"):
-            found, token = response.point, self._session.token
-            incarnation = found.incarnation or token.incarnation
-            point = WatchPoint(found.group, found.revision, b"", b"", token.cluster_id, incarnation)
+            received, token = response.point, self._session.token
+            incarnation = received.incarnation or token.incarnation
+            point = WatchPoint(received.group, received.revision, b"", b"", token.cluster_id, incarnation)
             if part.point is not None and other_origin(
                 part.point.cluster_id, part.point.incarnation, token.cluster_id, incarnation
             ):

@@ -204,9 +204,9 @@ class Client:
             self._home.check()
         raw = key if type(key) is bytes and 0 < len(key) <= KEY_BYTES_MAX else key_bytes(key)
         if self._near_hit and type(bound_ms) is int and 0 < bound_ms <= BOUND_MS_MAX and level in _BOUNDED:
-            found = self._near_hit(raw, bound_ms)
-            if found is not None:
-                return found
+            cached = self._near_hit(raw, bound_ms)
+            if cached is not None:
+                return cached
         is_named = level is None or (type(level) is Level and level in self._gets)
         if bound_ms is None and not or_linearizable and is_named:
             level = self.level if level is None else level

@@ -84,8 +84,8 @@ class ShardMap:
 
     def hashed_by(self, namespace: str) -> Units | None:
         """Returns the units of a hashed namespace, or None if it is not hashed or does not exist."""
-        found = self._by_namespace.get(namespace)
-        return None if found is None else found[2]
+        layout = self._by_namespace.get(namespace)
+        return None if layout is None else layout[2]
 
     def units_of(self, namespace: str) -> Units:
         """Returns the units of a namespace, or `ORDERED` if it is not hashed or does not exist."""
@@ -93,25 +93,25 @@ class ShardMap:
 
     def locate(self, namespace: str, key: bytes) -> Shard | None:
         """Returns the shard that serves `key`, or None if the namespace does not exist."""
-        found = self._by_namespace.get(namespace)
-        if found is None:
+        layout = self._by_namespace.get(namespace)
+        if layout is None:
             return None
-        starts, row, units = found
+        starts, row, units = layout
         return row[bisect_right(starts, key if units is None else units.placed(key)) - 1]
 
     def at(self, namespace: str, place: bytes) -> Shard | None:
         """Returns the shard that contains a place, or None if the namespace does not exist."""
-        found = self._by_namespace.get(namespace)
-        return None if found is None else found[1][bisect_right(found[0], place) - 1]
+        layout = self._by_namespace.get(namespace)
+        return None if layout is None else layout[1][bisect_right(layout[0], place) - 1]
 
     def overlapping(self, namespace: str, places: KeyRange) -> tuple[Shard, ...]:
         """Returns the shards that overlap a range of places, in order."""
-        found = self._by_namespace.get(namespace)
-        if found is None:
+        layout = self._by_namespace.get(namespace)
+        if layout is None:
             return ()
-        low = max(0, bisect_right(found[0], places.start) - 1)
-        high = bisect_right(found[0], places.end) if places.end else None
-        return tuple(s for s in found[1][low:high] if not s.range.intersect(places).is_empty())
+        low = max(0, bisect_right(layout[0], places.start) - 1)
+        high = bisect_right(layout[0], places.end) if places.end else None
+        return tuple(s for s in layout[1][low:high] if not s.range.intersect(places).is_empty())
 
     def group(self, group: int) -> Shard | None:
         """Returns the shard with this group id, or None if the map has none."""

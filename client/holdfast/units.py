@@ -75,7 +75,10 @@ class Units(NamedTuple):
         if self.may_cut(cut):
             return cut if _cuts(places, cut) else None
         unit = cut[:HASH_BYTES] if self.hashed else self.unit_of(cut)
-        return next((found for found in (unit, prefix_end(unit)) if found and _cuts(places, found)), None)
+        return next(
+            (candidate for candidate in (unit, prefix_end(unit)) if candidate and _cuts(places, candidate)),
+            None,
+        )
 
     def placed(self, key: bytes) -> bytes:
         """Returns a key's place, which in a hashed namespace is the key preceded by its unit's hash."""
@@ -120,10 +123,10 @@ def unit_of(key: bytes, parts: int, separator: bytes) -> bytes:
     """
     at = 0
     for _ in range(parts):
-        found = key.find(separator, at)
-        if found < 0:
+        separator_at = key.find(separator, at)
+        if separator_at < 0:
             return key
-        at = found + len(separator)
+        at = separator_at + len(separator)
     return key[:at] if parts else key
 
 

@@ -85,4 +85,4 @@ async def measure(port: int, devices: int, rate: int, seconds: int) -> list[Seco
     while not idle.empty():
         idle.get_nowait()[1].close()
     totals = [0, *(json.loads(count.result())["queries"] for count in counts)]
-    return [Second(totals[at + 1] - totals[at], found) for at, found in enumerate(latencies)]
+    return [Second(totals[at + 1] - totals[at], latencies_ms) for at, latencies_ms in enumerate(latencies)]

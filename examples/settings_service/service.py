@@ -151,10 +151,10 @@ class StatusHandler(Answering):
         self.statuses = statuses
 
     async def get(self, device: str) -> None:
-        found = await self.statuses.get(int(device))
-        if found is None:
+        status = await self.statuses.get(int(device))
+        if status is None:
             raise web.HTTPError(404)
-        self.write(found)
+        self.write(status)
 
     async def put(self, device: str) -> None:
         try:
@@ -171,10 +171,10 @@ class Handler(Answering):
         self.devices = devices
 
     async def get(self, device: str = "", _: str = "") -> None:
-        found = await self.devices.get(int(device)) if device else {"queries": self.devices.queries}
-        if found is None:
+        body = await self.devices.get(int(device)) if device else {"queries": self.devices.queries}
+        if body is None:
             raise web.HTTPError(404)
-        self.write(found)
+        self.write(body)
 
     async def put(self, device: str = "", name: str = "") -> None:
         if not (name and await self.devices.set(int(device), name, self.decode_argument(self.request.body))):

@@ -43,8 +43,8 @@ _TESTS = {
         edits=(
             Edit(
                 "holdfast_node.shard.reads",
-                "found(pages.get(op.key), now_ms, hide_at)",
-                "found(pages.get(op.key), now_ms, 0)",
+                "get_result(pages.get(op.key), now_ms, hide_at)",
+                "get_result(pages.get(op.key), now_ms, 0)",
             ),
         ),
     ): "test_a_key_that_expires_meanwhile_is_absent_before_its_removal",

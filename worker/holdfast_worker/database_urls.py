@@ -32,12 +32,12 @@ def url_of(text: str) -> sql.URL:
 
 
 def _with_hosts(url: sql.URL, addresses: list[str]) -> sql.URL:
-    found = [match for each in addresses if (match := _HOST.fullmatch(each))]
-    if len(found) < len(addresses):
+    hosts = [match for each in addresses if (match := _HOST.fullmatch(each))]
+    if len(hosts) < len(addresses):
         raise ValueError("its URL must list several hosts as HOST:PORT,HOST:PORT")
-    query = {"host": ",".join(unquote(each[1] or each[2]) for each in found)}
-    if any(each[3] for each in found):
-        query["port"] = ",".join(each[3] or "5432" for each in found)
+    query = {"host": ",".join(unquote(each[1] or each[2]) for each in hosts)}
+    if any(each[3] for each in hosts):
+        query["port"] = ",".join(each[3] or "5432" for each in hosts)
     return url.set(query={"target_session_attrs": "read-write", **query, **url.query})
 
 

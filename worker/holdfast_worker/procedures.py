@@ -71,13 +71,13 @@ class Tracker:
         """Returns the job NAMESPACE/NAME, or the only one called NAME."""
         namespace, _, short = name.rpartition("/")
         known = [each for each in await self.jobs.entries(namespace or None) if kind in {"", each.job.kind}]
-        found = [entry for entry in known if entry.job.name == short]
-        if len(found) > 1:
-            raise RequestError(f"name the job you mean: {', '.join(entry.job.path for entry in found)}")
-        if not found:
+        matches = [entry for entry in known if entry.job.name == short]
+        if len(matches) > 1:
+            raise RequestError(f"name the job you mean: {', '.join(entry.job.path for entry in matches)}")
+        if not matches:
             names = ", ".join(entry.job.path for entry in known[:8]) or "none"
             raise ProcedureError(f"there is no {kind + ' ' if kind else ''}job {name!r}; there are: {names}")
-        return found[0]
+        return matches[0]
 
     async def predecessor(self, job: Job, *, replace: bool) -> Job | None:
         """Returns the job that this one replaces, or None if the name is free.

@@ -145,10 +145,10 @@ class Change:
             raise _invalid(
                 "refuse_after_ms", f"must be at least {REFUSE_AFTER_MS_MIN}, or elections cause errors"
             )
-        found = self._table.get(NAMESPACE, wanted.name) or pb.NamespaceAccess()
-        found.MergeFrom(wanted)
-        self._put(NAMESPACE, wanted.name, found)
-        return {"namespace": found}
+        settings = self._table.get(NAMESPACE, wanted.name) or pb.NamespaceAccess()
+        settings.MergeFrom(wanted)
+        self._put(NAMESPACE, wanted.name, settings)
+        return {"namespace": settings}
 
     def _check_namespace(self, name: str) -> None:
         if name not in self._namespaces:
@@ -340,11 +340,11 @@ class Change:
 
     def _revoke(self, key: str, name: str, earlier_than: pb.IssuedCertificate | None = None) -> pb.Revocation:
         name = name.encode()[:DESCRIPTION_BYTES_MAX].decode(errors="ignore")
-        found = self._table.get(REVOKED, key) or pb.Revocation(
+        revocation = self._table.get(REVOKED, key) or pb.Revocation(
             key=key, name=name, revoked_ms=self._now_ms, earlier_than=earlier_than
         )
-        self._put(REVOKED, key, found)
-        return found
+        self._put(REVOKED, key, revocation)
+        return revocation
 
     # ---- certificates ----
 
@@ -356,11 +356,11 @@ class Change:
         return {"revocation": self._revoke(asked.key, request.name, earlier_than)}
 
     def unrevoke_certificate(self, request: pb.UnrevokeCertificateRequest) -> dict[str, Any]:
-        found = self._table.get(REVOKED, _checked_key(request.key))
-        if found is None:
+        revocation = self._table.get(REVOKED, _checked_key(request.key))
+        if revocation is None:
             raise _invalid("key", f"{request.key} is not revoked; `holdfast certs revoked` shows all")
-        self.rows[REVOKED + found.key] = b""
-        return {"revocation": found}
+        self.rows[REVOKED + revocation.key] = b""
+        return {"revocation": revocation}
 
 
 def revocation_of(request: pb.RevokeCertificateRequest) -> pb.Revocation:
@@ -389,10 +389,10 @@ def _checked_key(key: str) -> str:
 
 def existing(table: AccessTable, kind: str, name: str) -> Any:
     """Returns the decoded row, or raises INVALID if there is no such row."""
-    found, noun = table.get(kind, name), kind[:-1]
-    if found is None:
+    message, noun = table.get(kind, name), kind[:-1]
+    if message is None:
         raise error(Reason.INVALID, f"there is no {noun} {name[:80]!r}; `holdfast {noun} list` shows all")
-    return found
+    return message
 
 
 def listed(token: pb.ApiToken) -> pb.ApiToken:

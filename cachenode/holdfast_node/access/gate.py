@@ -58,8 +58,8 @@ class Claim(NamedTuple):
     def of_authorization(cls, value: str) -> Claim:
         """Parses the value of an `authorization` header."""
         secret = value.strip().rpartition(" ")[2]
-        found = _TOKEN_ID.match(secret)  # no part of any other text may reach the audit log
-        token_id, signed = found[1] if found else "?", SignedToken.parse(secret)
+        id_match = _TOKEN_ID.match(secret)  # no part of any other text may reach the audit log
+        token_id, signed = id_match[1] if id_match else "?", SignedToken.parse(secret)
         if signed is not None and _is_genuine(signed):
             return cls(ANONYMOUS, token_id, hashlib.sha256(signed.public_key).digest(), signed.device)
         return cls(ANONYMOUS, token_id, hashlib.sha256(secret.encode(errors="replace")).digest())
@@ -146,7 +146,7 @@ class Gate:
         if not self.revoked.keys <= before.keys:
             self.revoked_version = table.version
         self.restore: Any = table.get(RESTORE)
-        self._settings = {found.name: found for found in table.each(NAMESPACE)}
+        self._settings = {settings.name: settings for settings in table.each(NAMESPACE)}
         is_recording = any(s.audit_writes or s.keep_authors for s in self._settings.values())
         self.is_active = self.enabled or is_recording or self.restore is not None or bool(self.revoked)
         self._identities: dict[Claim, Identity] = {}
@@ -230,31 +230,31 @@ class Gate:
 
     def identify(self, claim: Claim) -> Identity:
         """Returns the identity behind a claim. While access control is off, everybody may do everything."""
-        found = self._identities.get(claim)
-        if found is None or not found.since <= system.wall() < found.until:
+        identity = self._identities.get(claim)
+        if identity is None or not identity.since <= system.wall() < identity.until:
             if len(self._identities) >= REMEMBERED_MAX:
                 self._identities.clear()
-            found = self._identities[claim] = self._checked(claim)
-        self._next_expiry = min(self._next_expiry, found.until)
-        return found
+            identity = self._identities[claim] = self._checked(claim)
+        self._next_expiry = min(self._next_expiry, identity.until)
+        return identity
 
     def _checked(self, claim: Claim) -> Identity:
-        found = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
+        identity = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
         if key := self.revoked.find(claim.keys.split(",")):
             message = f"the certificate is revoked (key {key}): connect with another one"
-            return found._replace(grants=None, error_message=message, is_shut_out=True)
-        return found if self.enabled else found._replace(grants=EVERYTHING)
+            return identity._replace(grants=None, error_message=message, is_shut_out=True)
+        return identity if self.enabled else identity._replace(grants=EVERYTHING)
 
     def _by_name(self, name: str, device: str) -> Identity:
-        found = self._as_device(name, device) if device else self._as_user(name)
-        grants = found.grants
+        identity = self._as_device(name, device) if device else self._as_user(name)
+        grants = identity.grants
         # A caller with the device permission is the device of that name, but an administrator must never be
         # locked out.
         is_device = grants is not None and grants.is_device and not grants.is_admin
         if is_device and revocation_key(device or name) in self.revoked.keys:
             message = f"device {device or name!r} is revoked: ask an administrator"
-            return found._replace(grants=None, error_message=message)
-        return found
+            return identity._replace(grants=None, error_message=message)
+        return identity
 
     def _as_user(self, name: str) -> Identity:
         if name in (NODE, LOCAL):
@@ -312,8 +312,8 @@ class Gate:
     # ---- namespaces ----
 
     def settings_of(self, namespace: str) -> pb.NamespaceAccess:
-        found: pb.NamespaceAccess = self._settings.get(namespace, _USUAL)
-        return found
+        settings: pb.NamespaceAccess = self._settings.get(namespace, _USUAL)
+        return settings
 
     @property
     def awaits_restore(self) -> bool:
@@ -364,10 +364,10 @@ class Gate:
     def warnings(self) -> list[str]:
         """Returns the warnings that an operator should act on."""
         closed = "the cluster" if self.awaits_restore else self.restore and ", ".join(self.restore.namespaces)
-        found = (
+        messages = (
             self.is_stale
             and f"no contact with the placement leader: permissions stay at version {self.table.version}",
             closed and f"closed until `holdfast backup restore` has finished or is aborted: {closed}",
             self.audit is not None and self.audit.write_error,
         )
-        return [text for text in found if text]
+        return [text for text in messages if text]

@@ -120,7 +120,7 @@ class Trust(NamedTuple):
         return max(fields.valid_until, self.node_cas.get(fields.key, 0), self.client_cas.get(fields.key, 0))
 
     def _ids(self, names: Sequence[str]) -> frozenset[int]:
-        found: set[int] = set()
+        ids: set[int] = set()
         for name in map(str.lower, filter(str.isascii, names)):
             for pattern in map(str.lower, self.node_names):
                 if not fnmatchcase(name, pattern.replace("{node}", "*")):
@@ -128,8 +128,8 @@ class Trust(NamedTuple):
                 if "{node}" not in pattern:
                     return frozenset((ANY_NODE,))
                 numbers = {digits[:size] for digits in _NUMBERS.findall(name) for size in range(1, 6)}
-                found.update(int(n) for n in numbers if fnmatchcase(name, pattern.replace("{node}", n)))
-        return frozenset(found) or _NO_IDS
+                ids.update(int(n) for n in numbers if fnmatchcase(name, pattern.replace("{node}", n)))
+        return frozenset(ids) or _NO_IDS
 
 
 def identify(certificate: Certificate, members: Mapping[int, str], revoked: Revoked) -> Holder:
@@ -150,9 +150,9 @@ def identify(certificate: Certificate, members: Mapping[int, str], revoked: Revo
 def _as_named(name: str) -> Holder:
     if USER_NAME.fullmatch(name):
         return Holder(name)
-    found = f"the common name {name[:80]!r}" if name else "no common name"
+    description = f"the common name {name[:80]!r}" if name else "no common name"
     return Holder(
-        error_message=f"has {found}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -: get one with such a"
+        error_message=f"has {description}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -: get one with such a"
         " common name, or use an API token. A device needs a user with * that covers its name",
         device="" if device_name_error(name) else name,
     )

@@ -122,8 +122,10 @@ class AccessTable(NamedTuple):
 
     def _covering(self, name: str) -> pb.User | None:
         patterns = (name[:length] + ALL for length in range(min(len(name), 63), -1, -1))
-        found = name if USER + name in self.rows else next((p for p in patterns if USER + p in self.rows), "")
-        user: pb.User | None = self.get(USER, found)
+        user_name = (
+            name if USER + name in self.rows else next((p for p in patterns if USER + p in self.rows), "")
+        )
+        user: pb.User | None = self.get(USER, user_name)
         return user
 
     def rights_of(self, user: pb.User) -> list[pb.Right]:

@@ -146,10 +146,10 @@ def _touch(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decision:
 
 
 def _get(_: Op, old: bytes | None, stamp_ms: int, __: int) -> Decision:
-    return found(old, stamp_ms), 0, None
+    return get_result(old, stamp_ms), 0, None
 
 
-def found(record: bytes | None, stamp_ms: int, hide_expired_at: int = 0) -> OpResult:
+def get_result(record: bytes | None, stamp_ms: int, hide_expired_at: int = 0) -> OpResult:
     """Returns the result of a Get for this record."""
     if record is None:
         return _NOT_FOUND
@@ -199,7 +199,7 @@ def write(space: Keyspace, op: Op) -> OpResult:
 
 def _delete_range(space: Keyspace, op: Op) -> OpResult:
     """Deletes up to 1000 keys of a range in one revision, with one event for each key, in key order."""
-    found_keys, following = _selected_keys(space, op)
+    selected, following = _selected_keys(space, op)
     more = bool(following)
     if more and not op.paged:
         return OpResult(
@@ -207,10 +207,10 @@ def _delete_range(space: Keyspace, op: Op) -> OpResult:
             message=f"the range is too large for one delete: more than {limits.DELETE_KEYS_MAX} keys to"
             f" delete, or more than {limits.DELETE_VISITS_MAX} to examine; delete it with paged",
         )
-    expired = [key for key, record in found_keys if space.is_due(record)]
+    expired = [key for key, record in selected if space.is_due(record)]
     if expired:
         space.expire(expired)
-    gone = [item for item in found_keys if not space.is_due(item[1])]
+    gone = [item for item in selected if not space.is_due(item[1])]
     # Only with `among` does the next page need a start: it skips the other keys of the range, which remain.
     next_start = following if op.among is not None else b""
     if not gone:
@@ -332,9 +332,9 @@ def _room_for(
 def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpResult:
     """Serves a Get, GetMany or Scan. Changes nothing."""
     if op.kind == GET:
-        return found(space.pages.get(op.key), now_ms or space.stamp_ms, hide_expired_at)
+        return get_result(space.pages.get(op.key), now_ms or space.stamp_ms, hide_expired_at)
     if op.many is not None:
-        return _found_many(space.pages.get_all(op.many.keys), now_ms or space.stamp_ms, hide_expired_at)
+        return _get_many_result(space.pages.get_all(op.many.keys), now_ms or space.stamp_ms, hide_expired_at)
     assert op.range is not None, "the remaining read is Scan"
     page = scan(
         space, op.range.start, op.range.end, op.limit, limits.SCAN_BYTES_MAX, op.keys_only, hide_expired_at,
@@ -343,7 +343,7 @@ def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpRe
     return OpResult(page=page)
 
 
-def _found_many(records: Iterable[bytes | None], stamp_ms: int, hide_expired_at: int) -> OpResult:
+def _get_many_result(records: Iterable[bytes | None], stamp_ms: int, hide_expired_at: int) -> OpResult:
     """Returns the result of a GetMany. Like a scan page, it ends with the value that reaches the limit."""
     revisions, values, ttls = [], [], []
     room = limits.SCAN_BYTES_MAX
@@ -402,5 +402,5 @@ def _next_among(place: bytes, among: KeyRange, end: bytes) -> bytes:
     It reveals no key outside `among`, because the caller may not read such keys.
     """
     unit, key = place[:HASH_BYTES], place[HASH_BYTES:]
-    found = unit + max(key, among.start) if key < among.start or key in among else prefix_end(unit)
-    return b"" if end and found >= end else found
+    next_start = unit + max(key, among.start) if key < among.start or key in among else prefix_end(unit)
+    return b"" if end and next_start >= end else next_start

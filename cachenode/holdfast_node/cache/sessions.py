@@ -236,12 +236,12 @@ class Sessions:
 
         A run in such a session would drop the expired records.
         """
-        found = []
+        session_ids = []
         for session in self._of_idempotency_keys(records_min):
             _, not_after, _, _ = next(iter(session.applied.values()))
             if not_after + _SWEEP_MS < stamp_ms:
-                found.append(session.session_id)
-        return found
+                session_ids.append(session.session_id)
+        return session_ids
 
     def _of_idempotency_keys(self, records_min: int) -> list[Session]:
         large = [session for session in self.table.values() if len(session.applied) >= records_min]

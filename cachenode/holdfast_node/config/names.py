@@ -19,8 +19,8 @@ _HEADINGS = {**{name: f"[{name}]" for name in TABLES}, **{name: f"[[{name}]]" fo
 def nearest(name: str, known: Iterable[str], similarity: float = 0.5) -> str | None:
     """Returns the most similar known name or None, ignoring case and treating - as _."""
     plain = {_plain(other): other for other in known}
-    found = difflib.get_close_matches(_plain(name), plain, 1, similarity)
-    return plain[found[0]] if found else None
+    matches = difflib.get_close_matches(_plain(name), plain, 1, similarity)
+    return plain[matches[0]] if matches else None
 
 
 def is_table(value: Any) -> bool:
@@ -39,8 +39,8 @@ def unknown_key(where: str, name: str, value: Any, known: Collection[str]) -> Co
     elsewhere = _heading_with(_plain(name)) if _plain(name) not in known else None
     if elsewhere is not None:
         return ConfigError(key, f"no such setting here; {elsewhere}")
-    found = nearest(name, known)
-    return ConfigError(key, f"no such setting{f'; did you mean {found!r}?' if found else ''}")
+    suggestion = nearest(name, known)
+    return ConfigError(key, f"no such setting{f'; did you mean {suggestion!r}?' if suggestion else ''}")
 
 
 def unknown_variable(name: str) -> ConfigError | None:
@@ -48,8 +48,12 @@ def unknown_variable(name: str) -> ConfigError | None:
 
     Other variables are assumed to belong to another program.
     """
-    found = nearest(name, BY_VARIABLE, 0.9)
-    return ConfigError(name, f"no such environment variable; did you mean {found!r}?") if found else None
+    suggestion = nearest(name, BY_VARIABLE, 0.9)
+    return (
+        ConfigError(name, f"no such environment variable; did you mean {suggestion!r}?")
+        if suggestion
+        else None
+    )
 
 
 def _heading_with(name: str) -> str | None:

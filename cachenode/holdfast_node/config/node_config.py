@@ -168,7 +168,9 @@ class Config:
         addresses |= {"seeds": next((seed for seed in self.seeds if not is_loopback(seed)), "")}
         is_plain = self.tls_mode != "require"
         return {
-            key: found for key, found in addresses.items() if is_plain and found and not is_loopback(found)
+            key: address
+            for key, address in addresses.items()
+            if is_plain and address and not is_loopback(address)
         }
 
     @property
@@ -260,14 +262,14 @@ def _values(where: str, prefix: str, given: Mapping[str, Any], errors: ErrorColl
     """Validates the values of one table, and returns the valid ones."""
     fields = settings_of(prefix)
     unknown = [name for name, value in given.items() if name not in fields or is_table(value)]
-    found = {}
+    values = {}
     for name in unknown:
         errors.add(unknown_key(where, name, given[name], fields))
     for name, setting in fields.items():
         if name not in unknown:
             with errors:
-                found[name] = checked(where + name, given.get(name), setting)
-    return found
+                values[name] = checked(where + name, given.get(name), setting)
+    return values
 
 
 def _table(raw: Mapping[str, Any], name: str, errors: ErrorCollector) -> dict[str, Any]:
@@ -302,14 +304,14 @@ def _audit(values: dict[str, Any], data_dir: str) -> AuditConfig:
 
 
 def _namespaces(rows: list[dict[str, Any]], errors: ErrorCollector) -> tuple[NamespaceConfig, ...]:
-    found = []
+    namespaces = []
     rows = rows or [_values("", "namespaces[].", {"name": DEFAULT_NAMESPACE}, errors)]
     for i, row in enumerate(rows):
         if len(row) < _FIELDS["namespaces"]:
             continue
         with errors:
-            found.append(_namespace(f"namespaces[{i}].", row))
-    return tuple(found)
+            namespaces.append(_namespace(f"namespaces[{i}].", row))
+    return tuple(namespaces)
 
 
 def _namespace(where: str, row: dict[str, Any]) -> NamespaceConfig:
@@ -389,11 +391,11 @@ def _check_listed(top: Mapping[str, Any], nodes: list[NodeEntry], errors: ErrorC
         if not 1 <= len(nodes) <= NODES_MAX:
             raise ConfigError("nodes", f"must name 1..{NODES_MAX} nodes, [[nodes]], not {len(nodes)}")
         _check_entries(nodes, errors)
-        found = next((entry for entry in nodes if entry.id == top["node"]), None)
-        if found is None and top["node"]:
+        own_entry = next((entry for entry in nodes if entry.id == top["node"]), None)
+        if own_entry is None and top["node"]:
             ids = ", ".join(str(entry.id) for entry in sorted(nodes, key=lambda entry: entry.id))
             raise ConfigError("node", f"{top['node']} is not in the list of nodes: {ids}")
-        return found
+        return own_entry
     return None
 
 

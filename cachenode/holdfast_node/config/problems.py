@@ -41,10 +41,10 @@ class ErrorCollector:
     """Collects the ConfigErrors raised in `with` blocks, so that the user can fix them all at once."""
 
     def __init__(self) -> None:
-        self._found: list[ConfigError] = []
+        self._errors: list[ConfigError] = []
 
     def __repr__(self) -> str:
-        return f"<Problems {self._found}>"
+        return f"<Problems {self._errors}>"
 
     def __enter__(self) -> Self:
         return self
@@ -59,10 +59,10 @@ class ErrorCollector:
 
     def add(self, error: ConfigError) -> None:
         """Adds an error and the further errors that it carries."""
-        self._found += [error, *error.others]
+        self._errors += [error, *error.others]
 
     def raise_all(self) -> None:
         """Raises one ConfigError that lists all collected errors, if there are any."""
-        if self._found:
-            first, *others = self._found
+        if self._errors:
+            first, *others = self._errors
             raise ConfigError(first.key, first.message, others, first.place)

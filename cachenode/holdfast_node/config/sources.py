@@ -49,8 +49,10 @@ def load(
         if value is None:
             continue
         if key not in BY_VARIABLE.values():
-            found = nearest(key, BY_VARIABLE.values())
-            raise ConfigError(key, f"no such setting{f'; did you mean {found!r}?' if found else ''}")
+            suggestion = nearest(key, BY_VARIABLE.values())
+            raise ConfigError(
+                key, f"no such setting{f'; did you mean {suggestion!r}?' if suggestion else ''}"
+            )
         _put(raw, key, value)
         places[key] = ""
     errors.raise_all()
@@ -120,14 +122,14 @@ def _lines_of_keys(text: str) -> dict[str, int]:
     tables: Counter[str] = Counter()
     where = ""
     for number, line in enumerate(text.split("\n"), 1):
-        if found := _HEADING.match(line):
-            name = found[2]
+        if match := _HEADING.match(line):
+            name = match[2]
             lines.setdefault(name, number)
-            if found[1] == "[[":
+            if match[1] == "[[":
                 name = f"{name}[{tables[name]}]"
-                tables[found[2]] += 1
+                tables[match[2]] += 1
             lines.setdefault(name, number)
             where = f"{name}."
-        elif found := _KEY.match(line):
-            lines.setdefault(where + found[1], number)
+        elif match := _KEY.match(line):
+            lines.setdefault(where + match[1], number)
     return lines

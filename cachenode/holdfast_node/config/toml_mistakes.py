@@ -55,9 +55,9 @@ def _cause_in_file(text: str, reason: str) -> str | None:
     for begin, name in _NOTATIONS:
         if text.lstrip().startswith(begin):
             return f"the file looks like {name}. TOML has lines such as node = 1"
-    if found := _TWICE.match(reason):
+    if match := _TWICE.match(reason):
         return (
-            f"the table {found[1]} occurs twice: write all its keys below one heading"
+            f"the table {match[1]} occurs twice: write all its keys below one heading"
             " (lists have double brackets, such as [[nodes]])"
         )
     return "this key is set twice" if "overwrite" in reason else None

@@ -52,21 +52,21 @@ def checked(key: str, value: Any, setting: Setting) -> Any:
         if setting.default is None:
             raise ConfigError(key, f"is required: {setting.text}")
         return setting.default
-    found = _converted(value, setting)
-    if found in setting.choices:
-        return found
+    converted = _converted(value, setting)
+    if converted in setting.choices:
+        return converted
     words = "".join(f' or "{word}"' for word in setting.choices if setting.kind is int)
-    if type(found) is not setting.kind:
+    if type(converted) is not setting.kind:
         kind = _KIND_NAMES[setting.kind] + _EXAMPLES[setting.unit] + words
         raise ConfigError(key, f"must be {kind}, not {_shown(value)}")
-    if isinstance(found, int) and setting.maximum and not setting.minimum <= found <= setting.maximum:
+    if isinstance(converted, int) and setting.maximum and not setting.minimum <= converted <= setting.maximum:
         limits = f"{setting.minimum}..{setting.maximum} {setting.unit}".rstrip()
         raise ConfigError(key, f"must be {limits}{words}, not {_shown(value)}")
-    if isinstance(found, str):
-        _check_text(key, found)
+    if isinstance(converted, str):
+        _check_text(key, converted)
     if setting.choices and not words:
         raise ConfigError(key, f"must be one of {', '.join(setting.choices)}, not {_shown(value)}")
-    return found
+    return converted
 
 
 def _converted(value: Any, setting: Setting) -> Any:
@@ -91,10 +91,10 @@ def _number(text: str, unit: str) -> int | None:
         return None
     if _INTEGER.match(text):
         return int(text)
-    found = _QUANTITY.match(text)
-    if not unit or found is None or found[2] not in _UNITS[unit]:
+    match = _QUANTITY.match(text)
+    if not unit or match is None or match[2] not in _UNITS[unit]:
         return None
-    number = Fraction(found[1]) * _UNITS[unit][found[2]]
+    number = Fraction(match[1]) * _UNITS[unit][match[2]]
     return int(number) if number.denominator == 1 else None
 
 

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from holdfast_node.cache.encoding.plain import document_write
 from holdfast_node.cache.op import Op
-from holdfast_node.cache.operations import found
+from holdfast_node.cache.operations import get_result
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.store import LARGE_BYTES
 from holdfast_node.feature_levels import ROWS_LEVEL
@@ -139,7 +139,7 @@ class FrameUpdater:
         if isinstance(shard, HoldfastError) or not shard.is_leader or shard.state.policy.mirror.role:
             return None
         now_ms = context.stamp_ms(shard)
-        stored = found(shard.state.pages.get(op.key), now_ms)
+        stored = get_result(shard.state.pages.get(op.key), now_ms)
         if stored.value is None or len(stored.value) > LARGE_BYTES:
             return None
         if not node.computed:

@@ -10,11 +10,11 @@ from holdfast_node.cache.results import Page
 def searched_page(query: bytes, page: Page, now_ms: int, key_offset: int) -> Page:
     """Returns the page with only the matching devices, and their tally. This is a shard's `FilterPage`."""
     search, items = Search(query), page.items
-    found = search.run(items, now_ms, search.limit, key_offset)
+    outcome = search.run(items, now_ms, search.limit, key_offset)
     return Page(
-        tuple([items[at] for at in found.matches]),
-        items[found.examined].key if found.examined < len(items) else page.next,
-        found.tally.SerializeToString(),
-        len(query) + found.work,
+        tuple([items[at] for at in outcome.matches]),
+        items[outcome.examined].key if outcome.examined < len(items) else page.next,
+        outcome.tally.SerializeToString(),
+        len(query) + outcome.work,
         is_count=not search.limit,
     )

@@ -57,15 +57,15 @@ class Signals:
         """
         context, units = self._context, self._context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
-        found = context.routing.locate(namespace, place)
-        if isinstance(found, HoldfastError):
-            if not found.shards:
-                raise found
-            return self._at_another_node(found.shards[0]).open(namespace, key)
-        if found.lag.refusal() is not None:
+        located = context.routing.locate(namespace, place)
+        if isinstance(located, HoldfastError):
+            if not located.shards:
+                raise located
+            return self._at_another_node(located.shards[0]).open(namespace, key)
+        if located.lag.refusal() is not None:
             with contextlib.suppress(HoldfastError):  # there is no better replica
-                return self._at_another_node(found.entry).open(namespace, key)
-        return self._local(found, place)
+                return self._at_another_node(located.entry).open(namespace, key)
+        return self._local(located, place)
 
     def _at_another_node(self, entry: MapEntry) -> _Remote:
         """Returns a stream to a reachable replica of the shard, or raises HoldfastError if there is none."""

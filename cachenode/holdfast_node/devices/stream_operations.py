@@ -96,8 +96,8 @@ class _Reader:
         self._home, self._mirror = service.home(frame.namespace), service.mirror_of(frame.namespace)
         self._count = partial(context.traffic.called, LABELS["get_device"], context.now() - frame.began)
 
-    def response(self, op: Op, call: DeviceCall, found: OpResult, origin: Origin) -> bytes | None:
-        value = found.value or b""
+    def response(self, op: Op, call: DeviceCall, result: OpResult, origin: Origin) -> bytes | None:
+        value = result.value or b""
         if (
             call.namespace not in self._names
             or len(op.key) > DEVICE_BYTES_MAX
@@ -106,9 +106,11 @@ class _Reader:
         ):
             return None
         try:
-            response = views.copied(StoredDocument(call.device, value, found.revision, self._home), call.view)
+            response = views.copied(
+                StoredDocument(call.device, value, result.revision, self._home), call.view
+            )
             if response is None:
-                document = Document(call.device, value, found.revision, origin.stamp_ms, self._home)
+                document = Document(call.device, value, result.revision, origin.stamp_ms, self._home)
                 if document.has_leapt or views.needs_bridge_run(document, call.view):
                     return None
                 response = views.response(document, call.view)

@@ -90,9 +90,9 @@ class Lru:
 
     def step(self) -> bytes | None:
         """Examines one key. If it is the next victim, the policy forgets it and returns it."""
-        if (found := self._keys.pop(_PROBATION)) is None:
+        if (head := self._keys.pop(_PROBATION)) is None:
             return None
-        key, size, rank, number = found
+        key, size, rank, number = head
         if self._rank(number) <= rank:
             return key
         self._keys.push(_PROBATION, key, size, self._rank(number), number)
@@ -139,9 +139,9 @@ class Random(Fifo):
         self.add(key, size)
 
     def step(self) -> bytes | None:
-        if (found := self._keys.pop(_PROBATION)) is None:
+        if (head := self._keys.pop(_PROBATION)) is None:
             return None
-        key, _, self._now, _ = found
+        key, _, self._now, _ = head
         return key
 
 
@@ -192,9 +192,9 @@ class Slru(Lru):
     def step(self) -> bytes | None:
         keys = self._keys
         is_full = keys.sizes[_PROTECTED] > self._PROTECTED_SHARE * sum(keys.sizes)
-        if (found := keys.pop(_PROTECTED if is_full else _PROBATION)) is None:
+        if (head := keys.pop(_PROTECTED if is_full else _PROBATION)) is None:
             return None
-        key, size, rank, number = found
+        key, size, rank, number = head
         if number > rank:
             keys.push(_PROTECTED, key, size, number, number)
         elif is_full:
@@ -292,14 +292,14 @@ class Adaptive(Lru):
             self._capacity, self._has_grown = sum(keys.sizes), False
         queue, oldest = self._next_queue(), keys.first_rank(_PROTECTED)
         # Even if no protected key has to go, the first one must be the oldest: `add` compares with it.
-        found = keys.pop(_PROTECTED, only_changed=queue != _PROTECTED)
-        if found is not None:
+        head = keys.pop(_PROTECTED, only_changed=queue != _PROTECTED)
+        if head is not None:
             queue = _PROTECTED
         elif queue != _PROTECTED and keys.first_rank(_PROTECTED) == oldest:
-            found = keys.pop(queue)
-        if found is None:
+            head = keys.pop(queue)
+        if head is None:
             return None
-        key, size, rank, number = found
+        key, size, rank, number = head
         if number > rank:
             if number & _READ:
                 queue = _PROTECTED

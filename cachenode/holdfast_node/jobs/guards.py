@@ -169,8 +169,10 @@ class JobGuards:
                 raise error(Reason.NO_QUORUM, listed.warning)
             is_ready = any(each.name == space.name for each in listed.namespaces)
             while not is_ready:
-                found = await self._leftovers(space.name, call)
-                is_ready = await self._remove([each for each in found if not _is_of(each.job, space)], call)
+                leftovers = await self._leftovers(space.name, call)
+                is_ready = await self._remove(
+                    [each for each in leftovers if not _is_of(each.job, space)], call
+                )
         return await proceed(request, call)
 
     async def _follow(self, proceed: Handler, request: mirrors_pb2.MirrorsFollowRequest, call: Call) -> Any:

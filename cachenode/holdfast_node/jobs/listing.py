@@ -49,16 +49,16 @@ async def read_jobs(
     if with_remains:
         definitions = {DEFINITIONS.encode() + item.key.split(b"/", 2)[2] for item in items}
         items += [Item(key, b"", 0, 0) for key in sorted(definitions - {item.key for item in items})]
-    found = StoredJobs([], workers_of(items))
+    jobs = StoredJobs([], workers_of(items))
     for entry in entries_in(items):
-        found.entries.append(entry)
-        if len(found.entries) % JOBS_IN_A_TURN == 0:
+        jobs.entries.append(entry)
+        if len(jobs.entries) % JOBS_IN_A_TURN == 0:
             await asyncio.sleep(0)
-    return found
+    return jobs
 
 
 async def _scan(store: Store, prefix: str) -> list[Any]:
-    found: list[Any] = []
+    items: list[Any] = []
     scan: Any = {"range": {"prefix": prefix.encode()}, "limit": PAGE_KEYS}
     while True:
         try:
@@ -67,9 +67,9 @@ async def _scan(store: Store, prefix: str) -> list[Any]:
             if error.reason is not Reason.UNKNOWN_NAMESPACE:
                 raise
             return []
-        found += page.items
+        items += page.items
         if not page.next:
-            return found
+            return items
         scan["from"] = page.next
 
 
@@ -165,20 +165,22 @@ def job_problems(jobs: StoredJobs) -> Iterable[Problem]:
         text = f"worker {one_line(worker.name)} has been silent for {age_text(silent_ms / 1000)}"
         yield Problem("worker-lost", f"{text}: it has died, is frozen, or cannot reach the cluster")
     for entry in jobs.entries:
-        job, found = entry.job, []
+        job, findings = entry.job, []
         if reason := abort_reason(entry):
-            found.append(("rollout-aborted", f"rollout {job.path} has aborted by itself", one_line(reason)))
+            findings.append(
+                ("rollout-aborted", f"rollout {job.path} has aborted by itself", one_line(reason))
+            )
         lag_s = (entry.progress or Progress()).lag_s or 0
         if why := _problem_of(entry, jobs):
             state = "has a problem" if entry.phase == "running" else f"is {entry.phase}"
-            found.append(("job-failing", f"job {job.path} {state}", why))
+            findings.append(("job-failing", f"job {job.path} {state}", why))
         elif lag_s > LAG_S_MAX and job.kind != "mirror":  # the nodes measure a mirror's age themselves
-            found.append(("job-lags", f"job {job.path} is {age_text(lag_s)} behind", ""))
+            findings.append(("job-lags", f"job {job.path} is {age_text(lag_s)} behind", ""))
         if entry.phase == "paused":
-            found.append(("job-paused", f"job {job.path} is paused", ""))
+            findings.append(("job-paused", f"job {job.path} is paused", ""))
         if entry.risks:
-            found.append(
+            findings.append(
                 ("job-unsafe", f"job {job.path} can store wrong rows", one_line(". ".join(entry.risks)))
             )
-        for kind, text, detail in found:
+        for kind, text, detail in findings:
             yield Problem(kind, text, namespace=job.namespace, job=job.name, detail=detail)

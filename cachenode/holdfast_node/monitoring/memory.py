@@ -47,8 +47,8 @@ def nearest_limit(root: Path = Path("/"), setting_bytes: int = 0) -> Use | None:
 
     The candidates are the limits of the machine, the control groups, the process and the configuration.
     """
-    found = _read(_of_setting(root, setting_bytes), _of_process(root), _of_machine(root), _of_groups(root))
-    return max(found, key=lambda use: use.used_bytes / max(use.limit_bytes, 1), default=None)
+    usages = _read(_of_setting(root, setting_bytes), _of_process(root), _of_machine(root), _of_groups(root))
+    return max(usages, key=lambda use: use.used_bytes / max(use.limit_bytes, 1), default=None)
 
 
 def own_limit(
@@ -59,17 +59,17 @@ def own_limit(
     Under the limit of a machine or control group, the process may keep what it has, and shares what is free
     with the host's other `nodes`. Other processes cannot push the limit below `least_bytes`.
     """
-    found = _read(_of_setting(root, setting_bytes))
+    usages = _read(_of_setting(root, setting_bytes))
     for used, limit in _read(_of_process(root)):
         heap_trim.map_large_blocks()  # here, because a limit can be set at any time
         # These limits count the gaps in the heap, of which about half can be used again.
-        found.append(Use(used - (heap_trim.free_bytes() // 2 if 4 * used > 3 * limit else 0), limit))
+        usages.append(Use(used - (heap_trim.free_bytes() // 2 if 4 * used > 3 * limit else 0), limit))
     for own in _read(_resident(root)):
         for used, limit in _read(_of_machine(root), _of_groups(root)):
             share = max(1 / nodes, min(1, own / max(used, 1)))
             most = max(own + int(share * (limit - used)), least_bytes)
-            found.append(Use(own, min(most, limit)))
-    return min(found, key=lambda use: use.limit_bytes - use.used_bytes, default=None)
+            usages.append(Use(own, min(most, limit)))
+    return min(usages, key=lambda use: use.limit_bytes - use.used_bytes, default=None)
 
 
 def shared_limit_bytes(root: Path = Path("/")) -> int | None:
@@ -84,11 +84,11 @@ def resident_bytes(root: Path = Path("/")) -> int:
 
 def _read(*sources: Iterator[T]) -> list[T]:
     """Collects what the sources yield, ignoring sources whose files are missing or malformed."""
-    found: list[T] = []
+    values: list[T] = []
     for source in sources:
         with contextlib.suppress(OSError, ValueError, LookupError):
-            found.extend(source)
-    return found
+            values.extend(source)
+    return values
 
 
 def _resident(root: Path) -> Iterator[int]:

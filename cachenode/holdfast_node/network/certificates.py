@@ -220,11 +220,11 @@ class NodeCertificates:
         fields = _fields_of(chain)
         if fields and chain.is_tls_1_2:
             fields[1:] = self._issuers.complete(digest, tuple(fields[1:]))
-        found = self._loaded.trust.read(chain.decoded, fields)
-        if found is None:
+        certificate = self._loaded.trust.read(chain.decoded, fields)
+        if certificate is None:
             return Certificate((), "", (), float("inf"), frozenset(), _UNREADABLE, _UNREADABLE)
-        if self._in_use.get(digest) != found:
-            self._in_use[digest] = found
+        if self._in_use.get(digest) != certificate:
+            self._in_use[digest] = certificate
         return self._in_use[digest]
 
     def holder(self, certificate: Certificate) -> Holder:
@@ -232,8 +232,8 @@ class NodeCertificates:
         return identify(certificate, self.members, self.revoked)
 
     def objection(self, certificate: Certificate, hello: Hello) -> str:
-        found = self._mismatch(certificate, hello.node, hello.address)
-        return found and f"the certificate of node {hello.node} {found}"
+        mismatch = self._mismatch(certificate, hello.node, hello.address)
+        return mismatch and f"the certificate of node {hello.node} {mismatch}"
 
     def _mismatch(self, certificate: Certificate, node: int, address: str) -> str:
         """Returns why the certificate does not fit the node and address, or "" if it does.
@@ -264,8 +264,8 @@ def _fields_of(chain: Chain) -> list[x509.Fields]:
 
 def _ends(bundle: bytes | None) -> dict[str, float]:
     """Returns the latest expiry for each key in a certificate bundle."""
-    found = sorted((fields.valid_until, fields.key) for _, fields in x509.fields_in(bundle or b""))
-    return {key: until for until, key in found}
+    expiries = sorted((fields.valid_until, fields.key) for _, fields in x509.fields_in(bundle or b""))
+    return {key: until for until, key in expiries}
 
 
 def _end_above(anchor: x509.Fields, pem: Pem) -> float:

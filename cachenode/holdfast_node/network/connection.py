@@ -236,10 +236,12 @@ class Connection(asyncio.BufferedProtocol):
     def _take_certificate(self, chain: Chain) -> None:
         certificates = self._port.certificates
         if certificates is not None and chain.encoded:
-            found = certificates.read(chain)
-            self.credentials = self.credentials._replace(certificate=found, holder=certificates.holder(found))
-            self._valid_until = found.valid_until
-            self._warn_from = warning_time(chain.decoded, found.valid_until)
+            certificate = certificates.read(chain)
+            self.credentials = self.credentials._replace(
+                certificate=certificate, holder=certificates.holder(certificate)
+            )
+            self._valid_until = certificate.valid_until
+            self._warn_from = warning_time(chain.decoded, certificate.valid_until)
             self._report_certificate()
 
     def _report_certificate(self) -> None:

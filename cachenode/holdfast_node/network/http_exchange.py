@@ -110,8 +110,8 @@ class HttpExchange:
         size = sum(map(len, (request.path, request.query, *request.headers, *request.headers.values())))
         if (memory := size + FIELD_BYTES * len(request.headers)) > UNCOUNTED_HEAD_BYTES:
             self._counted_head_bytes = memory
-        if found := self._objection(size):
-            self.refuse(*found)
+        if refusal := self._objection(size):
+            self.refuse(*refusal)
         elif self._fits(_announced_bytes(request)) and self._hold():
             self._awaits_body = not self.takes_stream
             if self.takes_stream or self.is_complete:
@@ -123,8 +123,8 @@ class HttpExchange:
         if head_bytes > head_bytes_max:
             message = f"the head of a request may have {head_bytes_max} bytes, this one has {head_bytes}"
             return 431, error(Reason.INVALID, message)
-        if found := self._site.objection(self.request, self.caller):
-            return found
+        if refusal := self._site.objection(self.request, self.caller):
+            return refusal
         if self._is_shut_out:
             return 401, self.caller.refused_certificate({"act": self.request.path[:200]})
         if calls.open > limits.NODE_CALLS_MAX or (self.gives_stream and calls.streaming > streams_max):

@@ -57,10 +57,10 @@ def bind(
     """
     sockets: list[socket.socket] = []
     try:
-        found = [*_look_up(None if host == "::" else host)]
+        addresses = [*_look_up(None if host == "::" else host)]
         if adds_ipv6 and host == "0.0.0.0":  # noqa: S104 - only if it is configured
-            found += _look_up("::1")
-        left = dict.fromkeys((family, (address[0], port, *address[2:])) for family, *_, address in found)
+            addresses += _look_up("::1")
+        left = dict.fromkeys((family, (address[0], port, *address[2:])) for family, *_, address in addresses)
         while left:
             (family, address), _ = left.popitem()
             try:

@@ -57,9 +57,9 @@ def stored_table(directory: DataDirectory) -> AccessTable | None:
     if data is None:
         return AccessTable() if directory.stored_level < ACCESS_LEVEL else None
     with contextlib.suppress(zlib.error, node_messages.UnreadableMessage):
-        found = node_messages.decode(zlib.decompress(data))  # zlib also verifies a checksum
-        if isinstance(found, AccessUpdate):
-            return AccessTable(found.version, found.rows)
+        message = node_messages.decode(zlib.decompress(data))  # zlib also verifies a checksum
+        if isinstance(message, AccessUpdate):
+            return AccessTable(message.version, message.rows)
     log.warning(
         "access.copy_damaged: this node serves once the placement leader has sent the permissions again"
     )

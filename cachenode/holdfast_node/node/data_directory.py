@@ -382,8 +382,8 @@ class DataDirectory:
                 f"data directory {path} cannot be used: {error.strerror or error}{_remedy(path, error)}"
             ) from None
         try:
-            found = _read(path / NODE)
-            document = found or _make(path, cluster_id, node, shape, init, incarnation, level, founding)
+            existing = _read(path / NODE)
+            document = existing or _make(path, cluster_id, node, shape, init, incarnation, level, founding)
             _check_identity(path, document, cluster_id, node, shape)
             _keep_private(path)
             members = _read_members(path)
@@ -391,7 +391,7 @@ class DataDirectory:
             os.close(lock)
             raise
         directory = cls(path, lock, document, members)
-        directory.is_new = found is None
+        directory.is_new = existing is None
         return directory
 
     def admit(self, node: int, incarnation: int) -> bool:

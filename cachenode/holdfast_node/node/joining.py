@@ -116,10 +116,10 @@ async def settle(
     )
 
 
-def _check_cluster(config: Config, found: str) -> None:
-    if found != config.cluster_id:
+def _check_cluster(config: Config, cluster_id: str) -> None:
+    if cluster_id != config.cluster_id:
         raise JoinRefusedError(
-            f"{config.join} is a node of cluster {found!r}, and the configuration names"
+            f"{config.join} is a node of cluster {cluster_id!r}, and the configuration names"
             f" {config.cluster_id!r}: correct {'`seeds`' if config.seeds else '--join'} or `cluster_id`"
         )
 

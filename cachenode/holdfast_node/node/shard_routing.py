@@ -156,8 +156,8 @@ class Routing(Generic[H]):
         entry = self.map.at(namespace, place)
         if entry is None:
             return self.unknown_namespace(namespace)
-        found = self._serving.get(entry.group)
-        return self._not_here((entry,)) if found is None else found
+        shard = self._serving.get(entry.group)
+        return self._not_here((entry,)) if shard is None else shard
 
     def locate_all(self, namespace: str, places: Iterable[bytes]) -> H | HoldfastError:
         """Returns the local shard that serves all `places`, or an error such as CROSS_SHARD.
@@ -192,8 +192,8 @@ class Routing(Generic[H]):
             keys = op.keys() if op.many is None else op.many.keys
             starts, shards = self.row(namespace)
             at = bisect_right(starts, min(keys))
-            found = shards[at - 1] if at == bisect_right(starts, max(keys)) else None
-            return self.locate_all(namespace, op.keys()) if found is None else found
+            shard = shards[at - 1] if at == bisect_right(starts, max(keys)) else None
+            return self.locate_all(namespace, op.keys()) if shard is None else shard
         if whole:
             return self.locate_range(namespace, op.range)
         return self.locate(namespace, op.range.start)
@@ -236,8 +236,8 @@ class Routing(Generic[H]):
             live = tuple(map(self.live_entry, entries))
             message = f"the keys are in {len(entries)} shards; an operation must stay inside one: {advice}"
             return error(Reason.CROSS_SHARD, message, shards=live)
-        found = self._serving.get(entries[0].group)
-        return self._not_here(entries) if found is None else found
+        shard = self._serving.get(entries[0].group)
+        return self._not_here(entries) if shard is None else shard
 
     def _not_here(self, entries: tuple[MapEntry, ...]) -> HoldfastError:
         if entries[0].group in self._local:

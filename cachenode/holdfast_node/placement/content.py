@@ -154,8 +154,8 @@ class Content:
 
     def hashed_by(self, namespace: str) -> Units | None:
         """Returns the units of a hashed namespace, or None for any other, including the placement group's."""
-        found = self.namespaces.get(namespace)
-        return None if found is None else found.hashed_by
+        space = self.namespaces.get(namespace)
+        return None if space is None else space.hashed_by
 
     # ---- nodes -----------------------------------------------------------------------------------------
 

@@ -502,7 +502,7 @@ class PlacementController:
         """Orders the shards of a namespace to confirm its policy of this epoch. Call it until they have."""
         if self._successor is not None and self._successor.replica.state.epoch >= epoch:
             return self._successor.ask_for_policy(namespace, epoch)  # it gets the reports now
-        now, found = self._clock.monotonic(), Confirmations([], [])
+        now, unconfirmed = self._clock.monotonic(), Confirmations([], [])
         leaders = {
             replica.group: (node, last.report, replica)
             for node, last in self._by_age()
@@ -511,17 +511,19 @@ class PlacementController:
         }
         for group in sorted(row.group for row in self.replica.state.row(namespace)):
             if group not in leaders:
-                found.missing.append(group)
+                unconfirmed.missing.append(group)
                 continue
             node, report, replica = leaders[group]
             if report.program_level < POLICY_ORDERS_LEVEL:
-                (found.unable if report.epoch >= epoch and replica.has_quorum else found.missing).append(
-                    group
-                )
+                (
+                    unconfirmed.unable
+                    if report.epoch >= epoch and replica.has_quorum
+                    else unconfirmed.missing
+                ).append(group)
             elif replica.confirmed_epoch < epoch:
-                found.missing.append(group)
+                unconfirmed.missing.append(group)
                 self._send_order(node, node_messages.PolicyOrder(group, epoch), now)
-        return found
+        return unconfirmed
 
     def map(self) -> ShardMap:
         """Returns the map with the leaders from the latest reports."""

@@ -168,43 +168,43 @@ def namespace_refusal(namespace: Namespace) -> Refusal | None:
 
 def set_namespace(content: Content, c: SetNamespace) -> Result:
     """Changes a namespace's policy."""
-    found = content.namespaces.get(c.name)
-    if found is None:
+    current = content.namespaces.get(c.name)
+    if current is None:
         return unknown_namespace(content, c.name)
     wanted = {name: value for name, value in c._asdict().items() if name != "name" and value is not None}
     limits = wanted.pop("limits", {})
-    if wanted.pop("if_mirror", found.mirror) != found.mirror:
+    if wanted.pop("if_mirror", current.mirror) != current.mirror:
         message = f"another call has just changed the mirror role of namespace {c.name}"
         return Refusal(Reason.CONDITION_FAILED, message, "role")
     consumers = _changed_consumers(
-        found, wanted.pop("set_consumer", None), wanted.pop("drop_consumer", ""), content.epoch + 1
+        current, wanted.pop("set_consumer", None), wanted.pop("drop_consumer", ""), content.epoch + 1
     )
     if isinstance(consumers, Refusal):
         return consumers
-    changed = found._replace(limits=found.limits._replace(**limits), consumers=consumers, **wanted)
-    refusal = namespace_refusal(changed) or _mirror_refusal(found, changed)
+    changed = current._replace(limits=current.limits._replace(**limits), consumers=consumers, **wanted)
+    refusal = namespace_refusal(changed) or _mirror_refusal(current, changed)
     if refusal is not None:
         return refusal
-    if changed == found:
-        return Answer(content.epoch, "no change", changed=False, namespace=found)
+    if changed == current:
+        return Answer(content.epoch, "no change", changed=False, namespace=current)
     content.namespaces[c.name] = changed
     is_eviction_asked = wanted.keys() & {"eviction", "eviction_policy"}
-    changes = [f"eviction: {found.eviction_name} -> {changed.eviction_name}"] if is_eviction_asked else []
+    changes = [f"eviction: {current.eviction_name} -> {changed.eviction_name}"] if is_eviction_asked else []
     changes += [
-        f"{name}: {getattr(found, name)} -> {value}"
+        f"{name}: {getattr(current, name)} -> {value}"
         for name, value in wanted.items()
         if name not in is_eviction_asked
     ]
     changes += [
-        f"limit on {name}: {getattr(found.limits, name) or 'none'} -> {value or 'none'}"
+        f"limit on {name}: {getattr(current.limits, name) or 'none'} -> {value or 'none'}"
         for name, value in limits.items()
     ]
-    if consumers != found.consumers:
+    if consumers != current.consumers:
         changes.append(f"consumers: {', '.join(each.name for each in consumers) or 'none'}")
     return Answer(content.step_epoch(), f"namespace {c.name}: {'; '.join(changes)}", namespace=changed)
 
 
-def _mirror_refusal(found: Namespace, changed: Namespace) -> Refusal | None:
+def _mirror_refusal(current: Namespace, changed: Namespace) -> Refusal | None:
     """Returns a refusal if the change would leave a mirror with consumers.
 
     They could not tell how old the mirror's changes are, or which were only cached.
@@ -213,12 +213,12 @@ def _mirror_refusal(found: Namespace, changed: Namespace) -> Refusal | None:
         return None
     names = ", ".join(each.name for each in changed.consumers)
     why = (
-        f"is a mirror, which has no consumers: use its primary, {found.mirror.peer}"
-        if found.mirror.is_copy
+        f"is a mirror, which has no consumers: use its primary, {current.mirror.peer}"
+        if current.mirror.is_copy
         else f"has the consumers {names}, so it cannot be a mirror. "
-        + drop_advice(found.name, changed.consumers[0].name)
+        + drop_advice(current.name, changed.consumers[0].name)
     )
-    message = f"namespace {found.name} {why}"
+    message = f"namespace {current.name} {why}"
     return Refusal(Reason.CONDITION_FAILED, message, "consumers")
 
 
@@ -257,10 +257,10 @@ def _changed_consumers(
 
 def delete(content: Content, c: DeleteNamespace) -> Result:
     """Deletes a namespace with all its keys."""
-    found = content.namespaces.get(c.name)
-    if found is None:
+    namespace = content.namespaces.get(c.name)
+    if namespace is None:
         return unknown_namespace(content, c.name)
-    return consumers_refusal(found) or _remove(content, c.name)
+    return consumers_refusal(namespace) or _remove(content, c.name)
 
 
 def consumers_refusal(namespace: Namespace) -> Refusal | None:
@@ -272,7 +272,7 @@ def consumers_refusal(namespace: Namespace) -> Refusal | None:
 
 
 def _remove(content: Content, name: str) -> Result:
-    found, rows = content.namespaces[name], content.row(name)
+    namespace, rows = content.namespaces[name], content.row(name)
     plans = [plan.id for plan in content.plans.values() if plan.namespace == name]
     if plans:
         return Refusal(
@@ -287,7 +287,7 @@ def _remove(content: Content, name: str) -> Result:
     return Answer(
         content.step_epoch(),
         f"namespace {name} and its {len(rows)} shard{'s' * (len(rows) != 1)} are deleted",
-        namespace=found,
+        namespace=namespace,
     )
 
 

@@ -73,8 +73,8 @@ def too_old(program_level: int, level: int) -> str:
 
 def _known(content: Content, c: JoinNode) -> Node | Refusal | None:
     """Returns the node with this incarnation or id, None for a new node, or a refusal."""
-    found = next((n for n in content.nodes.values() if n.incarnation == c.incarnation), None)
-    if found is None and c.node:
+    node = next((n for n in content.nodes.values() if n.incarnation == c.incarnation), None)
+    if node is None and c.node:
         claimed = content.nodes.get(c.node)
         if claimed is None:
             return Refusal(
@@ -84,19 +84,19 @@ def _known(content: Content, c: JoinNode) -> Node | Refusal | None:
                 "node",
             )
         # A node from the configuration: its incarnation is unknown until it first joins.
-        found = claimed if not claimed.incarnation and not claimed.expected else None
-    if found is not None and found.gone:
+        node = claimed if not claimed.incarnation and not claimed.expected else None
+    if node is not None and node.gone:
         return Refusal(
             Reason.CONDITION_FAILED,
-            f"node {found.id} was replaced when another node joined at {found.address}. To join as a new"
+            f"node {node.id} was replaced when another node joined at {node.address}. To join as a new"
             " node, start it with a new data directory, and keep the old one",
             "incarnation",
         )
-    if found is not None and c.node not in (0, found.id):
+    if node is not None and c.node not in (0, node.id):
         return Refusal(
-            Reason.INVALID, f"this data directory belongs to node {found.id}, not to node {c.node}", "node"
+            Reason.INVALID, f"this data directory belongs to node {node.id}, not to node {c.node}", "node"
         )
-    return found
+    return node
 
 
 def _came_back(content: Content, c: JoinNode, known: Node, there: Node | None) -> Result:
@@ -269,14 +269,14 @@ def removal_refusal(content: Content, node: int, down: Collection[int] = ()) -> 
 
     `down` lists the nodes that are known to be down.
     """
-    found = content.nodes.get(node)
-    if found is None:
+    member = content.nodes.get(node)
+    if member is None:
         return unknown_node(content, node, "node")
     groups = content.groups_on(node)
     lost = [group for group in groups if _breaks(content, content.shards[group].replicas, node, down)]
     drain = (
         f"wait until they are replaced (`holdfast node show {node}`)"
-        if found.gone or found.draining
+        if member.gone or member.draining
         else f"move them away first: `holdfast node drain {node}`"
     )
     if lost:

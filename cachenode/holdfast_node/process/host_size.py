@@ -53,13 +53,15 @@ def room(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = 
     """
     cores = len(cpus or operating_system.usable_cpus())
     hosts = max(len(config.nodes), len(config.seeds), _HOSTS_MIN) + 1  # allow for a replacement host
-    found = [Room(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
+    capacities = [Room(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
     if (quota := spare_cpu.quota_cores(root)) is not None:
-        found.append(Room(int(quota), f"a CPU quota of {quota:.0%}"))
+        capacities.append(Room(int(quota), f"a CPU quota of {quota:.0%}"))
     if (size := memory.shared_limit_bytes(root)) is not None:
-        found.append(Room(size // (config.memory_limit_bytes or MEMORY_BYTES), f"{size >> 20} MiB of memory"))
-    found.append(Room(NODES_MAX // hosts, f"the limit of {NODES_MAX} nodes in a cluster"))
-    return _least(*found)
+        capacities.append(
+            Room(size // (config.memory_limit_bytes or MEMORY_BYTES), f"{size >> 20} MiB of memory")
+        )
+    capacities.append(Room(NODES_MAX // hosts, f"the limit of {NODES_MAX} nodes in a cluster"))
+    return _least(*capacities)
 
 
 def settle(config: Config, fits: Room, *, shares_certificate: bool) -> Config:

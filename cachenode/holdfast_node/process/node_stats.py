@@ -137,8 +137,10 @@ class NodeStats:
 
     def _openings(self) -> list[str]:
         """Returns warnings about what unauthenticated callers can currently do on this node."""
-        found = [INSECURE if self._is_plain else OPEN] if self._is_insecure else []
-        return [OPEN_METRICS] if self._gate.is_off and not (found or self._config.open_metrics) else found
+        warnings = [INSECURE if self._is_plain else OPEN] if self._is_insecure else []
+        return (
+            [OPEN_METRICS] if self._gate.is_off and not (warnings or self._config.open_metrics) else warnings
+        )
 
     def _log_openings(self) -> None:
         """Logs a warning when access control is disabled, or when a new exposure begins."""
@@ -171,17 +173,17 @@ class NodeStats:
         return [] if self._core.agent.obeys else [OPEN_RECOVERY]
 
     def own_problems(self) -> Mapping[str, str]:
-        found = {"disk-full": self._disk_shortages(), **self._warnings()}
-        found["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
-        found["link-broken"] = self._broken_links()
-        found["node-starved"] = self.starvation.problems()
-        found["node-crashing"] = self._diary.problems()
-        found["connections-high"] = self._connection_warnings()
-        found["client-certificate"] = self._server.expiring_clients.problems(system.wall())
-        found["leftover-data"] = self._leftovers.problems(may_use_disk=not self._driver.disk.is_lagging)
-        found["shard-clock"] = shard_clock_problems(self._core.routing.local_shards())
-        found |= session_table_problems(self._config.node, self._core.routing.local_shards())
-        return {kind: "; ".join(texts) for kind, texts in found.items() if texts}
+        by_kind = {"disk-full": self._disk_shortages(), **self._warnings()}
+        by_kind["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
+        by_kind["link-broken"] = self._broken_links()
+        by_kind["node-starved"] = self.starvation.problems()
+        by_kind["node-crashing"] = self._diary.problems()
+        by_kind["connections-high"] = self._connection_warnings()
+        by_kind["client-certificate"] = self._server.expiring_clients.problems(system.wall())
+        by_kind["leftover-data"] = self._leftovers.problems(may_use_disk=not self._driver.disk.is_lagging)
+        by_kind["shard-clock"] = shard_clock_problems(self._core.routing.local_shards())
+        by_kind |= session_table_problems(self._config.node, self._core.routing.local_shards())
+        return {kind: "; ".join(texts) for kind, texts in by_kind.items() if texts}
 
     def _connection_warnings(self) -> list[str]:
         used, limit = self._server.connection_usage()

@@ -23,14 +23,14 @@ def probe_pages(
     """
 
     def liveness() -> Page:
-        found = health.assess(facts())
-        return health.page(found, found.alive)
+        assessment = health.assess(facts())
+        return health.page(assessment, assessment.alive)
 
     def readiness() -> Page:
         if not is_open():
             return health.starting_pages(lambda: progress.text)["/readyz"]()
-        found = health.assess(facts())
-        return health.page(found, found.ready)
+        assessment = health.assess(facts())
+        return health.page(assessment, assessment.ready)
 
     return {
         "/metrics": lambda: Page(200, METRICS_TYPE, metrics.page()),

@@ -53,8 +53,8 @@ def judge(facts: health.NodeFacts, behind: Collection[int], *, has_progressed: b
 
     `behind` lists the groups that have a majority, but whose local replica has not caught up with it yet.
     """
-    found = health.assess(facts)
-    problems = "; ".join(found.problems)
+    assessment = health.assess(facts)
+    problems = "; ".join(assessment.problems)
     if facts.disk_fault or any(replica.stopped for replica in facts.replicas):
         return Report(Stage.FAILED, problems)
     if behind:
@@ -63,7 +63,7 @@ def judge(facts: health.NodeFacts, behind: Collection[int], *, has_progressed: b
     if leaderless := sum(not replica.has_quorum for replica in facts.replicas):
         text = f"no majority for {leaderless} of {len(facts.replicas)} replicas: waiting for the other hosts"
         return Report(Stage.LIMITED, text)
-    if not found.ready:
+    if not assessment.ready:
         return Report(Stage.LIMITED, f"not serving fully: {problems}")
     return Report(Stage.SERVING, "caught up and serving")
 

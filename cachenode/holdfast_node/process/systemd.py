@@ -98,9 +98,9 @@ class Reporter:
         """
         applied: dict[int, int] = {}
         while not stopping.is_set():
-            found = facts()
+            condition = facts()
             # A replica knows the age of its state once it has applied what a leader had committed.
-            unproven = [each for each in found.replicas if groups[each.group].staleness_ms() is None]
+            unproven = [each for each in condition.replicas if groups[each.group].staleness_ms() is None]
             before, applied = applied, {each.group: groups[each.group].applied_index for each in unproven}
             advancing = {
                 group
@@ -110,7 +110,7 @@ class Reporter:
             # On a slow link, a replica gets its data before it hears that its leader has a majority.
             behind = advancing | {each.group for each in unproven if each.has_quorum}
             if is_open():
-                report = judge(found, behind, has_progressed=bool(advancing))
+                report = judge(condition, behind, has_progressed=bool(advancing))
             else:
                 report = Report(Stage.STARTING, "applying its log", bool(advancing))
             self.report(report.stage, report.text, has_progressed=report.has_progressed)

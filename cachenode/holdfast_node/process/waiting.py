@@ -132,7 +132,7 @@ class _Waiting:
         self.now: Callable[[], float] = system.monotonic
         self.stages = Stages()
         self._config = config
-        self._may_found = is_empty and config.advertise in config.seeds
+        self._may_bootstrap = is_empty and config.advertise in config.seeds
         # A certificate is required even if clients will not need one later, because there are no tokens yet.
         settings = config.tls and replace(config.tls, require_client_cert=True)
         self._port_config = replace(config, tls=settings, direct=False, shared_port=0, device_port=0)
@@ -196,15 +196,15 @@ class _Waiting:
         silences = dict(zip(others, await asyncio.gather(*map(self._why_silent, others)), strict=True))
         members = [seed for seed, why in silences.items() if not why]
         if not members:
-            if self._may_found:
+            if self._may_bootstrap:
                 self._open_port(self._founding)
-            found = "; ".join(f"{seed}: {why}" for seed, why in silences.items()) or "it is the only one"
-            advice = _ADVICE if self._may_found else ""
+            details = "; ".join(f"{seed}: {why}" for seed, why in silences.items()) or "it is the only one"
+            advice = _ADVICE if self._may_bootstrap else ""
             if config.advertise not in config.seeds and not config.join:
                 advice = (
                     f". To bootstrap one, `seeds` must name this node as it advertises: {config.advertise}"
                 )
-            self._report(f"no seed serves the cluster ({found}){advice}")
+            self._report(f"no seed serves the cluster ({details}){advice}")
             return None
         await self._close_port()  # clients would otherwise prefer it to the members
         refusals = []
@@ -325,7 +325,7 @@ class _Waiting:
         """
         question = pb.InitClusterRequest(dry_run=True, restore=restore)
         try:
-            found = await self._channels.ask(seed, question, ANSWER_S, metadata=())
+            response = await self._channels.ask(seed, question, ANSWER_S, metadata=())
         except HoldfastError as exc:
             if exc.reason in SILENCE:
                 why = await self._channels.diagnose(seed) or exc.message
@@ -334,12 +334,16 @@ class _Waiting:
                 raise
             raise error(Reason.CONDITION_FAILED, f"{seed} is not empty: {exc.message}") from None
         own = self._own
-        if (found.cluster_id, list(found.seeds), found.address) != (own.cluster_id, list(own.seeds), seed):
+        if (response.cluster_id, list(response.seeds), response.address) != (
+            own.cluster_id,
+            list(own.seeds),
+            seed,
+        ):
             raise error(
                 Reason.INVALID,
-                f"{seed} advertises {found.address} in cluster {found.cluster_id!r} with the seeds"
-                f" {','.join(found.seeds)}, but this node expects it in {own.cluster_id!r} with"
+                f"{seed} advertises {response.address} in cluster {response.cluster_id!r} with the seeds"
+                f" {','.join(response.seeds)}, but this node expects it in {own.cluster_id!r} with"
                 f" {','.join(own.seeds)}: install each host's own file, with `node install --replace`",
             )
-        if seed == own.address and found.incarnation != own.incarnation:
+        if seed == own.address and response.incarnation != own.incarnation:
             raise error(Reason.INVALID, f"two processes advertise {seed}: give each host its own file")

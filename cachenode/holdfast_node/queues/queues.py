@@ -198,11 +198,13 @@ class Queues:
                     await self._check_confirmed(request.name, Consumer.of(each), call)
         response = await set_namespace(request, call)
         if request.HasField("set_consumer"):
-            found = [each for each in response.namespace.consumers if each.name == request.set_consumer.name]
-            if not found:  # a leader with an older program ignores the field
+            matching = [
+                each for each in response.namespace.consumers if each.name == request.set_consumer.name
+            ]
+            if not matching:  # a leader with an older program ignores the field
                 raise _too_early(self._context.feature_level)
             if not request.dry_run:
-                await self._reach_all_shards(request.name, Consumer.of(found[0]), call)
+                await self._reach_all_shards(request.name, Consumer.of(matching[0]), call)
         return response
 
     async def _check_confirmed(self, namespace: str, consumer: Consumer, call: Call) -> None:

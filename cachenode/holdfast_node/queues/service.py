@@ -209,7 +209,7 @@ class ChangesService:
             raise messages.invalid(
                 "refusals", f"may have {limits.PAGE_CHANGES_MAX} keys, but has {len(refusals)}"
             )
-        found, sums = {}, set(receipt.key_sums)
+        by_place, sums = {}, set(receipt.key_sums)
         span = KeyRange(receipt.confirm.places.start, receipt.confirm.places.end)
         for at, each in enumerate(refusals):
             field = f"refusals[{at}].key"
@@ -221,8 +221,8 @@ class ChangesService:
             if not each.reason:
                 raise messages.invalid(f"refusals[{at}].reason", "is required")
             reason = each.reason.encode()[: limits.REFUSAL_REASON_BYTES_MAX].decode(errors="ignore")
-            found[place] = cache_pb2.RefusedKey(key=key, reason=reason)
-        return found
+            by_place[place] = cache_pb2.RefusedKey(key=key, reason=reason)
+        return by_place
 
     async def _wait(self, request: pb.ChangesWaitRequest, call: Call) -> pb.ChangesWaitResponse:
         namespace = await self._enter(request)

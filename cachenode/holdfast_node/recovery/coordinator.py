@@ -89,9 +89,9 @@ class Coordinator:
         answers, asked = {me: self._survivor.survey()}, {me}
         addresses = _named_nodes(answers) | self._core.addresses.peers_of(me)
         while unasked := sorted(addresses.keys() - asked):
-            found = await gather_all(self._first_answer(node, addresses[node]) for node in unasked)
+            surveys = await gather_all(self._first_answer(node, addresses[node]) for node in unasked)
             answers |= {
-                node: survey for node, survey in zip(unasked, found, strict=True) if survey is not None
+                node: survey for node, survey in zip(unasked, surveys, strict=True) if survey is not None
             }
             asked.update(unasked)
             addresses = _named_nodes(answers) | addresses
@@ -202,8 +202,8 @@ class Coordinator:
         self, step: Step, nodes: Iterable[int], addresses: Mapping[int, str], running: Container[int] = ()
     ) -> Surveyed:
         asked_ms, numbers = self._wall_ms(), list(nodes)
-        found = await gather_all(self._take(node, addresses, step) for node in numbers)
-        return Surveyed(decide(dict(zip(numbers, found, strict=True)), running), asked_ms, addresses)
+        surveys = await gather_all(self._take(node, addresses, step) for node in numbers)
+        return Surveyed(decide(dict(zip(numbers, surveys, strict=True)), running), asked_ms, addresses)
 
     async def _take(self, node: int, addresses: Mapping[int, str], step: Step) -> pb.RecoverySurvey:
         if node == self._core.node:

@@ -74,15 +74,15 @@ def salvage(path: Path, aside: Path, *, dry_run: bool) -> list[SalvagedReplica]:
             path, cluster_id=known.cluster_id, node=known.node, shape=shape, init=False
         ) as directory,
     ):
-        found = _Salvage(directory)
-        if not found.is_needed():
+        salvaged = _Salvage(directory)
+        if not salvaged.is_needed():
             raise DirectoryRefusedError(
                 f"the WAL and the snapshots in {path} are not damaged, so there is nothing to salvage: start"
                 " the node. If it was salvaged before, continue with `holdfast recover plan`"
             )
         if not dry_run:
-            found.store(aside)
-        return found.replicas()
+            salvaged.store(aside)
+        return salvaged.replicas()
 
 
 class _Salvage:
@@ -145,13 +145,13 @@ class _Salvage:
 
     def replicas(self) -> list[SalvagedReplica]:
         """Returns every replica that the WAL still knows or that has a snapshot."""
-        found = []
+        salvaged = []
         for group in self._groups:
             state, note = self._logs[group].state, self._notes.get(group)
             namespace = node_messages.decode_descriptor(self._created(group).about).namespace
             last_index = state.last if state.is_replica else None
-            found.append(SalvagedReplica(group, namespace, last_index, note.index if note else 0))
-        return found
+            salvaged.append(SalvagedReplica(group, namespace, last_index, note.index if note else 0))
+        return salvaged
 
     def store(self, aside: Path) -> None:
         """Writes the salvaged state to the directory. Raises DirectoryRefusedError or OSError."""
@@ -216,10 +216,10 @@ class _Salvage:
 
 def _saved_metadata(directory: DataDirectory) -> ClusterMetadata | None:
     try:
-        found = node_messages.decode(DataDirectory.peek_metadata(directory.path) or b"")
+        message = node_messages.decode(DataDirectory.peek_metadata(directory.path) or b"")
     except node_messages.UnreadableMessage:
         return None
-    return found if isinstance(found, ClusterMetadata) else None
+    return message if isinstance(message, ClusterMetadata) else None
 
 
 def _creation_record(entry: MapEntry, snapshot: SnapshotInfo) -> Created:

@@ -172,7 +172,7 @@ class Survivor:
     def survey(self) -> pb.RecoverySurvey:
         """Describes everything that this node knows and holds."""
         core, gate, now = self._core, self._gate, self._driver.clock.monotonic()
-        found = pb.RecoverySurvey(
+        response = pb.RecoverySurvey(
             cluster_id=self._directory.identity.cluster_id,
             cluster_incarnation=self._directory.cluster_incarnation,
             node=write(PlacementNode, self._itself),
@@ -186,10 +186,10 @@ class Survivor:
             free_bytes=shutil.disk_usage(self._directory.path).free,
         )
         for closed in self._closed.values():
-            found.replicas.append(closed.facts)
+            response.replicas.append(closed.facts)
             if closed.facts.HasField("age_ms"):
-                found.replicas[-1].age_ms += int(1000 * (now - closed.at)) + 1
-        return found
+                response.replicas[-1].age_ms += int(1000 * (now - closed.at)) + 1
+        return response
 
     # ---- steps -----------------------------------------------------------------------------------------
 

@@ -396,18 +396,18 @@ def _put_last(reply: Reply) -> bool:
 
 def _next_results(reply: Reply, outcome: Outcomes, room: int, within: bool, alone: bool) -> Outcomes:
     """Selects the results of writes for the next response. Results with values may have to wait."""
-    found: list[OpResult | HoldfastError] = []
+    selected: list[OpResult | HoldfastError] = []
     for op, result in zip(reply.ops[reply.at :], outcome[reply.at :], strict=True):
         size = 0 if isinstance(result, HoldfastError) else value_bytes(result)
         # The values that a transaction has read may fill a message, so it gets one of its own.
-        must_be_alone = size > limits.VALUE_BYTES_MAX and (found or not alone)
+        must_be_alone = size > limits.VALUE_BYTES_MAX and (selected or not alone)
         if must_be_alone or (within and size > room):
             break
-        found.append(result if isinstance(result, HoldfastError) else _client_result(op, result, size))
+        selected.append(result if isinstance(result, HoldfastError) else _client_result(op, result, size))
         room -= size
         if room <= 0:
             break
-    return found
+    return selected
 
 
 def _client_result(op: Op, result: OpResult, size_bytes: int) -> OpResult | HoldfastError:

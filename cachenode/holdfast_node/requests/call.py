@@ -87,8 +87,8 @@ class Metadata(Struct, frozen=True):
         cls, headers: Mapping[str, str], arrived: float, may_be_old: Callable[[], bool]
     ) -> Metadata | None:
         """Extracts the two headers, or returns None if neither was sent."""
-        found = headers.get(IDEMPOTENCY_KEY), headers.get(NAMESPACE_KEY)
-        return None if found == (None, None) else cls(*found, arrived, may_be_old)
+        values = headers.get(IDEMPOTENCY_KEY), headers.get(NAMESPACE_KEY)
+        return None if values == (None, None) else cls(*values, arrived, may_be_old)
 
 
 class Call:

@@ -232,8 +232,8 @@ class Caller:
         claim = self.claim
         if claim is _NOBODY:
             return ANONYMOUS
-        found = self._gate.identify(claim)
-        name = f"{claim.name}/{quote(found.device, safe='')}" if found.device else found.name
+        identity = self._gate.identify(claim)
+        name = f"{claim.name}/{quote(identity.device, safe='')}" if identity.device else identity.name
         return ANONYMOUS if name == ANONYMOUS else f"{name}:{claim.token_id}{_CLEARED * self._is_cleared}"
 
     @cached_property
@@ -257,23 +257,23 @@ class Caller:
 
         `act` names the requested action for the audit log.
         """
-        found = self._gate.identify(self.claim)
-        if found.grants is None:
-            if found.is_shut_out:
+        identity = self._gate.identify(self.claim)
+        if identity.grants is None:
+            if identity.is_shut_out:
                 if self._credentials.holder.is_shut_out:
                     raise self.refused_certificate({"act": act})
                 # Its connection is about to be closed. The next one may have a renewed certificate.
-                raise error(Reason.STOPPED, found.error_message)
+                raise error(Reason.STOPPED, identity.error_message)
             is_by_certificate = not (self.claim.token_id or self.is_node)
-            if is_by_certificate and found.name == ANONYMOUS and self._credentials.holder.error_message:
+            if is_by_certificate and identity.name == ANONYMOUS and self._credentials.holder.error_message:
                 raise self.refused_certificate({"act": act})
             if self._gate.awaits_restore and self._gate.restore.founder_only:
                 # The restore may still bring the caller's user.
                 raise self._refused(Reason.STOPPED, _BEFORE_RESTORE, {"act": act})
-            raise self._refused(Reason.UNAUTHENTICATED, found.error_message, {"act": act})
-        if found.name == JOINING and self._gate.enabled and act not in _BEFORE_JOINING:
+            raise self._refused(Reason.UNAUTHENTICATED, identity.error_message, {"act": act})
+        if identity.name == JOINING and self._gate.enabled and act not in _BEFORE_JOINING:
             raise self.refused_certificate({"act": act})
-        return found.grants
+        return identity.grants
 
     def denied(self, what: str, fields: dict[str, Any]) -> HoldfastError:
         """Records in the audit log that a known caller was denied, and returns the error."""

@@ -104,7 +104,7 @@ class Gateway:
         """
         future: asyncio.Future[Answered | HoldfastError] = self._loop.create_future()
         request = self.submit(
-            asked, call, lambda found: None if future.done() else future.set_result(found), key
+            asked, call, lambda result: None if future.done() else future.set_result(result), key
         )
         try:
             outcome = await future

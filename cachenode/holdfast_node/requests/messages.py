@@ -97,17 +97,17 @@ def _with_state_of_key(message: str, revision: int) -> str:
 def token_of(data: bytes, cluster_id: str, incarnation: int = 0) -> Token:
     """Decodes and validates a client's session token. Raises BAD_TOKEN if it cannot be used."""
     try:
-        found = parse(types.Token, data)
+        message = parse(types.Token, data)
     except TooManyFieldsError:
         raise _bad_token(f"it may have {limits.TOKEN_ENTRIES_MAX} entries") from None
     except WireError:
         raise _bad_token("the bytes are not a holdfast.v1.Token") from None
-    if other := other_origin(found.cluster_id, found.incarnation, cluster_id, incarnation):
+    if other := other_origin(message.cluster_id, message.incarnation, cluster_id, incarnation):
         raise _bad_token(f"it was made by {other}")
-    if len(found.entries) > limits.TOKEN_ENTRIES_MAX:
-        raise _bad_token(f"it has {len(found.entries)} entries, at most {limits.TOKEN_ENTRIES_MAX}")
+    if len(message.entries) > limits.TOKEN_ENTRIES_MAX:
+        raise _bad_token(f"it has {len(message.entries)} entries, at most {limits.TOKEN_ENTRIES_MAX}")
     try:
-        return Token(cluster_id, [TokenEntry(e.start, e.end, e.group, e.index) for e in found.entries])
+        return Token(cluster_id, [TokenEntry(e.start, e.end, e.group, e.index) for e in message.entries])
     except BadTokenError as exc:
         raise _bad_token(str(exc)) from None
 
@@ -159,16 +159,16 @@ def say_places(operation: pb.Operation, units: Units | None) -> None:
 
 def sequences_of(operations: Iterable[bytes]) -> list[int]:
     """Returns the sequence numbers of operations that are refused undecoded, with 0 if one is unreadable."""
-    found = []
+    sequences = []
     for data in operations:
         try:
-            found.append(parse(pb.Operation, data).sequence)
+            sequences.append(parse(pb.Operation, data).sequence)
         except TooManyFieldsError:  # encoders write the sequence first; a valid one has at most 9 bytes
             is_first = data[0] == _SEQUENCE_TAG and min(data[1:10]) < 128
-            found.append(varint_at(data, 1)[0] if is_first else 0)
+            sequences.append(varint_at(data, 1)[0] if is_first else 0)
         except WireError:
-            found.append(0)
-    return found
+            sequences.append(0)
+    return sequences
 
 
 # ---- results ----------------------------------------------------------------------

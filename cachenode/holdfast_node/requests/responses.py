@@ -144,9 +144,9 @@ def _empty_token(cluster_id: str, incarnation: int) -> bytes:
     return types.Token(cluster_id=cluster_id, incarnation=incarnation).SerializeToString()
 
 
-def get_response(header: bytes, key: bytes, found: OpResult | pb.Result) -> bytes:
+def get_response(header: bytes, key: bytes, outcome: OpResult | pb.Result) -> bytes:
     """Encodes a GetResponse."""
-    revision, value, ttl_ms = found.revision, found.value or b"", found.ttl_ms
+    revision, value, ttl_ms = outcome.revision, outcome.value or b"", outcome.ttl_ms
     if not revision:
         return header
     # KeyValue.key, value, revision and ttl_ms
@@ -155,4 +155,4 @@ def get_response(header: bytes, key: bytes, found: OpResult | pb.Result) -> byte
     )
     if ttl_ms:
         item += b"\x20" + varint(ttl_ms)
-    return b"".join((header, b"\x10\x01\x1a", varint(len(item)), item))  # `found` and `item`
+    return b"".join((header, b"\x10\x01\x1a", varint(len(item)), item))  # `outcome` and `item`

@@ -81,9 +81,9 @@ class Unsent:
     def release(self, holder: Hashable) -> None:
         """Releases a response that has been sent or abandoned. Idempotent."""
         self.stalled_bytes -= self._stalled.pop(holder, 0)
-        found = self._held.pop(holder, None)
-        if found is not None:
-            self.bytes -= found[0]
+        held = self._held.pop(holder, None)
+        if held is not None:
+            self.bytes -= held[0]
             self._grant()
 
     def queue(self, wake: Callable[[], None]) -> Ticket:

@@ -123,14 +123,14 @@ class Change:
 
         An undo needs them because a delta carries no deletions.
         """
-        reported, found = document.values("reported"), {}
+        reported, fallbacks = document.values("reported"), {}
         for path, _, predecessor, _ in fields:
             if predecessor is not None:
                 if marks.has_fallback(document, path, predecessor):
-                    found[path] = predecessor
+                    fallbacks[path] = predecessor
             elif (value := patches.at(reported, path)) is not None and not self._is_reported(reported, path):
-                found[path] = value
-        return _trusted(document, found)
+                fallbacks[path] = value
+        return _trusted(document, fallbacks)
 
     # ---- taking back ----
 
@@ -213,14 +213,14 @@ class Change:
 
         `desired` holds the desired values without the rollout.
         """
-        fallbacks, found = marks.fallbacks_of(mark), {}
+        fallbacks, by_path = marks.fallbacks_of(mark), {}
         for field in marks.fields_of(mark):
             path = field.path if field.predecessor is None else field.path[: field.depth]
             value = patches.at(desired, path)
             is_same = path == field.path and patches.is_identical(value, self.values.get(path))
             if field.path in held and not is_same and not (mark.unchanged and value is None):
-                found[path] = Restored(path, value, value is not None and path in fallbacks)
-        return [*found.values()]
+                by_path[path] = Restored(path, value, value is not None and path in fallbacks)
+        return [*by_path.values()]
 
     def _is_reported(self, reported: Json, path: Path) -> bool:
         """Returns whether the device reports the rollout's value for a path.

@@ -64,8 +64,8 @@ async def documents(
     if plan.devices:
         for first in range(int.from_bytes(start), len(plan.devices), size):
             names = plan.devices[first : first + size]
-            for index, found in enumerate(await gather_all(_listed(store, name) for name in names), first):
-                yield index.to_bytes(INDEX_BYTES), found
+            for index, listed in enumerate(await gather_all(_listed(store, name) for name in names), first):
+                yield index.to_bytes(INDEX_BYTES), listed
         return
     while True:
         scan: Any = {"range": {"prefix": plan.selection.prefix.encode()}, "limit": size, "from": start}
@@ -132,12 +132,12 @@ class Fleet:
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
             return await self._judge(document, mark)
         if not change.selects(document):  # it may have left a standing rollout
-            found = await self._judge(document, mark) if mark is not None and mark.restored else None
-            return found if found and found.outcome in (Outcome.REVERTING, Outcome.KEPT) else None
+            judgment = await self._judge(document, mark) if mark is not None and mark.restored else None
+            return judgment if judgment and judgment.outcome in (Outcome.REVERTING, Outcome.KEPT) else None
         if self._is_active and (must_prove or change.may_refuse(document)):
-            found = await self.prospect(document)
-            if must_prove or found.outcome is Outcome.OVERRIDDEN:
-                return found
+            judgment = await self.prospect(document)
+            if must_prove or judgment.outcome is Outcome.OVERRIDDEN:
+                return judgment
         return Judgment(Outcome.WAITING)
 
     async def prospect(self, document: Document) -> Judgment:
@@ -158,8 +158,8 @@ class Fleet:
         mark = marks.find(document, self.change.id)
         if (mark is not None and not mark.withdrawn) or rank_of(document, self.began_ms) > rank_max:
             return None
-        found = await self.judgment(document, must_prove=rank_max <= RANK_MAX)
-        return found if found and found.outcome is Outcome.WAITING else None
+        judgment = await self.judgment(document, must_prove=rank_max <= RANK_MAX)
+        return judgment if judgment and judgment.outcome is Outcome.WAITING else None
 
     async def draft(self, document: Document) -> Draft:
         """Returns what the change would do to a document.
@@ -192,8 +192,8 @@ class Fleet:
         for document in written:
             if document is None:
                 response.given += 1  # an earlier attempt may have written it before it was deleted
-            elif found := await self.judgment(document):
-                response.counts[found.outcome] += 1
+            elif judgment := await self.judgment(document):
+                response.counts[judgment.outcome] += 1
                 mark = marks.find(document, self.change.id)
                 response.given += bool(mark and mark.step == step.number and not mark.withdrawn)
         return response

@@ -34,8 +34,8 @@ async def belongs(record: Record, store: Store, home: int) -> bool:
     job, mark = record.job, mark_id(record.job.id)
     if job.home is None and (home in FIRST_HOMES or not job.settings["total"]):
         return True  # without a device at its start, nothing could prove it
-    async with aclosing(documents(store, record.plan)) as found:
-        async for _, document in found:
+    async with aclosing(documents(store, record.plan)) as scan:
+        async for _, document in scan:
             if document is None:
                 continue
             is_older = job.home is None and document.record.created_ms <= job.created_ms

@@ -55,9 +55,9 @@ class Methods:
         return Fleet(self._store, self._records, record, await self._store.schema())
 
     async def _shown(self, record: Record) -> pb.Rollout:
-        found = record.message()
-        found.problem = await self._records.problem(record)
-        return found
+        rollout = record.message()
+        rollout.problem = await self._records.problem(record)
+        return rollout
 
     async def start(self, request: pb.RolloutsStartRequest) -> pb.RolloutsStartResponse:
         _check_start(request)
@@ -96,16 +96,16 @@ class Methods:
 
         Raises INVALID if the name belongs to another job.
         """
-        found = await self._records.find(request.name)
+        record = await self._records.find(request.name)
         path = f"{request.namespace}/{request.name}"
-        if found is None:
+        if record is None:
             raise invalid("name", f"job {path} already exists, and is not a rollout: choose another name")
-        if found.plan == request.plan and not request.dry_run:
-            has_id = found.job.settings.get("request_id") == request.request_id
-            if has_id and (request.request_id or found.is_active):
-                return await self._shown(found)
+        if record.plan == request.plan and not request.dry_run:
+            has_id = record.job.settings.get("request_id") == request.request_id
+            if has_id and (request.request_id or record.is_active):
+                return await self._shown(record)
         advice = f"choose another name, or give up its undo with `holdfast job delete {path}`"
-        raise invalid("name", f"job {path} already exists, and is {found.state}: {advice}")
+        raise invalid("name", f"job {path} already exists, and is {record.state}: {advice}")
 
     async def get(self, request: pb.RolloutsGetRequest) -> pb.RolloutsGetResponse:
         return pb.RolloutsGetResponse(rollout=await self._shown(await self._records.get(request.name)))
@@ -136,8 +136,8 @@ class Methods:
             else fleet.judgment
         )
         wanted, counts, examined = set(request.outcomes), Counter[str](), 0
-        async with aclosing(documents(store, record.plan, request.page)) as found:
-            async for place, document in found:
+        async with aclosing(documents(store, record.plan, request.page)) as scan:
+            async for place, document in scan:
                 judged = await look(document) if document else None
                 verdict = verdict_of(judged.outcome, record.state, is_bad=judged.is_bad) if judged else ""
                 is_listed = judged and (judged.outcome in wanted or verdict in wanted)

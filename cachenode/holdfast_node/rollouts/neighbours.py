@@ -40,8 +40,8 @@ class Neighbours:
         return self._by_mark.setdefault(mark.id, None)
 
     async def is_active(self, mark: Mark) -> bool:
-        found = await self._find(mark)
-        return found is not None and found.is_active
+        neighbour = await self._find(mark)
+        return neighbour is not None and neighbour.is_active
 
     async def older_groups(self) -> list[Change]:
         """Returns the active standing rollouts that were started before this one."""
@@ -57,7 +57,7 @@ class Neighbours:
         `own` is this rollout's mark. The oldest rollout comes first, and a rollout whose job was deleted has
         None as its change.
         """
-        found: list[tuple[Mark, Change | None]] = []
+        ended: list[tuple[Mark, Change | None]] = []
         given = marks.paths_of(own) if own is not None else []
         for mark in document.record.marks[:]:
             if not mark.standing or mark.withdrawn or await self.is_active(mark) or mark == own:
@@ -65,9 +65,9 @@ class Neighbours:
             is_covered = any(marks.overlap(at, path) for at in marks.paths_of(mark) for path in given)
             if (other := await self._find(mark)) is None:
                 if is_covered:
-                    found.append((mark, None))
+                    ended.append((mark, None))
             elif other.change.plan.selection == self._own.plan.selection or (
                 is_covered and not other.change.selects(document)
             ):
-                found.append((mark, other.change))
-        return found
+                ended.append((mark, other.change))
+        return ended

@@ -113,16 +113,16 @@ class Record:
 
     def message(self) -> pb.Rollout:
         settings, saved = self.job.settings, self.saved
-        found = pb.Rollout(
+        rollout = pb.Rollout(
             namespace=self.job.namespace, name=self.job.name, plan=self.plan, state=self.state,
             reason=saved.get("reason", ""), total=settings["total"], stage=saved.get("stage", 1),
             limit=saved.get("limit", settings["canary"]), counts=saved.get("counts", settings["counts"]),
             created_ms=self.job.created_ms,
         )  # fmt: skip
-        found.plan.ClearField("devices")
-        found.verdicts.update(verdicts_of(found.counts, found.state, saved.get("kept_bad", 0)))
-        found.waits_for = awaited(found)
-        return found
+        rollout.plan.ClearField("devices")
+        rollout.verdicts.update(verdicts_of(rollout.counts, rollout.state, saved.get("kept_bad", 0)))
+        rollout.waits_for = awaited(rollout)
+        return rollout
 
 
 def _job_problem(entry: Entry) -> str:
@@ -191,7 +191,7 @@ def _record(entry: Entry) -> Record | None:
 
 async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
     """Returns the rollouts for Rollouts.List, decoding only the plans that are listed."""
-    outlines, found = [], list[pb.Rollout]()
+    outlines, rollouts = [], list[pb.Rollout]()
     for number, entry in enumerate(entries, 1):
         if (record := _outline(entry)) is not None:
             outlines.append((record.state not in ENDS, entry.job.created_ms, entry.job.path, record))
@@ -202,12 +202,12 @@ async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
             message.problem = record.problem(record.entry)
             if len(message.plan.desired.encode()) > LISTED_BYTES_MAX:
                 message.plan.ClearField("desired")
-            found.append(message)
-            if len(found) == limit:
+            rollouts.append(message)
+            if len(rollouts) == limit:
                 break
         if number % LISTED_IN_A_TURN == 0:
             await asyncio.sleep(0)
-    return sorted(found, key=lambda each: (each.created_ms, each.namespace, each.name))
+    return sorted(rollouts, key=lambda each: (each.created_ms, each.namespace, each.name))
 
 
 class Records:
@@ -242,10 +242,10 @@ class Records:
         return _record(entry._replace(state=(await self._read(STATES, name))[0]))
 
     async def get(self, name: str) -> Record:
-        if (found := await self.find(name)) is None:
+        if (record := await self.find(name)) is None:
             advice = "`holdfast rollout status` lists them"
             raise invalid("name", f"namespace {self._namespace} has no rollout {name!r}: {advice}")
-        return found
+        return record
 
     async def _entries(self, *parts: str) -> list[Entry]:
         return (await read_jobs(self._jobs, [f"{part}{self._namespace}/" for part in parts])).entries
@@ -253,8 +253,8 @@ class Records:
     async def active(self) -> list[Record]:
         """Returns the active rollouts, oldest first. No other plans are decoded."""
         outlines = filter(None, map(_outline, await self._entries(DEFINITIONS, STATES)))
-        found = [each for each in outlines if each.is_active and _completed(each) is not None]
-        return sorted(found, key=lambda each: each.seniority)
+        records = [each for each in outlines if each.is_active and _completed(each) is not None]
+        return sorted(records, key=lambda each: each.seniority)
 
     async def listed(self, limit: int) -> list[pb.Rollout]:
         """Returns the namespace's rollouts for Rollouts.List."""
@@ -311,26 +311,26 @@ def _put(key: bytes, value: object) -> Any:
     return {"key": key, "put": {"value": json.dumps(value).encode()}}
 
 
-def awaited(found: pb.Rollout) -> str:
+def awaited(rollout: pb.Rollout) -> str:
     """Describes what the rollout is waiting for, or returns "" if it has ended or was not started."""
-    if found.state == "running":
-        return _awaited_in_stage(found)
-    if found.state == "undoing" and (count := found.counts.get("reverting", 0)):
-        limit = span_text(found.plan.deadline_ms)
+    if rollout.state == "running":
+        return _awaited_in_stage(rollout)
+    if rollout.state == "undoing" and (count := rollout.counts.get("reverting", 0)):
+        limit = span_text(rollout.plan.deadline_ms)
         return f"{count_text(count, 'device')} to report the earlier values within {limit}, and keep them"
     return {
-        "paused": f"`holdfast rollout resume {found.name} -n {found.namespace}`",
+        "paused": f"`holdfast rollout resume {rollout.name} -n {rollout.namespace}`",
         "standing": "devices that join or leave the group",
         "aborting": "the worker to take the change back from the devices that have not fetched it",
         "undoing": "the worker to restore the earlier values",
-    }.get(found.state, "")
+    }.get(rollout.state, "")
 
 
-def _awaited_in_stage(found: pb.Rollout) -> str:
-    counts, plan = Counter(dict(found.counts)), found.plan
+def _awaited_in_stage(rollout: pb.Rollout) -> str:
+    counts, plan = Counter(dict(rollout.counts)), rollout.plan
     written = sum(counts[each] for each in ("pending", "trying", "succeeded", "failed", "kept", "overridden"))
     parts = []
-    if unwritten := max(0, min(counts["waiting"], found.limit - written)):
+    if unwritten := max(0, min(counts["waiting"], rollout.limit - written)):
         parts.append(f"the worker to write {count_text(unwritten, 'device')}")
     if counts["pending"]:
         parts.append(f"{count_text(counts['pending'], 'device')} to come online and fetch the change")

@@ -66,10 +66,10 @@ class Judge:
         if not mark.answered and (objection or confirmations.reported_ms(held) < mark.fetched_ms):
             silence = "it has been silent since it fetched the change"
             return self._unreceived() or self._by_rule(silence, self._plan.soak_ms)
-        found = self._by_rule(objection, self._plan.soak_ms)
-        if found.outcome is Outcome.FAILED and objection and not of_value and not marks.is_down(mark):
+        judgment = self._by_rule(objection, self._plan.soak_ms)
+        if judgment.outcome is Outcome.FAILED and objection and not of_value and not marks.is_down(mark):
             return Judgment(Outcome.KEPT, objection)  # no delta tells a device of a deletion
-        return found
+        return judgment
 
     def _of_undo(self) -> Judgment | None:
         """Judges the undo, or returns None if the device runs no value that was taken back."""
@@ -89,15 +89,17 @@ class Judge:
         if not objections:
             return None
         objection = next(filter(None, objections), "")
-        found = self._by_rule(objection, undo_soak_ms(self._plan))
-        if found.outcome is Outcome.SUCCEEDED:
+        judgment = self._by_rule(objection, undo_soak_ms(self._plan))
+        if judgment.outcome is Outcome.SUCCEEDED:
             return None
-        if found.outcome is Outcome.TRYING:
-            return Judgment(Outcome.REVERTING, found.detail)
+        if judgment.outcome is Outcome.TRYING:
+            return Judgment(Outcome.REVERTING, judgment.detail)
         noted = self._record.connection
         is_connected = noted.connected and noted.run == self._run
         has_received = self._record.heard_ms > mark.restored_ms or is_connected or not objection
-        return Judgment(Outcome.KEPT, found.detail, is_bad=found.outcome is Outcome.FAILED and has_received)
+        return Judgment(
+            Outcome.KEPT, judgment.detail, is_bad=judgment.outcome is Outcome.FAILED and has_received
+        )
 
     def _by_rule(self, objection: str, soak_ms: int) -> Judgment:
         """Applies the rule that a rollout and its undo share.

@@ -115,8 +115,8 @@ def session_of(hello: bytes) -> bytes:
     except WireError:
         raise invalid("hello", "is not a holdfast.v1.Hello") from None
     if len(message.session) != limits.SESSION_ID_BYTES:
-        found = len(message.session)
-        raise invalid("hello.session", f"must be {limits.SESSION_ID_BYTES} bytes, these are {found}")
+        size = len(message.session)
+        raise invalid("hello.session", f"must be {limits.SESSION_ID_BYTES} bytes, these are {size}")
     if len(message.client.encode()) > limits.CLIENT_NAME_BYTES_MAX:
         raise invalid("hello.client", f"may have {limits.CLIENT_NAME_BYTES_MAX} bytes")
     return message.session
@@ -142,12 +142,12 @@ def watch_range(start: pb.WatchStart, units: Units | None = None) -> tuple[KeyRa
     fill_range(scan.scan.range, start, "range")
     say_places(scan, units)
     try:
-        found = decode_operation(scan.SerializeToString(), units)
+        op = decode_operation(scan.SerializeToString(), units)
     except DecodeError as error:
         field = error.field.replace("scan.", "start.", 1)
         raise refusal_of(DecodeError(field, error.message, error.reason)) from None
-    assert found.range is not None, "a scan has a range"
-    return found.range, found.among
+    assert op.range is not None, "a scan has a range"
+    return op.range, op.among
 
 
 def watch_point(start: pb.WatchStart) -> tuple[int, int] | None:

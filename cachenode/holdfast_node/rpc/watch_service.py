@@ -109,11 +109,11 @@ class _Published:
 
     def shared(self, encoded: list[bytes], *, has_text: bool) -> Events:
         key: tuple[bool | bytes, ...] = (has_text, *encoded)
-        if (found := self._events.get(key)) is None:
+        if (events := self._events.get(key)) is None:
             if not self._events:
                 asyncio.get_running_loop().call_soon(self._end_pass)
-            found = self._events[key] = Events(events_with_text(encoded) if has_text else encoded)
-        return found
+            events = self._events[key] = Events(events_with_text(encoded) if has_text else encoded)
+        return events
 
     def _end_pass(self) -> None:
         self._events.clear()

@@ -46,7 +46,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from holdfast_node.cache.op import GET, PAGED_KINDS, Op
-from holdfast_node.cache.operations import found
+from holdfast_node.cache.operations import get_result
 from holdfast_node.cache.results import OpResult
 from holdfast_node.eviction.driver import EvictionDriver
 from holdfast_node.limits import AGE_MS_MAX
@@ -367,7 +367,9 @@ class Reads:
         for op in ops:
             if within and size + state.read_bytes(op, hide_at) > room:
                 break
-            result = found(pages.get(op.key), now_ms, hide_at) if op.key else self._read_several(op, hide_at)
+            result = (
+                get_result(pages.get(op.key), now_ms, hide_at) if op.key else self._read_several(op, hide_at)
+            )
             if (value := result.value) is not None:
                 hits += 1
                 size += len(value)

@@ -230,15 +230,15 @@ class WatchHub:
         Returns False if later events are gone, or if the point is not in this history.
         """
         try:
-            found = self._source.resume(*point)
+            position = self._source.resume(*point)
         except CompactedError:
             return False
-        if not isinstance(found, int) and point[1] > found.revision:
+        if not isinstance(position, int) and point[1] > position.revision:
             return False
-        if isinstance(found, int):
-            watcher.line, watcher.cursor = self._group, found
+        if isinstance(position, int):
+            watcher.line, watcher.cursor = self._group, position
         else:
-            watcher.line, watcher.cursor = found.group, point[1]
+            watcher.line, watcher.cursor = position.group, point[1]
         return True
 
     def _refuse(self) -> None:
@@ -254,14 +254,14 @@ class WatchHub:
         """Sends the events of one entry to the live watchers. All revisions in it are complete."""
         if not (self._index or self._among):
             return
-        found: dict[Watcher, list[Event]] = {}
+        events_by_watcher: dict[Watcher, list[Event]] = {}
         for event in events:
             for watcher in self._watching(event.key):
                 if event.revision > watcher.cursor:
-                    found.setdefault(watcher, []).append(event)
+                    events_by_watcher.setdefault(watcher, []).append(event)
         encoded: dict[tuple[int, bool, bool], bytes] = {}
         revision = self._source.revision
-        for watcher, matching in found.items():
+        for watcher, matching in events_by_watcher.items():
             if not watcher.closed:
                 self._send_live(watcher, matching, revision, encoded)
 

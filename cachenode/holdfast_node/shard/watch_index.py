@@ -82,24 +82,24 @@ class WatchIndex(Generic[W]):
 
     def match(self, key: bytes) -> list[W]:
         """Returns all watchers of the key."""
-        found: list[W] = []
+        matches: list[W] = []
         exact = self._exact.get(key)
         if exact is not None:
-            found += exact
+            matches += exact
         for length in self._lengths:
             if length > len(key):
                 break
             watchers = self._prefixes.get(key[:length])
             if watchers is not None:
-                found += watchers
+                matches += watchers
         for block in self._blocks:
             if block.start > key:
                 break
             if block.endless or key < block.furthest:
                 for keys in block.ranges:
                     if key in keys:
-                        found += self._ranges[keys]
-        return found
+                        matches += self._ranges[keys]
+        return matches
 
     def _count_length(self, length: int, by: int) -> None:
         if count := self._lengths.get(length, 0) + by:

@@ -34,16 +34,16 @@ _REFUSING: Final = UNAVAILABLE | {"source-fenced"}
 
 
 def status_message(
-    found: Gathered, request: pb.GetStatusRequest, grants: Grants, incarnation: int
+    gathered: Gathered, request: pb.GetStatusRequest, grants: Grants, incarnation: int
 ) -> pb.GetStatusResponse:
     """Builds a GetStatus response, except for `node` and `placement_age_ms`."""
-    picture, overview = found.picture, found.picture.overview
-    problems = visible_problems(found.problems, grants)
+    picture, overview = gathered.picture, gathered.picture.overview
+    problems = visible_problems(gathered.problems, grants)
     answer = pb.GetStatusResponse(
-        cluster_id=overview.cluster_id, gathered_ms=found.wall_ms, refresh_ms=found.refresh_ms,
-        findings=findings_of(problems, grants), placement_problem=found.placement_problem,
+        cluster_id=overview.cluster_id, gathered_ms=gathered.wall_ms, refresh_ms=gathered.refresh_ms,
+        findings=findings_of(problems, grants), placement_problem=gathered.placement_problem,
     )  # fmt: skip
-    shards = _add_namespaces(answer, found, grants)
+    shards = _add_namespaces(answer, gathered, grants)
     gravest = {problem.namespace: problem for problem in reversed(problems)}
     for status in answer.namespaces:
         if status.namespace.name in gravest:
@@ -51,16 +51,16 @@ def status_message(
     if request.with_shards:
         view = incarnation, overview.epoch, [space.namespace.name for space in answer.namespaces]
         answer.map_version = hashlib.sha256(repr(view).encode()).hexdigest()[:16]
-        _add_shards(answer, found, shards, grants)
+        _add_shards(answer, gathered, shards, grants)
         if answer.map_version != request.map_version:
             answer.map.epoch = overview.epoch
             answer.map.shards.extend(shard_message(shard._replace(leader=0)) for shard in shards)
     if not grants.may_monitor:
-        if found.placement_problem:  # it names nodes
+        if gathered.placement_problem:  # it names nodes
             answer.placement_problem = "the placement leader has not answered"
         return answer
     answer.nodes.extend(overview.nodes)
-    answer.plans.extend(found.stored.plans if found.stored else ())
+    answer.plans.extend(gathered.stored.plans if gathered.stored else ())
     if overview.placement is not None:
         answer.placement_status.CopyFrom(picture.shards[overview.placement.group])
         answer.placement.CopyFrom(shard_message(overview.placement))
@@ -71,16 +71,16 @@ def status_message(
     return answer
 
 
-def _add_namespaces(answer: pb.GetStatusResponse, found: Gathered, grants: Grants) -> list[Shard]:
+def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Grants) -> list[Shard]:
     """Adds the namespaces that the caller may see to the response, and returns their shards."""
-    picture, total = found.picture, Sums()
+    picture, total = gathered.picture, Sums()
     visible: list[Shard] = []
-    spaces = found.stored.namespaces if found.stored and not found.placement_problem else []
+    spaces = gathered.stored.namespaces if gathered.stored and not gathered.placement_problem else []
     counted_spaces = (space for space in spaces if not space.uncounted_shards)
     queues = {consumer.id: consumer.figures for space in counted_spaces for consumer in space.consumers}
-    for space in found.namespaces:
+    for space in gathered.namespaces:
         name = space.name
-        if not grants.sees(name) or not (shards := found.map.overlapping(name, KeyRange(b"", b""))):
+        if not grants.sees(name) or not (shards := gathered.map.overlapping(name, KeyRange(b"", b""))):
             continue
         visible += shards
         rows = [picture.shards[shard.group] for shard in shards]
@@ -115,8 +115,10 @@ def _add_content(status: pb.NamespaceStatus, rows: list[pb.ShardStatus], picture
         status.mirror_age_s = round(age_s, 3)
 
 
-def _add_shards(answer: pb.GetStatusResponse, found: Gathered, shards: list[Shard], grants: Grants) -> None:
-    answer.shards.extend(found.picture.shards[shard.group] for shard in shards)
+def _add_shards(
+    answer: pb.GetStatusResponse, gathered: Gathered, shards: list[Shard], grants: Grants
+) -> None:
+    answer.shards.extend(gathered.picture.shards[shard.group] for shard in shards)
     for shard, row in () if grants.may_monitor else zip(shards, answer.shards, strict=True):
         if not grants.may_count(shard.namespace):
             for field in ("keys", "bytes", "lag", "changes_per_s"):
@@ -150,15 +152,15 @@ def severity_number(problem: Problem) -> pb.Finding.Severity.ValueType:
 
 def findings_of(visible: Iterable[Problem], grants: Grants) -> list[pb.Finding]:
     """Lists the first few problems of each kind, and counts the rest. The input must be grouped by kind."""
-    found: list[pb.Finding] = []
+    findings: list[pb.Finding] = []
     counts = Counter[str]()
     for problem in visible:
         counts[problem.kind] += 1
         if counts[problem.kind] <= OF_A_KIND_MAX:
-            found.append(_message(problem, grants))
+            findings.append(_message(problem, grants))
         else:
-            found[-1].more += 1
-    return found
+            findings[-1].more += 1
+    return findings
 
 
 def concerns(problem: Problem, grants: Grants) -> bool:

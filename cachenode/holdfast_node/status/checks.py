@@ -72,8 +72,8 @@ def spread_problems(overview: Overview) -> Iterable[Problem]:
     good = set()
     for shard in overview.groups:
         if shard.replicas not in good:
-            yield from (found := list(problems.spread_problems(shard, overview.nodes)))
-            if not found:
+            yield from (findings := list(problems.spread_problems(shard, overview.nodes)))
+            if not findings:
                 good.add(shard.replicas)
 
 

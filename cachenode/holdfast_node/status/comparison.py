@@ -106,7 +106,7 @@ class Comparison:
         # Release 0.1.0, which has no level, would compute the digests of all its replicas in one stall.
         usable = {node.id for node in self._nodes() if node.is_up and node.program_level}
         batches = []
-        for candidates in (results.found, [group for group in led if group not in results.found]):
+        for candidates in (results.by_group, [group for group in led if group not in results.by_group]):
             due = [groups[group] for group in candidates if self._due.get(group, 0.0) <= now]
             due = [entry for entry in due if usable.issuperset(_members(entry))]
             due.sort(key=lambda entry: self._due.get(entry.group, 0.0))
@@ -124,10 +124,12 @@ class Comparison:
         answers = await asyncio.gather(*(self._ask(node, request) for node in nodes))
         seen, now = [replica for answer in answers for replica in answer], self._clock.monotonic()
         for entry in (entry for entry in batch if entry.group in at):
-            found = compare_replicas(entry, seen)
-            if is_complete := len(found.digests) == len(nodes):
-                self._results.record(entry, found.applied_index, found.digests, self._clock.wall_ms() / 1000)
-            is_well = is_complete and entry.group not in self._results.found
+            comparison = compare_replicas(entry, seen)
+            if is_complete := len(comparison.digests) == len(nodes):
+                self._results.record(
+                    entry, comparison.applied_index, comparison.digests, self._clock.wall_ms() / 1000
+                )
+            is_well = is_complete and entry.group not in self._results.by_group
             self._due[entry.group] = now + (self._interval_s if is_well else self._retry_s)
         rest_s = sum(one.keys / KEYS_PER_S + one.bytes / BYTES_PER_S for _, one in seen) / len(nodes)
         return rest_s + len(at) / GROUPS_PER_S

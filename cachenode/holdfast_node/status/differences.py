@@ -47,7 +47,7 @@ class Differences:
     """The results of this node's replica comparisons.
 
     Attributes:
-        found: The known differences, by the group that now has the keys.
+        by_group: The known differences, by the group that now has the keys.
         compared_at: When each group was last compared, in wall clock seconds, or 0 if this node is
             responsible but has no result yet.
     """
@@ -55,16 +55,16 @@ class Differences:
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory
         self.compared_at: dict[int, float] = {}
-        self.found: dict[int, Difference] = {}
+        self.by_group: dict[int, Difference] = {}
         try:
             saved = json.loads(directory.hints.read(DIFFERENCES) or b"[]")
-            self.found = {group: Difference(*fields) for group, fields in saved}
+            self.by_group = {group: Difference(*fields) for group, fields in saved}
         except (OSError, ValueError, TypeError) as error:  # the next comparison finds them again
             log.warning("replica.differences_unreadable: %s", error)
 
     def record(self, entry: MapEntry, index: int, digests: Mapping[int, str], wall_s: float) -> None:
         """Records a comparison, given the digests of all a group's replicas at one index, by node."""
-        group, known = entry.group, self.found.get(entry.group)
+        group, known = entry.group, self.by_group.get(entry.group)
         self.compared_at[group] = wall_s
         votes = Counter(digests.values())
         odd = sorted(node for node, digest in digests.items() if 2 * votes[digest] <= len(digests))
@@ -72,35 +72,35 @@ class Differences:
             start, end = entry.span()
             new = Difference(group, index, odd, start.hex(), end.hex(), _describe(entry, index, odd))
             log.error("replica.differs group=%d index=%d nodes=%s: %s", group, index, odd, new.text)
-            self._replace({**self.found, group: new})
+            self._replace({**self.by_group, group: new})
         elif known is not None and not odd:
             log.info("replica.equal_again group=%d index=%d", group, index)
-            self._replace({number: other for number, other in self.found.items() if number != group})
+            self._replace({number: other for number, other in self.by_group.items() if number != group})
 
     def follow(self, groups: Mapping[int, MapEntry]) -> None:
         """Forgets the groups that are no longer in `groups`, and passes on their differences."""
         self.compared_at = {group: at for group, at in self.compared_at.items() if group in groups}
-        ended = [difference for group, difference in self.found.items() if group not in groups]
+        ended = [difference for group, difference in self.by_group.items() if group not in groups]
         if ended:
             passed = {group: old for old in ended for group, entry in groups.items() if old.overlaps(entry)}
-            self._replace(passed | {group: kept for group, kept in self.found.items() if group in groups})
+            self._replace(passed | {group: kept for group, kept in self.by_group.items() if group in groups})
 
-    def _replace(self, found: dict[int, Difference]) -> None:
-        self.found = found
+    def _replace(self, differences: dict[int, Difference]) -> None:
+        self.by_group = differences
         try:
-            self._directory.hints.write(DIFFERENCES, json.dumps(list(found.items())).encode())
+            self._directory.hints.write(DIFFERENCES, json.dumps(list(differences.items())).encode())
         except OSError as error:
             log.warning("replica.differences_not_kept: %s", error)
 
     def problems(self) -> list[str]:
         """Returns a description of each difference."""
-        return sorted({difference.text for difference in self.found.values()})
+        return sorted({difference.text for difference in self.by_group.values()})
 
     def samples(self) -> Iterator[tuple[str, tuple[int, ...], float]]:
         """Yields the comparison metrics as (name, labels, value)."""
         for group, wall_s in self.compared_at.items():
             yield "replicas_compared_timestamp_seconds", (group,), wall_s
-        for group, difference in self.found.items():
+        for group, difference in self.by_group.items():
             for node in difference.nodes:
                 yield "replica_differs_at_index", (group, node), difference.log_index
 

@@ -156,8 +156,8 @@ class Gatherer:
 
     async def once(self) -> Gathered:
         """Gathers a fresh status without caching it, for a single caller that asks rarely."""
-        found, self._last = await self._gather(), None
-        return found
+        gathered, self._last = await self._gather(), None
+        return gathered
 
     async def close(self) -> None:
         if self._task is not None:
@@ -200,8 +200,8 @@ class Gatherer:
         picture.next_at = self._calm_until + refresh_ms / 1000
         if asks_stored:
             self._stored_until = began + is_calm * CALM_FACTOR * refresh_ms / 1000
-        found = await collect_in_slices(map(list, self._checks(picture, shards, spaces, wall_ms)))
-        problems = sorted(chain.from_iterable(found), key=lambda each: (rank_of(each), each.kind))
+        per_check = await collect_in_slices(map(list, self._checks(picture, shards, spaces, wall_ms)))
+        problems = sorted(chain.from_iterable(per_check), key=lambda each: (rank_of(each), each.kind))
         why = self._why_not_led(picture)
         return Gathered(picture, problems, shards, spaces, self._stored, why, wall_ms, refresh_ms)
 
@@ -279,12 +279,12 @@ class Gatherer:
         reported: list[tuple[int, str]] = []
         unanswered = {}
         for node in nodes:
-            if isinstance(found := answers.get(node.id), Report):
-                answer, number = found.answer, node.id
+            if isinstance(report := answers.get(node.id), Report):
+                answer, number = report.answer, node.id
                 replicas += [NodeReplica(number, each) for each in (*answer.replicas, *answer.placement)]
                 reported += [(number, text) for text in answer.problems]
-            elif found and not node.expected:
-                unanswered[node.id] = found
+            elif report and not node.expected:
+                unanswered[node.id] = report
         group = self._core.placement_entry()
         return Overview(
             self._context.cluster_id, shards.epoch, list(shards.shards), nodes, replicas,

@@ -98,9 +98,9 @@ class Picture:
         self.hot_keys = _hot_keys(reports.values())
         yield
         for shard in overview.groups:
-            found = list(problems.shard_problems(overview, shard))
-            self.problems += found
-            self.shards[shard.group] = self._shard_status(shard, found, before)
+            findings = list(problems.shard_problems(overview, shard))
+            self.problems += findings
+            self.shards[shard.group] = self._shard_status(shard, findings, before)
             yield
         self.outages = {(each.node, each.group) for each in self.problems if each.kind in OUTAGES}
         self.is_served = all(row.leader in reports for row in self.shards.values())
@@ -123,7 +123,7 @@ class Picture:
         """Counts a shard's replicas, except any that the map still lists on nodes that lost their data."""
         return sum(replica.node in self._members for replica in shard.replicas)
 
-    def _shard_status(self, shard: Shard, found: list[Problem], before: Picture | None) -> pb.ShardStatus:
+    def _shard_status(self, shard: Shard, findings: list[Problem], before: Picture | None) -> pb.ShardStatus:
         if (best := self.overview.best.get(shard.group)) is None:
             lag = [NO_ANSWER] * len(shard.replicas)
             return pb.ShardStatus(group=shard.group, state=pb.ShardStatus.STATE_UNAVAILABLE, lag=lag)
@@ -135,11 +135,11 @@ class Picture:
         row = pb.ShardStatus(group=shard.group)
         if any(lag):
             row.lag.extend(lag)
-        if any(problem.kind in UNAVAILABLE for problem in found):
+        if any(problem.kind in UNAVAILABLE for problem in findings):
             row.state = row.STATE_UNAVAILABLE
         else:
             is_short = self.replica_count(shard) < self.due.counts.get(shard.namespace, 0)
-            is_degraded = found or is_short or min(lag) < 0 or not self._bad_disks.isdisjoint(lags)
+            is_degraded = findings or is_short or min(lag) < 0 or not self._bad_disks.isdisjoint(lags)
             row.state = row.STATE_DEGRADED if is_degraded else row.STATE_HEALTHY
             row.leader = best.node if best.role == "leader" else status.shard.leader
         if (current := self.overview.current(shard)) is None:
@@ -202,8 +202,8 @@ def _hot_keys(reports: Iterable[Report]) -> dict[str, list[placement.HotKey]]:
             total = sums.setdefault((hot.namespace, hot.key), new)
             total.reads_per_s += hot.reads_per_s
             total.writes_per_s += hot.writes_per_s
-    found: dict[str, list[placement.HotKey]] = {}
+    by_namespace: dict[str, list[placement.HotKey]] = {}
     for hot in sorted(sums.values(), key=lambda each: -each.reads_per_s - each.writes_per_s):
-        if len(own := found.setdefault(hot.namespace, [])) < HOT_KEYS_MAX:
+        if len(own := by_namespace.setdefault(hot.namespace, [])) < HOT_KEYS_MAX:
             own.append(hot)
-    return found
+    return by_namespace

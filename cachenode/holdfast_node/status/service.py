@@ -28,11 +28,13 @@ class ClusterService:
         return methods_of(pb, "Cluster", own | events.handlers())
 
     async def _get_status(self, request: pb.GetStatusRequest, call: Call) -> pb.GetStatusResponse:
-        context, found = self._context, await self._gatherer.latest()
-        answer = status_message(found, request, call.caller.grants("Cluster/GetStatus"), context.incarnation)
+        context, gathered = self._context, await self._gatherer.latest()
+        answer = status_message(
+            gathered, request, call.caller.grants("Cluster/GetStatus"), context.incarnation
+        )
         answer.node = context.node
-        if found.stored is not None:
-            answer.placement_age_ms = int(1000 * (context.now() - found.stored.at))
+        if gathered.stored is not None:
+            answer.placement_age_ms = int(1000 * (context.now() - gathered.stored.at))
         return answer
 
     async def _list_jobs(self, request: pb.ListJobsRequest, call: Call) -> pb.ListJobsResponse:

@@ -44,16 +44,16 @@ class TracingService:
             raise messages.invalid("node", f"{request.node} is not in this cluster: see `holdfast node list`")
         own = context.slow.latest() if request.node in (0, context.node) else []
         own = [timed for timed in own if request.namespace in ("", timed.namespace)]
-        found = [self._message(timed) for timed in own[:limit]]
+        operations = [self._message(timed) for timed in own[:limit]]
         asked = [node for node in peers if request.node in (0, node)]
         response = pb.ListSlowOperationsResponse(threshold_ms=context.slow.threshold_ms)
         for reply in await ask_nodes(context, self._forwarder, asked, request, PEER_S, caller=call.caller):
             if reply.answer is None:
                 response.silent_nodes.add(node=reply.node, problem=reply.why_missing("this list"))
             else:
-                found += reply.answer.operations
-        found.sort(key=lambda operation: -operation.began_ms)
-        response.operations.extend(found[:limit])
+                operations += reply.answer.operations
+        operations.sort(key=lambda operation: -operation.began_ms)
+        response.operations.extend(operations[:limit])
         return response
 
     def _message(self, timed: Timed) -> pb.SlowOperation:

@@ -93,15 +93,15 @@ class AccessCheck:
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
         self._checked: tuple[int, int] | None = None
-        self._found: list[Problem] = []
+        self._findings: list[Problem] = []
 
     def problems(self, now_ms: int) -> list[Problem]:
         table = self._gate.table
         state = table.version, now_ms // ACCESS_CHECK_MS
         if state != self._checked:
             self._checked = state
-            self._found = [*_fullness_problems(table, now_ms), *self._token_problems(now_ms / 1000)]
-        return self._found
+            self._findings = [*_fullness_problems(table, now_ms), *self._token_problems(now_ms / 1000)]
+        return self._findings
 
     def _token_problems(self, now_s: float) -> Iterator[Problem]:
         if not self._gate.enabled:

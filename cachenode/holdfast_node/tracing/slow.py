@@ -61,10 +61,10 @@ class Timed(NamedTuple):
 
     def seconds_by_part(self) -> dict[str, float]:
         """Returns the duration of each part, adding up parts with the same name."""
-        found, start = dict[str, float](), self.began
+        durations, start = dict[str, float](), self.began
         for name, end in self.parts:
-            found[name], start = found.get(name, 0.0) + end - start, end
-        return found
+            durations[name], start = durations.get(name, 0.0) + end - start, end
+        return durations
 
 
 def within(parts: Parts, began: float, ended: float) -> Parts:

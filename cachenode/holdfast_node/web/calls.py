@@ -100,11 +100,11 @@ def detail_of(status: StatusError) -> types.Error:
 
 def error_json(status: StatusError) -> dict[str, Any]:
     """Converts a status to Connect's JSON error, whose `debug` field has the detail in readable form."""
-    found: dict[str, Any] = {"code": status.code.name.lower(), "message": status.message}
+    body: dict[str, Any] = {"code": status.code.name.lower(), "message": status.message}
     if (detail := detail_of(status)).reason:
         value = base64.b64encode(detail.SerializeToString()).rstrip(b"=").decode()
-        found["details"] = [{"type": "holdfast.v1.Error", "value": value, "debug": MessageToDict(detail)}]
-    return found
+        body["details"] = [{"type": "holdfast.v1.Error", "value": value, "debug": MessageToDict(detail)}]
+    return body
 
 
 def error_response(status: StatusError, http_status: int = 0, *more: tuple[str, str]) -> Response:

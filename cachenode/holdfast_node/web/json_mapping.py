@@ -126,7 +126,7 @@ def _fields(descriptor: Any, tree: Any, path: str, depth: int) -> dict[str, Any]
         raise invalid("", f"the JSON may have {DEPTH_MAX} levels")
     if not isinstance(tree, _Object):
         raise _wrong(path, "a JSON object", tree, f"; its fields are: {_names(descriptor)}")
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     chosen: dict[str, str] = {}
     prefix = path and path + "."
     for name, value in tree.members:
@@ -136,7 +136,7 @@ def _fields(descriptor: Any, tree: Any, path: str, depth: int) -> dict[str, Any]
                 prefix + shown, f"is not a field of {descriptor.name}, which has: {_names(descriptor)}"
             )
         inner = prefix + field.name
-        if field.name in found:
+        if field.name in values:
             raise invalid(inner, "is given twice")
         if value is None and field.name in _NEVER_NULL:
             raise invalid(inner, f"is null, which would {_NEVER_NULL[field.name]}")
@@ -145,8 +145,8 @@ def _fields(descriptor: Any, tree: Any, path: str, depth: int) -> dict[str, Any]
         oneof = field.containing_oneof
         if oneof and value is not None and chosen.setdefault(oneof.name, field.name) != field.name:
             raise invalid(inner, f"excludes {chosen[oneof.name]}")
-        found[field.name] = None if value is None else _field(field, value, inner, depth)
-    return {name: value for name, value in found.items() if value is not None}
+        values[field.name] = None if value is None else _field(field, value, inner, depth)
+    return {name: value for name, value in values.items() if value is not None}
 
 
 def _is_map(field: Any) -> bool:

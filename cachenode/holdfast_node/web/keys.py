@@ -125,8 +125,8 @@ def _tags(headers: Mapping[str, str], name: str) -> list[str] | None:
 
 
 def _revisions(tags: list[str]) -> dict[str, int]:
-    found = {tag: int(ours[1]) for tag in tags if (ours := _OUR_TAG.fullmatch(tag))}
-    return {tag: revision for tag, revision in found.items() if revision < _NO_SUCH_REVISION}
+    by_tag = {tag: int(ours[1]) for tag in tags if (ours := _OUR_TAG.fullmatch(tag))}
+    return {tag: revision for tag, revision in by_tag.items() if revision < _NO_SUCH_REVISION}
 
 
 async def serve(methods: Methods, exchange: Exchange, path: re.Match[str]) -> Response:
@@ -253,13 +253,13 @@ class _Key:
 
 
 def _query(request: Request) -> dict[str, str]:
-    known, found = _PARAMETERS[request.method], {}
+    known, parameters = _PARAMETERS[request.method], {}
     for name, value in parse_qsl(request.query, keep_blank_values=True):
-        if name not in known or name in found:
+        if name not in known or name in parameters:
             advice = f"{request.method} takes: {', '.join(known) or 'none'}. In a key, write ? as %3F"
             raise invalid("query", f"has the unknown or repeated {name!r:.100}; {advice}")
-        found[name] = value
-    return found
+        parameters[name] = value
+    return parameters
 
 
 def _head(header: pb.Header) -> list[tuple[str, str]]:
@@ -285,7 +285,7 @@ def _token(request: Request) -> types.Token:
 def _request_id(request: Request) -> pb.RequestId | None:
     if (header := request.headers.get("holdfast-request-id")) is None:
         return None
-    if not (found := _REQUEST_ID.fullmatch(header)):
+    if not (parts := _REQUEST_ID.fullmatch(header)):
         form = "SESSION:SEQUENCE:NOT_AFTER_MS, the first as 32 hex digits"
         raise invalid("Holdfast-Request-Id", f"must be {form}, is {header!r:.100}")
-    return pb.RequestId(session=bytes.fromhex(found[1]), sequence=int(found[2]), not_after_ms=int(found[3]))
+    return pb.RequestId(session=bytes.fromhex(parts[1]), sequence=int(parts[2]), not_after_ms=int(parts[3]))

@@ -47,8 +47,8 @@ class Site:
         """Checks the head of a request, and returns a refusal if it must not be served."""
         if not self.is_on:  # access control was turned off while the connection was open
             return forbidden(OFF)
-        if found := _objection(request, self._is_own):
-            return found
+        if rejection := _objection(request, self._is_own):
+            return rejection
         if self._mode == "auto" and not files.is_public(request):
             try:
                 _check_token(caller, request.path[:200])
@@ -177,10 +177,10 @@ def _is_allowed(authority: str, is_own: Callable[[str], bool]) -> bool:
 
     Another site can make its own name resolve to this node, but cannot take over an IP address or localhost.
     """
-    found = _AUTHORITY.fullmatch(authority)
-    if found is None:
+    parts = _AUTHORITY.fullmatch(authority)
+    if parts is None:
         return False
-    name = (found[1] or found[2]).removesuffix(".")
+    name = (parts[1] or parts[2]).removesuffix(".")
     try:
         ipaddress.ip_address(name)
     except ValueError:

@@ -70,25 +70,29 @@ class _List:
             )
         yield from self._elements()
         for read in self.reads:
-            found = read.result or []
-            if found != self.order[: len(found)]:
+            elements = read.result or []
+            if elements != self.order[: len(elements)]:
                 assert self.longest is not None
-                message = f"two reads disagree: {_tail(found)} is not a prefix of {_tail(self.order)}"
+                message = f"two reads disagree: {_tail(elements)} is not a prefix of {_tail(self.order)}"
                 yield self._finding("forked", message, self.longest, read)
         yield from self._in_time()
 
     def _elements(self) -> Iterator[Finding]:
         reported: set[Any] = set()
         for read in self.reads:
-            found = read.result or []
-            if len(set(found)) != len(found):
-                twice = next(e for i, e in enumerate(found) if e in found[:i])
+            read_elements = read.result or []
+            if len(set(read_elements)) != len(read_elements):
+                twice = next(e for i, e in enumerate(read_elements) if e in read_elements[:i])
                 if twice not in reported:
                     reported.add(twice)
                     asked = [self.appends[twice]] if twice in self.appends else []
                     yield self._finding("duplicated", f"{twice!r} is in the list twice", *asked, read)
             # If a list is a prefix of the longest one, only its last element can be new: it may be too early.
-            elements = found if read is self.longest or found != self.order[: len(found)] else found[-1:]
+            elements = (
+                read_elements
+                if read is self.longest or read_elements != self.order[: len(read_elements)]
+                else read_elements[-1:]
+            )
             for element in elements:
                 append = self.appends.get(element)
                 rule = ""

@@ -97,7 +97,7 @@ def faults_of(notes: Iterable[Event], end_ns: int) -> tuple[Fault, ...]:
     """
     begun: dict[Any, Event] = {}
     proofs: dict[Any, list[str]] = {}
-    found: list[Fault] = []
+    faults: list[Fault] = []
     for note in notes:
         if note.f != "fault":
             continue
@@ -109,9 +109,9 @@ def faults_of(notes: Iterable[Event], end_ns: int) -> tuple[Fault, ...]:
         elif phase == "proof":
             proofs.setdefault(name, []).append(note.value.get("text", ""))
         elif phase == "healed":
-            found.append(_fault(begun.pop(name), note.time_ns, proofs.get(name, [])))
-    found += [_fault(note, end_ns, proofs.get(name, [])) for name, note in begun.items()]
-    return tuple(sorted(found, key=lambda fault: fault.begin_ns))
+            faults.append(_fault(begun.pop(name), note.time_ns, proofs.get(name, [])))
+    faults += [_fault(note, end_ns, proofs.get(name, [])) for name, note in begun.items()]
+    return tuple(sorted(faults, key=lambda fault: fault.begin_ns))
 
 
 def _fault(begin: Event, healed_ns: int, proofs: Sequence[str]) -> Fault:

@@ -25,8 +25,8 @@ from holdfast_chaos.history.record import Event, Type
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 SET: Final = "label"
-FOUND: Final = "labels"
-NOTES: Final = (SET, FOUND)
+READ: Final = "labels"
+NOTES: Final = (SET, READ)
 
 
 def check(notes: Iterable[Event]) -> CheckResult:
@@ -44,20 +44,20 @@ def check(notes: Iterable[Event]) -> CheckResult:
                 expected[name] = value
             else:
                 possible.setdefault(name, set()).add(value)
-        elif note.f == FOUND:
+        elif note.f == READ:
             reads += 1
             if note.value["found"] is None:
                 unanswered.append(Finding("no answer", "no node answered the final read"))
                 continue
             for name in sorted({*expected, *possible}):
-                found = note.value["found"].get(name)
+                actual = note.value["found"].get(name)
                 wanted = expected.get(name)
-                if found in possible.get(name, ()):
-                    possible[name].remove(found)
-                    expected[name] = found
-                elif found != wanted:
+                if actual in possible.get(name, ()):
+                    possible[name].remove(actual)
+                    expected[name] = actual
+                elif actual != wanted:
                     message = (
-                        f"{name} must be {wanted!r}, which was acknowledged, but is {found!r} at"
+                        f"{name} must be {wanted!r}, which was acknowledged, but is {actual!r} at"
                         f" {note.time_ns / 1e9:.3f} s"
                     )
                     violations.setdefault(name, Finding("lost label", message))

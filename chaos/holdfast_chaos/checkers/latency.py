@@ -73,8 +73,8 @@ def is_answered_by_leader(operation: Operation) -> bool:
 
 
 def _percentile_ms(times_ns: Iterable[int]) -> float | None:
-    found = sorted(times_ns)
-    return found[-(-99 * len(found) // 100) - 1] / 1e6 if found else None
+    sorted_ns = sorted(times_ns)
+    return sorted_ns[-(-99 * len(sorted_ns) // 100) - 1] / 1e6 if sorted_ns else None
 
 
 class Elections:
@@ -101,12 +101,12 @@ class Elections:
     def _gaps(
         self, noted: Mapping[int, Sequence[int]], answered: Mapping[int | None, Sequence[int]]
     ) -> dict[int | None, list[Gap]]:
-        found: dict[int | None, list[Gap]] = {}
+        gaps_by_group: dict[int | None, list[Gap]] = {}
         for group, times in answered.items():
             notes = [at for own in noted.values() for at in own] if group is None else noted.get(group, ())
             gaps = {_gap_at(times, at) for at in sorted(notes)}
-            found[group] = sorted(gap for gap in gaps if gap is not None)
-        return found
+            gaps_by_group[group] = sorted(gap for gap in gaps if gap is not None)
+        return gaps_by_group
 
     def outside_ns(self, operation: Operation) -> int:
         """Returns the latency of a completed operation, minus the election gaps of its group."""

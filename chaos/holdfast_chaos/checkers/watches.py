@@ -217,7 +217,7 @@ class _WatchChecker:
         self._seen = {span: _Seen() for span in self._spans}
         self._snapshot: dict[str, Change] = {}
         self._cuts: list[int] = []
-        self.found: list[Finding] = []
+        self.findings: list[Finding] = []
         for point in watched.points:
             for span in self._of(point):
                 self._begin_behind(span, point.revision)
@@ -245,11 +245,11 @@ class _WatchChecker:
                     self._resumed(at, item.points)
                 case Cut():
                     self._cuts.append(at)
-        self.found += [finding for span in self._spans for finding in self._gaps(span)]
-        return self.found
+        self.findings += [finding for span in self._spans for finding in self._gaps(span)]
+        return self.findings
 
     def _report(self, rule: str, message: str, key: str = "") -> None:
-        self.found.append(Finding(rule, f"watch {self._watched.name}: {message}", key))
+        self.findings.append(Finding(rule, f"watch {self._watched.name}: {message}", key))
 
     def _change(self, at: int, change: Change) -> None:
         real = self._reference.find(change.name)

@@ -161,24 +161,24 @@ class Admin:
         self, timeout_s: float = TIMEOUT_S, *, digests: bool = False
     ) -> tuple[Replica, ...]:
         """Returns the replicas on all nodes that respond."""
-        found = await asyncio.gather(
+        replicas_per_node = await asyncio.gather(
             *(self.replicas(number, timeout_s, digests=digests) for number in self._addresses())
         )
-        return tuple(replica for own in found for replica in own)
+        return tuple(replica for own in replicas_per_node for replica in own)
 
     async def leaders(self, timeout_s: float = 0.5, *, of_shards: bool = False) -> dict[int, int]:
         """Maps each group to the node id of its leader, counting only leaders that have a quorum.
 
         If two replicas claim to lead, the higher term wins. `of_shards` leaves out the placement group.
         """
-        found: dict[int, Replica] = {}
+        leader_by_group: dict[int, Replica] = {}
         for replica in await self.all_replicas(timeout_s):
             if of_shards and replica.is_placement:
                 continue
-            known = found.get(replica.group)
+            known = leader_by_group.get(replica.group)
             if replica.leads and (known is None or replica.term > known.term):
-                found[replica.group] = replica
-        return {group: replica.node for group, replica in found.items()}
+                leader_by_group[replica.group] = replica
+        return {group: replica.node for group, replica in leader_by_group.items()}
 
     async def shards(self) -> Sequence[types_pb2.Shard]:
         """Returns the shards of the default namespace, in which the workloads run."""
@@ -305,25 +305,26 @@ class Admin:
         end = loop.time() + within_s
         while True:
             try:
-                found = (
+                current_plan = (
                     await self.call_until_answered(Rpc.get_plan, pb.GetPlanRequest(id=plan), within_s)
                 ).plan
             except HoldfastError as failure:
                 if is_invalid(failure):
                     raise LostPlanError(f"the plan was acknowledged, but now: {failure.message}") from None
                 raise
-            if found.phase in ENDED:
+            if current_plan.phase in ENDED:
                 return PlanResult(
-                    pb.Plan.Phase.Name(found.phase).removeprefix("PHASE_").lower(), found.progress
+                    pb.Plan.Phase.Name(current_plan.phase).removeprefix("PHASE_").lower(),
+                    current_plan.progress,
                 )
             if loop.time() > end:
-                raise TimeoutError(f"plan {plan} has not ended: {found.progress}")
+                raise TimeoutError(f"plan {plan} has not ended: {current_plan.progress}")
             await asyncio.sleep(0.1)
 
     async def open_plans(self) -> list[str]:
         """Describes each unfinished plan and what it is waiting for."""
-        found = (await self.call_until_answered(Rpc.list_plans, pb.ListPlansRequest())).plans
-        return [f"plan {plan.id} ({plan.reason}): {plan.progress}" for plan in found]
+        plans = (await self.call_until_answered(Rpc.list_plans, pb.ListPlansRequest())).plans
+        return [f"plan {plan.id} ({plan.reason}): {plan.progress}" for plan in plans]
 
     async def orphaned_replicas(self) -> list[str]:
         """Describes each replica whose group is not in the map."""

@@ -124,9 +124,9 @@ class Cluster:
         loop = asyncio.get_running_loop()
         end = loop.time() + within_s
         while True:
-            found = self.number_of((await self.admin.leaders()).get(group, 0))
-            if found:
-                return found
+            leader_number = self.number_of((await self.admin.leaders()).get(group, 0))
+            if leader_number:
+                return leader_number
             if loop.time() > end:
                 raise TimeoutError(f"group {group} has no leader")
             await asyncio.sleep(0.02)

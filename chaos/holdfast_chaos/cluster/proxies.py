@@ -202,17 +202,17 @@ class Proxy:
 
     def reset(self, *, of: Callable[[Connection], bool] = lambda _: True) -> int:
         """Resets all matching connections; returns their number."""
-        found = [connection for connection in self.connections if of(connection)]
-        for connection in found:
+        matching = [connection for connection in self.connections if of(connection)]
+        for connection in matching:
             connection.reset()
-        return len(found)
+        return len(matching)
 
     def forget_far_ends(self, *, of: Callable[[Connection], bool] = lambda _: True) -> int:
         """Leaves all matching connections half open; returns their number."""
-        found = [connection for connection in self.connections if of(connection)]
-        for connection in found:
+        matching = [connection for connection in self.connections if of(connection)]
+        for connection in matching:
             connection.forget_far_end()
-        return len(found)
+        return len(matching)
 
     async def close(self) -> None:
         """Stops listening and resets every connection."""
@@ -232,13 +232,13 @@ class Proxy:
 
 
 def _without_delay(transport: asyncio.Transport) -> None:
-    found = transport.get_extra_info("socket")
-    if found is not None:
-        found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock = transport.get_extra_info("socket")
+    if sock is not None:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def _reset(transport: asyncio.Transport) -> None:
-    found = transport.get_extra_info("socket")
-    if found is not None and not transport.is_closing():
-        found.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+    sock = transport.get_extra_info("socket")
+    if sock is not None and not transport.is_closing():
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
     transport.abort()

@@ -98,7 +98,9 @@ class SocketOwners:
         if inode not in self._owners:
             self.scans += 1
             own = dict.fromkeys(sockets_of(os.getpid()), otherwise)
-            self._owners = own | {found: party for party, pid in pids.items() for found in sockets_of(pid)}
+            self._owners = own | {
+                socket_inode: party for party, pid in pids.items() for socket_inode in sockets_of(pid)
+            }
         return self._owners.get(inode, otherwise)
 
     def __repr__(self) -> str:

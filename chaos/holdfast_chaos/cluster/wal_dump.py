@@ -127,12 +127,12 @@ def logs(dump: bytes) -> dict[int, Log]:
 
     If an entry was written several times, the last write wins.
     """
-    found: dict[int, Log] = {}
+    logs_by_group: dict[int, Log] = {}
     for group, kind, fields in _records(dump):
         if kind == "copying":
-            found[group] = Log()  # a new copy replaces everything before
-        found.setdefault(group, Log()).take(kind, fields)
-    return dict(sorted(found.items()))
+            logs_by_group[group] = Log()  # a new copy replaces everything before
+        logs_by_group.setdefault(group, Log()).take(kind, fields)
+    return dict(sorted(logs_by_group.items()))
 
 
 def _records(dump: bytes) -> Iterator[tuple[int, str, dict[str, Any]]]:

@@ -77,7 +77,9 @@ class _Run:
             await self._round(QUIET, partial(asyncio.sleep, self._options.seconds))
             for fault in FAULTS:
                 await self._round(fault, partial(self._inject, fault))
-            self._seen.reported = {found.name: found.reported[FIELD] async for found in devices.list()}
+            self._seen.reported = {
+                document.name: document.reported[FIELD] async for document in devices.list()
+            }
             for connection in connections:
                 connection.cancel()
 

@@ -163,8 +163,8 @@ class _Steps:
         seen.stored = (
             await patiently(partial(devices.count, "good-", where=f"desired/{FIELD}={GOOD}"))
         ).total
-        if found := await patiently(partial(devices.get, latest)):
-            seen.written_ms = max(stamp.time_ms for stamp in found.desired.stamps.values())
+        if document := await patiently(partial(devices.get, latest)):
+            seen.written_ms = max(stamp.time_ms for stamp in document.desired.stamps.values())
 
     async def _kill_both(self, name: str) -> None:
         """Kills and restarts the leading node and, unless the rollout has just ended, its worker."""

@@ -86,9 +86,9 @@ class Observed:
 
 def judge(seen: Observed) -> CheckResult:
     """Checks the observations of one seed, reporting each rule at most once per device."""
-    found: dict[tuple[str, str], Finding] = {}
+    unique_findings: dict[tuple[str, str], Finding] = {}
     for finding in _findings(seen):
-        found.setdefault((finding.rule, finding.key), finding)
+        unique_findings.setdefault((finding.rule, finding.key), finding)
     figures = {
         "purpose": seen.plan.purpose,
         "log": "shown" if seen.shows_log else "hidden",
@@ -98,7 +98,7 @@ def judge(seen: Observed) -> CheckResult:
         "faults": len(seen.faults),
         "unseen": len(_passed_unseen(seen)),
     }
-    return conclude("zoo", violations=found.values(), figures=figures)
+    return conclude("zoo", violations=unique_findings.values(), figures=figures)
 
 
 def _reached(look: Look) -> list[str]:

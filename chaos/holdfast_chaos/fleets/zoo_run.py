@@ -275,10 +275,10 @@ class _Seed:
                 self.seen.refusals[name] = animal.refusals[0]
             for _ in range(20):
                 self.seen.reports.pop(name, None)
-                found = await patiently(partial(self._devices.get, name))
+                document = await patiently(partial(self._devices.get, name))
                 if not animal.accepted:
                     break
-                pair = animal.accepted[FIELD], found.reported.get(FIELD) if found else None
+                pair = animal.accepted[FIELD], document.reported.get(FIELD) if document else None
                 self.seen.reports[name] = pair
                 if pair[0] == pair[1]:
                     break

@@ -56,13 +56,13 @@ def reads_of(operation: Operation) -> tuple[KeyRead, ...]:
 
 def _reads_of_txn(operation: Operation) -> tuple[KeyRead, ...]:
     own: set[str] = set()
-    found: list[KeyRead] = []
+    reads: list[KeyRead] = []
     for (f, key, *_), (revision, value) in zip(_taken(operation), operation.result["results"], strict=True):
         if f == "get" and key not in own:
-            found.append(KeyRead(key, value if revision else None, revision))
+            reads.append(KeyRead(key, value if revision else None, revision))
         elif f != "get":
             own.add(key)
-    return tuple(found)
+    return tuple(reads)
 
 
 def _taken(operation: Operation) -> Sequence[Any]:

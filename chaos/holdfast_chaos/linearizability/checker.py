@@ -95,7 +95,7 @@ class Part(NamedTuple):
 
 def calls_of(part: Part, of: Model) -> list[Call]:
     """Converts the operations of a window to calls for the search, sorted by start time."""
-    found: list[Call] = []
+    calls: list[Call] = []
     for operation in part.operations:
         start, end = operation.start_ns, operation.end_ns
         is_known = end <= part.until
@@ -110,8 +110,8 @@ def calls_of(part: Part, of: Model) -> list[Call]:
         if not required and operation.outcome is Type.FAIL and is_known:
             continue  # a refusal changes nothing, like a read
         order = of.order_of(op) if is_known else None
-        found.append(Call(start, end if required else FOREVER, required, order, op))
-    return _with_seen_writes(found, part) if of is REGISTER else found
+        calls.append(Call(start, end if required else FOREVER, required, order, op))
+    return _with_seen_writes(calls, part) if of is REGISTER else calls
 
 
 def _with_seen_writes(calls: list[Call], part: Part) -> list[Call]:
@@ -129,12 +129,12 @@ def _with_seen_writes(calls: list[Call], part: Part) -> list[Call]:
             written[call.op.value] = written.get(call.op.value, 0) + 1
         elif call.op.f == "increment":
             return calls  # the value may come from an increment
-    found = list(calls)
+    updated_calls = list(calls)
     for at, call in enumerate(calls):
         is_open = call.op.f == "put" and not call.required and call.order is None
         if is_open and call.op.value not in seen and call.op.value not in replaced:
             # No read shows it, so all such writes are equivalent.
-            found[at] = call._replace(op=call.op._replace(value=UNSEEN))
+            updated_calls[at] = call._replace(op=call.op._replace(value=UNSEEN))
         readers = seen.get(call.op.value, ()) if call.op.f == "put" and not call.required else ()
         revisions = {reader.op.revision for reader in readers}
         if (
@@ -146,8 +146,8 @@ def _with_seen_writes(calls: list[Call], part: Part) -> list[Call]:
         (revision,) = revisions
         op = call.op._replace(revision=revision, is_known=True)
         end = min(reader.end for reader in readers)
-        found[at] = Call(call.start, end, True, model.order_of(op), op)
-    return found
+        updated_calls[at] = Call(call.start, end, True, model.order_of(op), op)
+    return updated_calls
 
 
 def check_part(part: Part, of: Model, budget: Budget) -> SearchResult:

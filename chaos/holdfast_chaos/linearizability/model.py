@@ -154,7 +154,7 @@ def step(state: State, op: ModelOp) -> tuple[State, ...]:
     if not state.perishable or state.value is None:
         return after
     gone = _STEPS[op.f](State(None, 0, state.floor), op)
-    return after + tuple(found for found in gone if found not in after)
+    return after + tuple(candidate for candidate in gone if candidate not in after)
 
 
 def _holding(state: State, revision: int) -> State | None:

@@ -179,14 +179,14 @@ class _Search:
                 continue
             if not self._budget.spend():
                 return []
-            found = self._step(state, call.op)
+            next_states = self._step(state, call.op)
             if not call.required:
                 alike.add(call.op)
-                optional.extend((i, after) for after in found if after != state)
-            elif found == (state,):
+                optional.extend((i, after) for after in next_states if after != state)
+            elif next_states == (state,):
                 return [(i, state)]
             else:
-                required.extend((i, after) for after in found)
+                required.extend((i, after) for after in next_states)
         required.reverse()
         return optional + required
 

@@ -132,22 +132,22 @@ def step(state: UnitState, op: UnitOp) -> tuple[UnitState, ...]:
         return _done((state,), (*op.then, *others), None)
     if op.revision and op.revision <= state.floor:
         return ()
-    found: tuple[UnitState, ...] = ()
+    next_states: tuple[UnitState, ...] = ()
     if op.succeeded is not False:
-        found += _done(_holding((state,), op.compares), op.then, op.revision)
+        next_states += _done(_holding((state,), op.compares), op.then, op.revision)
     if op.succeeded is not True:
         failing = (after for key, wanted in op.compares for after in _failing(state, key, wanted))
-        found += _done(failing, op.otherwise, op.revision)
-    return tuple(dict.fromkeys(found))
+        next_states += _done(failing, op.otherwise, op.revision)
+    return tuple(dict.fromkeys(next_states))
 
 
 def _holding(states: Iterable[UnitState], compares: Iterable[tuple[str, int | str]]) -> tuple[UnitState, ...]:
     """Returns the states in which every compare holds."""
-    found = tuple(states)
+    candidates = tuple(states)
     for key, wanted in compares:
-        met = ((state, model.meeting(state.of(key), wanted)) for state in found)
-        found = tuple(state.with_key(key, register) for state, register in met if register is not None)
-    return found
+        met = ((state, model.meeting(state.of(key), wanted)) for state in candidates)
+        candidates = tuple(state.with_key(key, register) for state, register in met if register is not None)
+    return candidates
 
 
 def _failing(state: UnitState, key: str, wanted: int | str) -> tuple[UnitState, ...]:
@@ -164,11 +164,11 @@ def _done(
     states: Iterable[UnitState], steps: Iterable[tuple[str, ModelOp]], revision: int | None
 ) -> tuple[UnitState, ...]:
     """Returns the possible states after applying steps that all share one revision."""
-    found = tuple(states)
+    candidates = tuple(states)
     changed: set[str] = set()
     for key, op in steps:
         after: list[UnitState] = []
-        for state in found:
+        for state in candidates:
             register = state.of(key)
             if key in changed and revision:
                 register = register._replace(floor=min(register.floor, revision - 1))
@@ -176,9 +176,9 @@ def _done(
                 after.append(state)  # deleting an absent key is allowed in a transaction
                 continue
             after += [state.with_key(key, new) for new in model.step(register, op)]
-        found = tuple(dict.fromkeys(after))
+        candidates = tuple(dict.fromkeys(after))
         if op.f != "get":
             changed.add(key)
     if revision:
-        found = tuple(state._replace(floor=max(state.floor, revision)) for state in found)
-    return found
+        candidates = tuple(state._replace(floor=max(state.floor, revision)) for state in candidates)
+    return candidates

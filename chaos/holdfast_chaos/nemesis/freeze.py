@@ -97,16 +97,16 @@ def _claims(replicas: Iterable[Replica]) -> dict[str, dict[str, Any]]:
     by_group: dict[int, list[Replica]] = {}
     for replica in replicas:
         by_group.setdefault(replica.group, []).append(replica)
-    found = {}
+    claims = {}
     for group, own in by_group.items():
         leaders = [replica for replica in own if replica.is_leader]
         if leaders:
-            found[str(group)] = {
+            claims[str(group)] = {
                 "members": list(leaders[0].members),
                 "term": max(leader.term for leader in leaders),
                 "commit": max(replica.commit_index for replica in own),
             }
-    return found
+    return claims
 
 
 def _copy_wals(nodes: Iterable[NodeProcess], folder: Path) -> None:

@@ -270,10 +270,10 @@ class UnsyncedDisk:
 
     def _inode(self, path: str) -> Inode:
         folder, name = self._split(path)
-        found = self._names_in(folder).get(name)
-        if found is None:
+        inode = self._names_in(folder).get(name)
+        if inode is None:
             raise FileNotFoundError(errno.ENOENT, "no such file", path)
-        return found
+        return inode
 
     def _change(self, folder: str, name: str, inode: Inode | None) -> None:
         names = self._names_in(folder)

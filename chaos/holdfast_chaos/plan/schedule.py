@@ -80,10 +80,10 @@ def in_order(rng: random.Random, nemeses: Sequence[Kind], times: Times) -> tuple
 
     If they do not fit, the run gets longer.
     """
-    found: list[Planned] = []
+    schedule: list[Planned] = []
     at = times.lead
     for kind in nemeses:
         end = at + rng.uniform(kind.shortest_s, kind.longest_s)
-        found.append(Planned(kind.name, round(at, 3), round(end, 3), rng.getrandbits(32)))
+        schedule.append(Planned(kind.name, round(at, 3), round(end, 3), rng.getrandbits(32)))
         at = max(end, at + (times.length - times.lead - times.tail) / len(nemeses))
-    return tuple(found)
+    return tuple(schedule)

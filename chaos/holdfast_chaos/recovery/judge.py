@@ -147,8 +147,8 @@ def _of_writes(seen: Observed) -> Iterator[tuple[str, str]]:
             acked, until = write.acked_ms - seen.killed_ms, until_ms - seen.killed_ms
             yield "missing", f"{key} was acknowledged at {acked:+.0f} ms; the plan says {until:+.0f} ms"
     for key, value in (seen.stored or {}).items():
-        found = seen.writes.get(key)
-        if found is None or found.is_refused or found.value != value:
+        recorded_write = seen.writes.get(key)
+        if recorded_write is None or recorded_write.is_refused or recorded_write.value != value:
             yield "invented", f"{key} is {value!r}, which was refused or never written"
 
 

@@ -166,19 +166,19 @@ class Users:
 
     async def content(self, client: holdfast.Client) -> dict[str, str]:
         """Returns the values of a region's keys and devices, in the same form as the recorded writes."""
-        found = {
+        values = {
             item.key.decode(): item.value.decode().rstrip() async for item in client.scan(prefix=MEASURED)
         }
         for name, sections in (await self.documents(client)).items():
             if "version" in sections[0]:
-                found[name] = str(sections[0]["version"])
-        return found
+                values[name] = str(sections[0]["version"])
+        return values
 
     async def documents(self, client: holdfast.Client) -> dict[str, tuple[dict[str, Any], dict[str, Any]]]:
         """Returns the desired and reported settings of each device."""
-        found = await asyncio.gather(*(client.devices.get(device.name) for device in self._devices))
+        fetched = await asyncio.gather(*(client.devices.get(device.name) for device in self._devices))
         return {
             device.name: (dict(document.desired), dict(document.reported))
-            for device, document in zip(self._devices, found, strict=True)
+            for device, document in zip(self._devices, fetched, strict=True)
             if document
         }

@@ -235,14 +235,14 @@ def _bars(timeline: Timeline, x: Scale, name: str, y: float) -> Iterator[str]:
 
 
 def _violations(results: Sequence[CheckResult], operations: Sequence[Operation]) -> Iterator[str]:
-    found = [(result, finding) for result in results for finding in result.findings]
-    if not found:
+    findings = [(result, finding) for result in results for finding in result.findings]
+    if not findings:
         return
     yield "<h2>Findings</h2>"
-    if any(finding.story for _, finding in found):
+    if any(finding.story for _, finding in findings):
         yield _caption(_FINDINGS_KEY)
     by_line = {operation.invoke.line: operation for operation in operations}
-    for at, (result, finding) in enumerate(found):
+    for at, (result, finding) in enumerate(findings):
         where = escape(f"{finding.key}: {finding.message}" if finding.key else finding.message)
         yield f"<p><b>{escape(f'{result.checker}, {finding.rule}')}</b>: {where}</p>"
         shown = _operations_of(finding, by_line)

@@ -86,7 +86,7 @@ def quantile(ordered: Sequence[float], share: float) -> float | None:
 
 def _leader_terms(notes: Iterable[Event], seconds: float) -> tuple[LeaderTerm, ...]:
     begun: dict[int, LeaderTerm] = {}
-    found: list[LeaderTerm] = []
+    terms: list[LeaderTerm] = []
     for note in notes:
         if note.f != "leader":
             continue
@@ -95,6 +95,6 @@ def _leader_terms(notes: Iterable[Event], seconds: float) -> tuple[LeaderTerm, .
         if last is not None and term < last.term:
             continue  # a former leader, noted late
         if last is not None:
-            found.append(last._replace(end_s=at))
+            terms.append(last._replace(end_s=at))
         begun[group] = LeaderTerm(group, note.node or 0, term, at, seconds)
-    return tuple(sorted([*found, *begun.values()]))
+    return tuple(sorted([*terms, *begun.values()]))

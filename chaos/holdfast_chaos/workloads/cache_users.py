@@ -66,12 +66,12 @@ class CacheUsers:
             await asyncio.sleep(self._rng.expovariate(1 / READ_EVERY_S))
             row, began_ns = self._rng.choice(ROWS), self._recorder.now_ns()
             with suppress(PatternError):
-                found = await rows.fetch(row)
+                fetched = await rows.fetch(row)
                 read = {
                     "client": number,
-                    "version": found.value,
+                    "version": fetched.value,
                     "began_ns": began_ns,
-                    "source": found.source,
+                    "source": fetched.source,
                 }
                 self._recorder.note(READ, read, key=row, bound_ms=bound_ms)
 

@@ -163,12 +163,12 @@ class WorkloadClient:
             self.numbers[hand] = self._fresh_number()
 
     def _remember(self, request: Request, facts: dict[str, Any]) -> None:
-        found: dict[str, int] = {}
+        revisions: dict[str, int] = {}
         if request.f in ("get", "put"):
-            found = {request.key: facts.get("revision") or 0}
+            revisions = {request.key: facts.get("revision") or 0}
         elif request.f == "scan":
-            found = {key: revision for key, _, revision in facts["value"]}
-        self._seen.update(found)
+            revisions = {key: revision for key, _, revision in facts["value"]}
+        self._seen.update(revisions)
         while len(self._seen) > SEEN_MAX:
             self._seen.pop(next(iter(self._seen)))
 

@@ -74,10 +74,10 @@ class FleetUsers:
                     tasks.create_task(self._update(service, name))
             began_ns = self._recorder.now_ns()
             with suppress(holdfast.HoldfastError):
-                found = await self._rng.choice(self._services).get(name)
+                document = await self._rng.choice(self._services).get(name)
                 self._recorder.note(
                     READ,
-                    {"report": found.reported.get("n", 0) if found else 0, "began_ns": began_ns},
+                    {"report": document.reported.get("n", 0) if document else 0, "began_ns": began_ns},
                     key=name,
                 )
 

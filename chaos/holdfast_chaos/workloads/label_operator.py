@@ -12,7 +12,7 @@ import random
 from contextlib import suppress
 from typing import Final
 
-from holdfast_chaos.checkers.labels import FOUND, SET
+from holdfast_chaos.checkers.labels import READ, SET
 from holdfast_chaos.cluster.admin import CALL_ERRORS
 from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.history.record import Type
@@ -50,7 +50,7 @@ class LabelOperator:
         end = loop.time() + READ_AT_LAST_S
         while self._is_there and not await self._read():
             if loop.time() > end:
-                self._recorder.note(FOUND, {"found": None})
+                self._recorder.note(READ, {"found": None})
                 break
             await asyncio.sleep(EVERY_S)
 
@@ -77,12 +77,12 @@ class LabelOperator:
         number = self._somebody()
         if number is None:
             return False
-        found = None
+        labels = None
         with suppress(*CALL_ERRORS):
-            found = await self._cluster.admin.labels(number, self._node, WITHIN_S)
-        if found is not None:
-            self._recorder.note(FOUND, {"found": found})
-        return found is not None
+            labels = await self._cluster.admin.labels(number, self._node, WITHIN_S)
+        if labels is not None:
+            self._recorder.note(READ, {"found": labels})
+        return labels is not None
 
     def _somebody(self) -> int | None:
         """Returns the number of a random running node, or None if all nodes are down."""

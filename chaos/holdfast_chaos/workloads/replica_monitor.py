@@ -116,12 +116,12 @@ class ReplicaMonitor:
             self._recorder.note("unwell", {"text": text})
 
     async def _ills(self) -> list[str]:
-        admin, found = self._cluster.admin, []
+        admin, complaints = self._cluster.admin, []
         try:
-            found = await self.complaints()
-            return [*found, *await admin.open_plans(), *await admin.orphaned_replicas()]
+            complaints = await self.complaints()
+            return [*complaints, *await admin.open_plans(), *await admin.orphaned_replicas()]
         except CALL_ERRORS as error:
-            return [*found, f"its plans or its map are not available: {error}"]
+            return [*complaints, f"its plans or its map are not available: {error}"]
 
     async def complaints(self) -> list[str]:
         """Returns the problems that `holdfast cluster check` reports."""

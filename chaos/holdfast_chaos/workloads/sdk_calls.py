@@ -109,9 +109,9 @@ class Calls:
 
     async def _accounts(self, request: Event) -> Facts:
         page = await self._page(request, f"{request.key}/")
-        found = {_account(item.key): int(item.value) for item in page.items}
+        balances = {_account(item.key): int(item.value) for item in page.items}
         return {
-            "value": {account: found.get(account, BALANCE) for account in sorted({*ACCOUNTS, *found})},
+            "value": {account: balances.get(account, BALANCE) for account in sorted({*ACCOUNTS, *balances})},
             **self._served(request, page),
         }
 

@@ -136,7 +136,7 @@ async def note_changes(
     shards change in the meantime, new writes are made. Raises HoldfastError, or TimeoutError if the watch
     gets stuck.
     """
-    found: list[tuple[Event, int]] = []
+    changes: list[tuple[Event, int]] = []
     pending: list[Event] = []
     loop = asyncio.get_running_loop()
     until, points, moved_at = await marked(), beginning, loop.time()
@@ -157,13 +157,13 @@ async def note_changes(
                 moved_at, points = loop.time(), watch.points
             point = next((p for p in points if pending and _covers(p, pending[-1].key)), None)
             if point is not None and point.revision >= pending[-1].revision:
-                found += [(event, point.group) for event in pending]
+                changes += [(event, point.group) for event in pending]
                 pending.clear()
-    for event, group in found:
+    for event, group in changes:
         recorder.note(
             "change", _kind_and_value(event), key=event.key.decode(), group=group, revision=event.revision
         )
-    return len(found)
+    return len(changes)
 
 
 def _passed(points: Sequence[WatchPoint], until: Mapping[int, int]) -> bool:

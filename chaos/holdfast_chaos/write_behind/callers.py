@@ -169,9 +169,9 @@ class Callers:
                 if self._rng.random() < 0.7:
                     await cache.invalidate(key)
                     self._seen.counts["invalidations"] += 1
-                found = await cache.get(key)
+                cached = await cache.get(key)
                 position = len(self._seen.writes[key]) - 1
-                self._seen.reads.append(Read(key, position, None if found is None else str(found)))
+                self._seen.reads.append(Read(key, position, None if cached is None else str(cached)))
             if self._rng.random() < 0.3:
                 key = self._new_key()
 

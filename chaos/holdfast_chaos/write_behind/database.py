@@ -99,8 +99,8 @@ class Database:
 
     def row(self, key: str) -> str | None:
         """Returns the value in a key's row, or None if there is no such row."""
-        found = self._query(f"SELECT value FROM {TABLE} WHERE key = :key", key=key)  # noqa: S608 - a constant
-        return found[0].value.strip() if found else None
+        rows = self._query(f"SELECT value FROM {TABLE} WHERE key = :key", key=key)  # noqa: S608 - a constant
+        return rows[0].value.strip() if rows else None
 
     def rows(self) -> dict[str, str]:
         """Returns the value of every row in the table, by key."""
@@ -113,12 +113,12 @@ class Database:
 
     def commits(self) -> dict[str, list[Commit]]:
         """Returns the committed changes of each key in order, which the row's lock guarantees."""
-        found = defaultdict(list)
+        commits_by_key = defaultdict(list)
         for key, value, at in self._query(
             "SELECT key, value, pg_xact_commit_timestamp(xmin) FROM history ORDER BY number"
         ):
-            found[key].append(Commit(value and value.strip(), 1000 * at.timestamp()))
-        return dict(found)
+            commits_by_key[key].append(Commit(value and value.strip(), 1000 * at.timestamp()))
+        return dict(commits_by_key)
 
     def close(self) -> None:
         """Resumes the server, so that it can be stopped, and closes the connections."""
@@ -128,10 +128,10 @@ class Database:
 
 def _parents() -> dict[int, int]:
     """Maps the id of each live process to the id of its parent."""
-    found = {}
+    parents = {}
     for stat in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):  # it has just ended
             state, parent = stat.read_text().rpartition(")")[2].split()[:2]
             if state != "Z":
-                found[int(stat.parent.name)] = int(parent)
-    return found
+                parents[int(stat.parent.name)] = int(parent)
+    return parents

@@ -78,27 +78,27 @@ def status(options: Options) -> None:
     It also lists the nodes that have not received the latest change yet, and the settings made with `holdfast
     auth namespace`.
     """
-    found = json_fields(ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())))
-    remark(options, f"access control is {'on' if found['enabled'] else 'off'}, version {found['version']}")
-    warn_of_nodes_behind(options, found)
-    if not found["enabled"]:
+    access = json_fields(ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())))
+    remark(options, f"access control is {'on' if access['enabled'] else 'off'}, version {access['version']}")
+    warn_of_nodes_behind(options, access)
+    if not access["enabled"]:
         _warn_of_open_nodes(options)
     columns = {
         "NAMESPACE": "name", "AUDIT WRITES": "audit_writes", "AUTHORS": "keep_authors",
         "REFUSE AFTER MS": "refuse_after_ms",
     }  # fmt: skip
-    print_rows(options, found["namespaces"], columns, document=found, empty="")
+    print_rows(options, access["namespaces"], columns, document=access, empty="")
 
 
 @cluster_options
 def whoami(options: Options) -> None:
     """Shows which user you are authenticated as, and your permissions."""
-    found = json_fields(ask(options, lambda admin: admin.who_am_i(pb.WhoAmIRequest())))
-    by = f", with token {found['token_id']}" if found["token_id"] else ""
-    by += f", only for device {found['device']!r}" if found["device"] else ""
-    user = f"user {found['user']}{by}" if found["user"] else "no user"
-    remark(options, user if found["enabled"] else f"{user}; access control is off")
-    print_rows(options, found["rights"], RIGHT_COLUMNS, document=found)
+    identity = json_fields(ask(options, lambda admin: admin.who_am_i(pb.WhoAmIRequest())))
+    by = f", with token {identity['token_id']}" if identity["token_id"] else ""
+    by += f", only for device {identity['device']!r}" if identity["device"] else ""
+    user = f"user {identity['user']}{by}" if identity["user"] else "no user"
+    remark(options, user if identity["enabled"] else f"{user}; access control is off")
+    print_rows(options, identity["rights"], RIGHT_COLUMNS, document=identity)
 
 
 @click.argument("name")

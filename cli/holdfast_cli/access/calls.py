@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 def changed(options: Options, work: Work[Message]) -> Fields:
     """Sends an access control change and returns the response as flattened JSON fields."""
-    found: Fields = {}
+    fields: Fields = {}
     for name, value in json_fields(ask(options, work, writes=True)).items():
-        found |= value if isinstance(value, dict) else {name: value}
-    return found
+        fields |= value if isinstance(value, dict) else {name: value}
+    return fields
 
 
 def change(options: Options, work: Work[Message], done: str) -> Fields:
@@ -36,25 +36,25 @@ def change(options: Options, work: Work[Message], done: str) -> Fields:
 
     If the change created a token, its secret is printed to stdout.
     """
-    found = changed(options, work)
-    print_result(options, found, done if found["changed"] else "no change: this was already the case")
-    if "secret" in found and not options.is_json:
-        if found["device"]:
+    fields = changed(options, work)
+    print_result(options, fields, done if fields["changed"] else "no change: this was already the case")
+    if "secret" in fields and not options.is_json:
+        if fields["device"]:
             remark(
                 options,
-                f"it gives access only to the document of device {found['device']!r}, as user"
-                f" {found['user']}",
+                f"it gives access only to the document of device {fields['device']!r}, as user"
+                f" {fields['user']}",
             )
-        until = time_text(found["expires_ms"]) or "never"
-        remark(options, f"token {found['id']} expires {until}. It is shown only once:")
-        click.echo(found["secret"])
-    warn_of_nodes_behind(options, found)
-    return found
+        until = time_text(fields["expires_ms"]) or "never"
+        remark(options, f"token {fields['id']} expires {until}. It is shown only once:")
+        click.echo(fields["secret"])
+    warn_of_nodes_behind(options, fields)
+    return fields
 
 
-def warn_of_nodes_behind(options: Options, found: Fields) -> None:
+def warn_of_nodes_behind(options: Options, fields: Fields) -> None:
     """Warns of nodes that lack the latest change."""
-    if nodes := ", ".join(map(str, found["nodes_behind"])):
+    if nodes := ", ".join(map(str, fields["nodes_behind"])):
         warn(
             options,
             f"these nodes keep the old permissions until they hear from the placement leader: {nodes}",

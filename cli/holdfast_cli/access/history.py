@@ -40,17 +40,17 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
         request = cache_pb2.HistoryRequest(
             key=cache_pb2.Key(namespace=namespace, key=parse_bytes(key)), limit=limit
         )
-    found = json_fields(ask(options, lambda admin: admin.history(request)))
-    changes = found["changes"] = [{**each.pop("event"), **each} for each in found["changes"]]
+    response = json_fields(ask(options, lambda admin: admin.history(request)))
+    changes = response["changes"] = [{**each.pop("event"), **each} for each in response["changes"]]
     columns: Columns[Fields] = {
         "REVISION": "revision", "TIME": ("stamp_ms", time_text), "USER": "author", "CHANGE": "kind",
         "FROM": lambda change: _cut(change, "previous"), "TO": lambda change: _cut(change, "value"),
     }  # fmt: skip
-    print_rows(options, changes, columns, document=found)
-    if found["more"]:
+    print_rows(options, changes, columns, document=response)
+    if response["more"]:
         remark(options, "there are older changes: raise --limit")
-    elif found["oldest_revision"]:
-        remark(options, f"changes up to revision {found['oldest_revision']} are no longer kept")
+    elif response["oldest_revision"]:
+        remark(options, f"changes up to revision {response['oldest_revision']} are no longer kept")
     if changes and changes[0]["kind"] in ("put", "deleted", "touched") and not changes[0]["author"]:
         remark(
             options,

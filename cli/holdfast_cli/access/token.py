@@ -144,17 +144,17 @@ def _create_signed(
             raise CommandError(f"this key's token of {name!r} is revoked: create another without --key")
     request.public_key = signer.public_key
     answer = ask(options, lambda admin: admin.create_device_token(request), writes=True)
-    found = json_fields(answer.change) | json_fields(answer.token)
+    fields = json_fields(answer.change) | json_fields(answer.token)
     if as_lines:
         rows = ({"device": name, "id": token_id, "secret": signer.token(name)} for name in names)
         sys.stdout.buffer.writelines(f"{json_line(row)}\n".encode() for row in rows)
         sys.stdout.buffer.flush()
     else:
         secret = signer.token(names[0])
-        print_line(options, found | {"device": names[0], "secret": secret}, secret)
-    until = time_text(found["expires_ms"]) or "never"
+        print_line(options, fields | {"device": names[0], "secret": secret}, secret)
+    until = time_text(fields["expires_ms"]) or "never"
     remark(options, f"signed {count_text(len(names), 'token')}. All with the id {token_id} expire {until}")
-    warn_of_nodes_behind(options, found)
+    warn_of_nodes_behind(options, fields)
 
 
 @click.option("--user", help="Only this user's tokens.")

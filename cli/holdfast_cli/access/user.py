@@ -87,7 +87,7 @@ def revoke(options: Options, name: str, roles: tuple[str, ...]) -> None:
 def delete(options: Options, name: str) -> None:
     """Deletes a user and revokes its tokens."""
     done = f"user {name} and its tokens are deleted"
-    found = change(options, lambda admin: admin.delete_user(pb.DeleteUserRequest(name=name)), done)
-    if other := found["falls_back_to"]:
+    fields = change(options, lambda admin: admin.delete_user(pb.DeleteUserRequest(name=name)), done)
+    if other := fields["falls_back_to"]:
         advice = f"To block it: holdfast user create {name}"
         warn(options, f"a certificate of {name} now has the roles of {other}. {advice}")

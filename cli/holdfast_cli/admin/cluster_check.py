@@ -84,15 +84,15 @@ async def _planner_problems(admin: Connection, overview: Overview) -> list[str]:
     except HoldfastError as error:
         note(f"plans and balance were not checked: {error}")
         return []
-    found = _texts(plan_problems(running, time.time() * 1000))
+    problems = _texts(plan_problems(running, time.time() * 1000))
     if settings.POLICY_BALANCE in settings.paused:
         note("balance was not checked: balancing is paused (`holdfast plan resume balance`)")
-        return found
+        return problems
     if any(overview.current(shard) is None for shard in overview.shards):
         note("balance was not checked: the size of some shards is not known")
-        return found
+        return problems
     skew_percent = settings.skew_percent or 10
-    return found + _texts(skew_problems(overview.shards, overview.nodes, overview.replicas, skew_percent))
+    return problems + _texts(skew_problems(overview.shards, overview.nodes, overview.replicas, skew_percent))
 
 
 async def _check(admin: Connection, wait_s: float) -> tuple[Overview, list[Fields], list[str]]:
@@ -155,7 +155,7 @@ def check(ctx: click.Context, options: Options, wait_s: float) -> None:
     whole = dict.fromkeys(("shard", "namespace", "replicas", "applied_index"), None)
     document = [*rows, {**whole, "digests": {}, "complaints": general}] if general else rows
     print_rows(options, rows, _COLUMNS, document=document)
-    found = general + [problem for row in rows for problem in row["complaints"]]
-    remark(options, *found)
-    if found:
+    problems = general + [problem for row in rows for problem in row["complaints"]]
+    remark(options, *problems)
+    if problems:
         ctx.exit(EXIT_ERROR)

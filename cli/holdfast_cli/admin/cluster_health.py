@@ -54,8 +54,10 @@ def health(ctx: click.Context, options: Options) -> None:
     backups, and about replicas that are still missing after the cluster has grown. Warnings do not change the
     exit code.
     """  # noqa: D301 click keeps the line breaks after \b
-    overview, found = ask(options, lambda admin: asyncio.gather(survey.overview(admin), node_findings(admin)))
-    further = list(further_findings(found, overview))
+    overview, findings = ask(
+        options, lambda admin: asyncio.gather(survey.overview(admin), node_findings(admin))
+    )
+    further = list(further_findings(findings, overview))
     warn(options, *overview.warnings)
     problems = [_problem_fields(problem) for problem in sorted(find_problems(overview), key=rank_of)]
     problems += [finding for finding in further if finding["severity"] == CRITICAL]
@@ -125,12 +127,12 @@ def _finding_fields(finding: Finding) -> Fields:
     return _fields(finding, word(finding, "severity"), finding.advice, finding.more)
 
 
-def _fields(found: Problem | Finding, severity: str, advice: str, more: int) -> Fields:
-    about = {name: getattr(found, name) or None for name in ("node", "group", "namespace", "job")}
+def _fields(finding: Problem | Finding, severity: str, advice: str, more: int) -> Fields:
+    about = {name: getattr(finding, name) or None for name in ("node", "group", "namespace", "job")}
     return {
         "severity": severity,
-        "kind": found.kind,
-        "text": found.text,
+        "kind": finding.kind,
+        "text": finding.text,
         "advice": advice,
         **about,
         "more": more,

@@ -41,13 +41,13 @@ def cluster_upgrade(options: Options, finalize: bool) -> None:
     if finalize:
         request, timeout_s = pb.FinalizeUpgradeRequest(), max(options.timeout_s, FINALIZE_S)
         answer = ask(options, lambda admin: admin.finalize_upgrade(request, timeout_s=timeout_s), writes=True)
-        found = _upgrade_fields(answer.upgrade, changed=answer.changed)
+        fields = _upgrade_fields(answer.upgrade, changed=answer.changed)
     else:
         upgrade = ask(options, lambda admin: admin.get_upgrade(pb.GetUpgradeRequest())).upgrade
-        found = _upgrade_fields(upgrade, changed=False)
-    print_rows(options, found["nodes"], _COLUMNS, document=found)
+        fields = _upgrade_fields(upgrade, changed=False)
+    print_rows(options, fields["nodes"], _COLUMNS, document=fields)
     if not options.is_json:
-        _note_level(found)
+        _note_level(fields)
 
 
 def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
@@ -87,16 +87,16 @@ def _brings(upgrade: Upgrade) -> list[str]:
     ]
 
 
-def _note_level(found: Fields) -> None:
-    active = f"feature level {found['active_level']} is active"
-    if found["next_level"] is None:
-        note(f"finalized: {active}" if found["changed"] else f"{active}; there is nothing to finalize")
+def _note_level(fields: Fields) -> None:
+    active = f"feature level {fields['active_level']} is active"
+    if fields["next_level"] is None:
+        note(f"finalized: {active}" if fields["changed"] else f"{active}; there is nothing to finalize")
     else:
-        note("\n  - ".join([f"{active}; level {found['next_level']} brings:", *found["brings"]]))
-        if found["waits_for"]:
-            note("\n  - ".join(["it cannot be finalized yet:", *found["waits_for"]]))
+        note("\n  - ".join([f"{active}; level {fields['next_level']} brings:", *fields["brings"]]))
+        if fields["waits_for"]:
+            note("\n  - ".join(["it cannot be finalized yet:", *fields["waits_for"]]))
         else:
             note("all nodes are ready. To activate it permanently: holdfast cluster upgrade --finalize")
-    if found["groups_behind"]:
-        shards = count_text(len(found["groups_behind"]), "shard")
+    if fields["groups_behind"]:
+        shards = count_text(len(fields["groups_behind"]), "shard")
         note(f"the level has not reached {shards} yet; `holdfast cluster health` shows if they lack a leader")

@@ -103,7 +103,7 @@ async def _digests(admin: Connection, overview: Overview, batch: list[Shard]) ->
     nodes = [node for node in overview.nodes if node.id in hosts]
 
     async def read() -> list[NodeReplica]:
-        return (await survey.replicas(admin, nodes, groups)).found
+        return (await survey.replicas(admin, nodes, groups)).replicas
 
     at, _ = await indexes_ahead(read)
     answers = await asyncio.gather(*(_digests_of(admin.at(node.address), node.id, at) for node in nodes))

@@ -42,10 +42,10 @@ def named(name: str, nodes: Sequence[Node]) -> list[Node]:
 
 def by_host(nodes: Iterable[Node]) -> dict[str, list[int]]:
     """Groups the ids of the nodes by host."""
-    found: dict[str, list[int]] = {}
+    ids_by_host: dict[str, list[int]] = {}
     for node in nodes:
-        found.setdefault(host_of(node.address), []).append(node.id)
-    return found
+        ids_by_host.setdefault(host_of(node.address), []).append(node.id)
+    return ids_by_host
 
 
 def ids_text(ids: Iterable[int]) -> str:

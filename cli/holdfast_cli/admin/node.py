@@ -150,16 +150,16 @@ def show(options: Options, node: int | str) -> None:
         _show_host(options, node)
         return
     overview = read_overview(options, with_disks=True)
-    found = next((entry for entry in overview.nodes if entry.id == node), None)
-    if found is None:
+    listed_node = next((entry for entry in overview.nodes if entry.id == node), None)
+    if listed_node is None:
         raise CommandError(f"no node {node}; the nodes are {', '.join(str(n.id) for n in overview.nodes)}")
-    pid, offset_ms = found.pid or "unknown", clock_offset_ms(found, overview.nodes)
+    pid, offset_ms = listed_node.pid or "unknown", clock_offset_ms(listed_node, overview.nodes)
     offset = f"clock offset {offset_text(offset_ms) or 'unknown'}"
     remark(
         options,
-        f"node {node} at {found.address}: {state_text(found)}, pid {pid}, {offset}",
-        _scheduling_text(found),
-        f"uptime {uptime_text(found) or 'unknown'}, restarts {restarts_text(found) or 'unknown'}",
+        f"node {node} at {listed_node.address}: {state_text(listed_node)}, pid {pid}, {offset}",
+        _scheduling_text(listed_node),
+        f"uptime {uptime_text(listed_node) or 'unknown'}, restarts {restarts_text(listed_node) or 'unknown'}",
     )
     states = _replicas_on(overview, node)
 
@@ -173,7 +173,7 @@ def show(options: Options, node: int | str) -> None:
     }  # fmt: skip
     own = {"clock_offset_ms": offset_ms, "unanswered": [node] * (node in overview.unanswered)}
     # Here `replicas` is the list; in `node list` it is the number.
-    document = {**node_fields(found), **own, "replicas": list(map(fields, states))}
+    document = {**node_fields(listed_node), **own, "replicas": list(map(fields, states))}
     print_rows(options, states, columns, fields, document=document)
     if node in overview.unanswered:
         remark(

@@ -63,13 +63,13 @@ async def read_state(admin: Connection, own: Collection[int]) -> DrainState:
     groups = await admin.get_map(pb.GetMapRequest())
     known, warnings = await survey.nodes(admin)
     hosts.check_placed(known)
-    found = [entry for entry in known if entry.id in own]
+    nodes = [entry for entry in known if entry.id in own]
     mapped = sum(replica.node in own for shard in groups.map.shards for replica in shard.replicas)
-    counted = sum(entry.replicas for entry in found if is_placed(entry))
+    counted = sum(entry.replicas for entry in nodes if is_placed(entry))
     of_placement = sum(replica.node in own for replica in groups.placement.replicas)
     plans = await _plans_using(admin, own)  # read last, to include the plans that changed the map
-    is_draining = bool(found) and all(entry.draining for entry in found)
-    return DrainState(max(mapped, counted) + of_placement, plans, is_draining, found, warnings)
+    is_draining = bool(nodes) and all(entry.draining for entry in nodes)
+    return DrainState(max(mapped, counted) + of_placement, plans, is_draining, nodes, warnings)
 
 
 async def _plans_using(admin: Connection, own: Collection[int]) -> tuple[int, ...]:

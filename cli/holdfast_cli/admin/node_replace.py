@@ -95,18 +95,18 @@ async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) 
     """
     mapped = await admin.get_map(pb.GetMapRequest())
     here = {node.id for node in own if not node.replaced}
-    found = [
+    problems = [
         problem.text
         for group in (mapped.placement, *mapped.map.shards)
         if here.isdisjoint(replica.node for replica in group.replicas)
         for problem in spread_problems(shard_messages.shard_of(group), nodes)
     ]
-    if found:
+    if problems:
         planning = (await admin.get_planning(pb.GetPlanningRequest())).planning
         if planning.POLICY_BALANCE in planning.paused:
             advice = "run `holdfast plan resume balance`, and then this command again"
-            raise CommandError(f"{found[0]}, and balancing is paused: {advice}", EXIT_REFUSED)
-    return found[:1]
+            raise CommandError(f"{problems[0]}, and balancing is paused: {advice}", EXIT_REFUSED)
+    return problems[:1]
 
 
 def _advice(host: str, own: list[pb.Node]) -> str:

@@ -109,8 +109,8 @@ def _salvage(options: Options, folder: Path, aside: Path, *, dry_run: bool) -> N
             f"cannot salvage {folder}: {error}. Remove the cause, and run this again"
         ) from None
     if options.is_json:
-        found = [replica._asdict() for replica in replicas]
-        print_json({"data": str(folder), "aside": str(aside), "dry_run": dry_run, "replicas": found})
+        replica_fields = [replica._asdict() for replica in replicas]
+        print_json({"data": str(folder), "aside": str(aside), "dry_run": dry_run, "replicas": replica_fields})
         return
     rows = [
         (str(each.group), each.namespace, str(each.last_index or "NOTHING"), str(each.noted_index or "-"))

@@ -43,11 +43,11 @@ def read_overview(options: Options, *, with_disks: bool = False) -> Overview:
 
 def find_group(overview: Overview, number: int) -> Shard:
     """Returns the shard or placement group with this id, or raises CommandError."""
-    found = overview.group(number)
-    if found is None:
+    group = overview.group(number)
+    if group is None:
         ids = ", ".join(str(entry.group) for entry in overview.shards)
         raise CommandError(f"no shard {number}; the shards are {ids}")
-    return found
+    return group
 
 
 def note_unanswered(options: Options, overview: Overview) -> None:

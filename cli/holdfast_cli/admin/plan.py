@@ -137,12 +137,12 @@ def history(options: Options, limit: int) -> None:
 @cluster_options
 def show(options: Options, plan: int, wait: bool) -> None:
     """Shows the shards, reason and progress of a plan (a split, merge or move)."""
-    found = _get(options, plan)
-    if wait and not has_ended(found):
-        found = follow_plan(options, plan)
-    print_plan(options, found)
+    current_plan = _get(options, plan)
+    if wait and not has_ended(current_plan):
+        current_plan = follow_plan(options, plan)
+    print_plan(options, current_plan)
     if wait:
-        require_phase(found, "done")
+        require_phase(current_plan, "done")
 
 
 @click.argument("plan", type=ID)
@@ -156,11 +156,11 @@ def cancel(options: Options, plan: int, wait: bool, dry_run: bool) -> None:
     is, once they have stopped accepting writes for the handover.
     """
     if dry_run:
-        found = _get(options, plan)
-        phase = word(found, "phase")
+        current_plan = _get(options, plan)
+        phase = word(current_plan, "phase")
         if phase not in ("unspecified", "prepare"):
             raise CommandError(f"plan {plan} is {phase}: it can no longer be cancelled", EXIT_REFUSED)
-        print_plan(options, found, dry_run=True)
+        print_plan(options, current_plan, dry_run=True)
         note("it can be cancelled")
         return
     answer = ask(

@@ -210,14 +210,16 @@ def explain(options: Options) -> None:
     Actions are listed in the order in which the planner would take them. For each policy that would do
     nothing, the reason is shown. The command changes nothing.
     """
-    found = ask(options, lambda admin: admin.explain_planning(pb.ExplainPlanningRequest()))
+    response = ask(options, lambda admin: admin.explain_planning(pb.ExplainPlanningRequest()))
     if options.is_json:
-        print_json({"proposals": [proposal_fields(p) for p in found.proposals], "idle": list(found.idle)})
+        print_json(
+            {"proposals": [proposal_fields(p) for p in response.proposals], "idle": list(response.idle)}
+        )
         return
-    if found.proposals:
+    if response.proposals:
         columns: Columns[Proposal] = {"POLICY": "policy", "ACTION": _action_text, "REASON": "why"}
-        print_rows(options, found.proposals, columns, proposal_fields)
+        print_rows(options, response.proposals, columns, proposal_fields)
     else:
         click.echo("nothing to do")
-    for reason in found.idle:
+    for reason in response.idle:
         click.echo(f"idle: {reason}")

@@ -110,24 +110,24 @@ def show(options: Options, shard: int) -> None:
     SHARD may also be the id of the placement group.
     """
     overview = read_overview(options)
-    found = find_group(overview, shard)
-    own = overview.replicas_of(found)
+    group = find_group(overview, shard)
+    own = overview.replicas_of(group)
     rows = list(map(replica_fields, own))
-    if found.namespace:
-        remark(options, f"shard {shard}, namespace {found.namespace}, {range_text(found)}")
+    if group.namespace:
+        remark(options, f"shard {shard}, namespace {group.namespace}, {range_text(group)}")
     else:
-        remark(options, placement_text(found, own))
+        remark(options, placement_text(group, own))
     print_rows(
         options,
         rows,
         _REPLICA_COLUMNS,
-        document={**shard_row_fields(overview, found), "replica_status": rows},
+        document={**shard_row_fields(overview, group), "replica_status": rows},
     )
     for row in rows:
         if row["stopped_because"]:
             remark(options, f"the replica on node {row['node']} has stopped: {row['stopped_because']}")
     known = {node.id for node in overview.nodes}
-    for missing in sorted({r.node for r in found.replicas} - {entry.node for entry in own}):
+    for missing in sorted({r.node for r in group.replicas} - {entry.node for entry in own}):
         why = "has no replica of it yet" if missing in known else "does not answer"
         remark(options, f"node {missing} {overview.unanswered.get(missing, why)}")
 
@@ -139,13 +139,13 @@ def locate(options: Options, key: str, namespace: str) -> None:
     """Finds the shard that holds a key."""
     raw = parse_bytes(key)
     overview = read_overview(options)
-    found = ShardMap(overview.epoch, overview.shards).locate(namespace, raw)
-    if found is None:
+    shard = ShardMap(overview.epoch, overview.shards).locate(namespace, raw)
+    if shard is None:
         names = ", ".join(sorted({entry.namespace for entry in overview.shards}))
         raise CommandError(f"no namespace {namespace!r}; the namespaces are {names}")
-    row = shard_row_fields(overview, found)
+    row = shard_row_fields(overview, shard)
     columns: Columns[Fields] = {
-        "KEY": lambda _: bytes_text(raw), "SHARD": "shard", "RANGE": lambda _: range_text(found),
-        "LEADER": "leader", "ADDRESS": ("leader", found.address_of), "REPLICAS": "replicas",
+        "KEY": lambda _: bytes_text(raw), "SHARD": "shard", "RANGE": lambda _: range_text(shard),
+        "LEADER": "leader", "ADDRESS": ("leader", shard.address_of), "REPLICAS": "replicas",
     }  # fmt: skip
     print_rows(options, [row], columns, document=row)

@@ -203,16 +203,16 @@ def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: 
 def _print_transfer(options: Options, shard: int, to_node: int | None) -> None:
     """Prints what a leadership transfer would do, given the current state of the replicas."""
     overview = read_overview(options)
-    found = find_group(overview, shard)
-    own = overview.replicas_of(found)
+    group = find_group(overview, shard)
+    own = overview.replicas_of(group)
     leader = next((entry.node for entry in own if entry.role == "leader"), None)
     followers = [entry for entry in own if entry.role == "follower"]
     best = max(followers, key=lambda e: (e.status.applied_index, -e.node), default=None)
     chosen = to_node or (best.node if best else None)
     if chosen is None:
         raise CommandError(f"no follower of shard {shard} answers")
-    if chosen not in {replica.node for replica in found.replicas}:
-        nodes = ", ".join(str(replica.node) for replica in found.replicas)
+    if chosen not in {replica.node for replica in group.replicas}:
+        nodes = ", ".join(str(replica.node) for replica in group.replicas)
         raise CommandError(
             f"node {chosen} has no replica of shard {shard}; the replicas are on nodes {nodes}"
         )

@@ -105,11 +105,11 @@ async def _hot_keys(options: Options, admin: Connection) -> list[HotKey]:
     warn(options, *warnings)
     sums: dict[tuple[int, bytes], HotKey] = {}
     for keys in await asyncio.gather(*(keys_of(node) for node in nodes if node.address)):
-        for found in keys:
-            known = sums.setdefault((found.group, found.key), found)
-            if known is not found:
-                known.reads_per_s += found.reads_per_s
-                known.writes_per_s += found.writes_per_s
+        for hot_key in keys:
+            known = sums.setdefault((hot_key.group, hot_key.key), hot_key)
+            if known is not hot_key:
+                known.reads_per_s += hot_key.reads_per_s
+                known.writes_per_s += hot_key.writes_per_s
     return sorted(sums.values(), key=lambda each: -each.reads_per_s - each.writes_per_s)
 
 
@@ -140,8 +140,8 @@ def top(
     No write rate is shown for a shard that had no leader, or that was created during the measurement.
     """
     if of_keys:
-        found = ask(options, lambda admin: _hot_keys(options, admin))
-        keys = [each for each in found if namespace in (None, each.namespace)]
+        hot_keys = ask(options, lambda admin: _hot_keys(options, admin))
+        keys = [each for each in hot_keys if namespace in (None, each.namespace)]
         none = (
             "no key stands out: a key is listed once it gets about 100 operations per second and 1 % of its"
             " shard's operations"

@@ -52,9 +52,9 @@ async def wait_until_done(
     last, changed_at, has_hinted = "", time.monotonic(), False
     advised: set[str] = set()
 
-    def show(found: Answer) -> bool:
+    def show(response: Answer) -> bool:
         nonlocal last, changed_at, has_hinted
-        step = step_of(found)
+        step = step_of(response)
         display.show(step.done, step.total, step.text)
         if step.advice and step.advice not in advised:
             advised.add(step.advice)

@@ -93,10 +93,10 @@ def _fields(backup: inventory.Backup | inventory.Unusable) -> Fields:
     return {"backup": backup.folder.shown, "state": "complete", **dict(zip(_FIELDS, facts, strict=True))}
 
 
-def _summary(found: Fields) -> str:
-    namespaces = count_text(len(found["namespaces"]), "namespace")
-    text = f"{count_text(found['keys'], 'key')} of {namespaces} in {size_text(found['bytes'])}"
-    return f"{text}, encrypted with key {found['key_id']}" if found["key_id"] else text
+def _summary(fields: Fields) -> str:
+    namespaces = count_text(len(fields["namespaces"]), "namespace")
+    text = f"{count_text(fields['keys'], 'key')} of {namespaces} in {size_text(fields['bytes'])}"
+    return f"{text}, encrypted with key {fields['key_id']}" if fields["key_id"] else text
 
 
 def _warn(*warnings: str) -> None:
@@ -151,14 +151,14 @@ def create_backup(
 
     folder = ask(options, work)
     backup = inventory.Backup(folder, folder.summary())
-    found = _fields(backup) | {"warnings": folder.manifest().warnings}
-    _warn(*found["warnings"])
+    fields = _fields(backup) | {"warnings": folder.manifest().warnings}
+    _warn(*fields["warnings"])
     if not options.is_json:
-        note(f"saved and read back: {_summary(found)}")
+        note(f"saved and read back: {_summary(fields)}")
         click.echo(folder.shown)
     deleted, warnings, failures = inventory.prune(where, backup, keep) if keep else ([], [], [])
     _warn(*warnings)
-    print_result(options, {**found, "deleted": deleted})
+    print_result(options, {**fields, "deleted": deleted})
     if deleted:
         remark(options, f"deleted: {', '.join(deleted)}")
     if failures:
@@ -175,16 +175,16 @@ def list_backups(options: Options, place: str) -> None:
 
     It reads only their manifests, so it does not need the encryption key.
     """
-    found = inventory.survey(store.Folder(place))
+    backups = inventory.survey(store.Folder(place))
     _warn(
-        *(each.why for each in found if isinstance(each, inventory.Unusable) and each.state != "unfinished")
+        *(each.why for each in backups if isinstance(each, inventory.Unusable) and each.state != "unfinished")
     )
     columns: Columns[inventory.Backup | inventory.Unusable] = {
         "BACKUP": "backup", "CREATED": ("created_ms", time_text), "STATE": "state", "KEYS": "keys",
         "SIZE": ("bytes", size_text), "INCARNATION": "incarnation", "USERS": "user_count",
         "RIGHTS": "rights_enabled", "KEY": "key_id", "NAMESPACES": "namespaces",
     }  # fmt: skip
-    print_rows(options, found, columns, _fields)
+    print_rows(options, backups, columns, _fields)
 
 
 @click.argument("backup")
@@ -200,9 +200,9 @@ def verify(options: Options, backup: str, key_file: str | None) -> None:
     _warn(*warnings, doubt)
     manifest = folder.manifest()
     create.verify(folder, manifest)
-    found = _fields(inventory.Backup(folder, manifest.summary(folder.key))) | {"warnings": manifest.warnings}
+    fields = _fields(inventory.Backup(folder, manifest.summary(folder.key))) | {"warnings": manifest.warnings}
     _warn(*manifest.warnings)
-    print_line(options, found, f"{folder.shown} is intact: {_summary(found)}")
+    print_line(options, fields, f"{folder.shown} is intact: {_summary(fields)}")
 
 
 @click.argument("backup", required=False)
@@ -267,16 +267,16 @@ def restore_backup(
                 other_cluster=other_cluster, users=users, dry_run=dry_run,
             )  # fmt: skip
 
-    found = ask(options, work, continues="" if dry_run else restore.UNFINISHED)
-    print_result(options, found, *found["notes"], _restored(found))
+    fields = ask(options, work, continues="" if dry_run else restore.UNFINISHED)
+    print_result(options, fields, *fields["notes"], _restored(fields))
 
 
-def _restored(found: Fields) -> str:
-    is_dry, settings = found["dry_run"], ", ".join(found["access_settings"])
+def _restored(fields: Fields) -> str:
+    is_dry, settings = fields["dry_run"], ", ".join(fields["access_settings"])
     return (
-        f"{'would restore' if is_dry else 'restored'} {count_text(found['keys'], 'key')} into"
-        f" {', '.join(found['namespaces'])} from {found['backup']} (incarnation {found['incarnation']}),"
-        f" {'with ' + count_text(found['user_count'], 'user') if found['users'] else 'without users'}"
+        f"{'would restore' if is_dry else 'restored'} {count_text(fields['keys'], 'key')} into"
+        f" {', '.join(fields['namespaces'])} from {fields['backup']} (incarnation {fields['incarnation']}),"
+        f" {'with ' + count_text(fields['user_count'], 'user') if fields['users'] else 'without users'}"
         f"{settings and ', with the access settings of ' + settings};"
-        f" access control {'would be' if is_dry else 'is'} {'on' if found['rights_enabled'] else 'off'}"
+        f" access control {'would be' if is_dry else 'is'} {'on' if fields['rights_enabled'] else 'off'}"
     )

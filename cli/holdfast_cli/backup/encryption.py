@@ -89,6 +89,6 @@ class Decrypted:
             except InvalidTag:
                 raise NotAuthenticError from None
             self._has_ended = not data
-        found = bytes(self._plain[:size])
+        plaintext = bytes(self._plain[:size])
         del self._plain[:size]
-        return found
+        return plaintext

@@ -112,15 +112,15 @@ def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
     """
     if place.backups() == [place]:
         return Choice(place)
-    found = survey(place)
-    whole = [each for each in found if isinstance(each, Backup) and not each.summary.partial]
-    broken = [each for each in found if isinstance(each, Unusable) and each.state != "unfinished"]
-    if len({each.summary.cluster_id for each in found if isinstance(each, Backup)}) > 1:
+    backups = survey(place)
+    whole = [each for each in backups if isinstance(each, Backup) and not each.summary.partial]
+    broken = [each for each in backups if isinstance(each, Unusable) and each.state != "unfinished"]
+    if len({each.summary.cluster_id for each in backups if isinstance(each, Backup)}) > 1:
         raise CommandError(
             f"{place.shown} has backups of several clusters: choose one from `holdfast backup list`"
         )
     if not whole and not broken:
-        partial = [each.folder.shown for each in found if isinstance(each, Backup)]
+        partial = [each.folder.shown for each in backups if isinstance(each, Backup)]
         advice = "see `holdfast backup list`"
         if partial:
             advice = f"to use a partial backup, pass its own folder. The latest is {partial[-1]}"
@@ -131,7 +131,7 @@ def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
     warnings = [each.why for each in broken] + [
         f"passing over {each.folder.shown}, which is later but "
         + ("has only some namespaces, or is salvaged" if isinstance(each, Backup) else "unfinished")
-        for each in found[found.index(best) + 1 :]
+        for each in backups[backups.index(best) + 1 :]
         if each not in whole and each not in broken
     ]
     if ahead := [each for each in whole if each.summary.created_ms > best.summary.created_ms]:
@@ -197,10 +197,10 @@ def prune(place: Folder, latest: Backup, keep: int) -> Pruned:
     full backup before nearly empty ones, because scheduled backups after a disaster must not replace the data
     that is needed to repair it.
     """
-    own, found, done = latest.summary, survey(place)[::-1], Pruned([], [], [])
+    own, backups, done = latest.summary, survey(place)[::-1], Pruned([], [], [])
     older = [
         each
-        for each in found
+        for each in backups
         if isinstance(each, Backup) and each.summary.series == own.series and _is_after(own, each.summary)
     ]
     full = next((each for each in older if _dwarfs(each.summary, own)), None)
@@ -210,7 +210,7 @@ def prune(place: Folder, latest: Backup, keep: int) -> Pruned:
             f" backup {own.keys_in(())}. Delete it yourself if that is intended"
         )
     surplus = [each.folder for each in older[keep - 1 :] if each is not full]
-    for each in found:
+    for each in backups:
         if isinstance(each, Unusable) and each.folder.named_cluster == own.cluster_id:
             if each.state != "unfinished":
                 done.warnings.append(each.why)

@@ -75,11 +75,11 @@ def of_other_namespaces(
         for page, _ in pages
         for key, record in zip(page.places, page.records, strict=True)
     )
-    found = [each.job for each in entries_in(items) if is_of_other(each.job)]
-    return [job.path for job in found], [
+    foreign_jobs = [each.job for each in entries_in(items) if is_of_other(each.job)]
+    return [job.path for job in foreign_jobs], [
         f"the jobs of {name} are not restored: they belong to another namespace with this name, and can only"
         " be restored with that one"
-        for name in sorted({job.namespace for job in found})
+        for name in sorted({job.namespace for job in foreign_jobs})
     ]
 
 
@@ -116,8 +116,8 @@ def _paused(key: str, values: Mapping[str, bytes], images: Collection[Image]) ->
         return value
     if document.get("kind") == WRITE_BEHIND and isinstance(document.get("settings"), dict):
         # The job uses these revisions to tell whether a key or its row is newer.
-        found = pieces(images, path.partition("/")[0])
-        if revisions := [(b64encode(keys.start).decode(), image.revision) for keys, image in found if image]:
+        ranges = pieces(images, path.partition("/")[0])
+        if revisions := [(b64encode(keys.start).decode(), image.revision) for keys, image in ranges if image]:
             fits = len(value) + len(json.dumps(revisions)) < DEFINITION_BYTES_MAX // 2
             document["settings"]["restored"] = revisions if fits else [["", None]]
     return json.dumps(document | {"paused": True}, ensure_ascii=False, separators=(",", ":")).encode()

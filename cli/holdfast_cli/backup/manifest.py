@@ -53,16 +53,16 @@ def pieces(images: Iterable[Image], namespace: str) -> list[tuple[KeyRange, Imag
     )
     cuts = sorted({bound for image in waiting for bound in (image.start, image.end)} | {b""})
     begun: list[tuple[int, Image]] = []
-    found: list[tuple[KeyRange, Image | None]] = []
+    ranges: list[tuple[KeyRange, Image | None]] = []
     for start, end in itertools.pairwise((*cuts, b"")):
         while waiting and waiting[-1].start == start:
             heapq.heappush(begun, (-waiting[-1].group, waiting.pop()))
         while begun and b"" < begun[0][1].end <= start:
             heapq.heappop(begun)
         image = begun[0][1] if begun else None
-        first = found.pop()[0].start if found and found[-1][1] is image else start
-        found.append((KeyRange(first, end), image))
-    return found
+        first = ranges.pop()[0].start if ranges and ranges[-1][1] is image else start
+        ranges.append((KeyRange(first, end), image))
+    return ranges
 
 
 class Summary(NamedTuple):
@@ -174,18 +174,20 @@ class Manifest(NamedTuple):
                 hidden = io.BytesIO(base64.b64decode(document["encrypted"]))
                 plain = key.decrypting(hidden.read, _canonical(document["summary"]))
                 document = json.loads(plain.read(len(data)))
-            found = cls._of(document)
-        for name in found.namespaces:
-            if any(image is None for _, image in pieces(found.images, name)):
+            manifest = cls._of(document)
+        for name in manifest.namespaces:
+            if any(image is None for _, image in pieces(manifest.images, name)):
                 raise ValueError(f"has a gap in namespace {name}")
-        return found
+        return manifest
 
     @classmethod
     def _of(cls, document: dict[str, Any]) -> Manifest:
         images = (Image(**i | {k: bytes.fromhex(i[k]) for k in ("start", "end")}) for i in document["images"])
         catalog = json_format.ParseDict(document["catalog"], pb.Catalog(), ignore_unknown_fields=True)
-        found = cls(document["created_ms"], document["version"], document["partial"], catalog, tuple(images))
-        return found._replace(warnings=tuple(map(str, document.get("warnings", ()))))
+        manifest = cls(
+            document["created_ms"], document["version"], document["partial"], catalog, tuple(images)
+        )
+        return manifest._replace(warnings=tuple(map(str, document.get("warnings", ()))))
 
 
 @contextlib.contextmanager

@@ -225,7 +225,7 @@ class _Steps:
 
         `run` checks again once clients can no longer write.
         """
-        for replica in (await survey.replicas(self._admin)).found:
+        for replica in (await survey.replicas(self._admin)).replicas:
             name = replica.status.shard.namespace
             is_current = replica.role == "leader" and self._map.group(replica.group)
             if replica.status.keys and is_current and name in names and name not in self._staged:

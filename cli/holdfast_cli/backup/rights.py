@@ -76,12 +76,12 @@ def namespace_settings(
 
     Where the backup and the cluster differ, the stricter value wins.
     """
-    found = []
+    settings = []
     for name, new_name in names.items():
         old = access_pb2.NamespaceAccess.FromString(saved.access.get(_SETTINGS + name, b""))
         own = access_pb2.NamespaceAccess.FromString(present.access.get(_SETTINGS + new_name, b""))
         if old.audit_writes or old.keep_authors or old.refuse_after_ms:
-            found.append(
+            settings.append(
                 access_pb2.NamespaceAccess(
                     name=new_name,
                     audit_writes=old.audit_writes or own.audit_writes,
@@ -89,7 +89,7 @@ def namespace_settings(
                     refuse_after_ms=min(filter(None, (old.refuse_after_ms, own.refuse_after_ms)), default=0),
                 )
             )
-    return found
+    return settings
 
 
 def add_settings(catalog: pb.Catalog, settings: list[access_pb2.NamespaceAccess]) -> None:

@@ -36,7 +36,7 @@ class Sources:
         """Fetches the placement leader's catalog, or else merges the nodes' own copies."""
         await self._find_socket()
         if self.salvage:
-            replicas = (await survey.replicas(self._admin, await self._nodes())).found
+            replicas = (await survey.replicas(self._admin, await self._nodes())).replicas
             self._applied = {(each.group, each.node): each.status.applied_index for each in replicas}
         # Asking for the catalog would wait for an election each time; the list of nodes does not.
         if self._no_leader is None or any(map(is_placed, await self._nodes())):
@@ -88,14 +88,14 @@ class Sources:
 
         One node is not enough, because it may have been down when a namespace was created.
         """
-        request, found = pb.GetCatalogRequest(own_copy=True), []
+        request, copies = pb.GetCatalogRequest(own_copy=True), []
 
         async def ask(address: str) -> None:
             with contextlib.suppress(HoldfastError):
-                found.append(await self._admin.at(address).get_catalog(request))
+                copies.append(await self._admin.at(address).get_catalog(request))
 
         await asyncio.gather(*(ask(node.address) for node in await self._nodes()))
-        return found
+        return copies
 
     def replica_of(self, shard: Shard) -> Replica | None:
         """Returns the replica to read next, or None if a salvage found none that ever had data."""

@@ -110,15 +110,15 @@ class Folder:
         A local folder is readable only by its owner.
         """
         when = datetime.fromtimestamp(now_ms / 1000, UTC).strftime(_TIME)[:-3]
-        found = Folder(f"{self._url}/{cluster_id}-{when}Z", self.key)
+        folder = Folder(f"{self._url}/{cluster_id}-{when}Z", self.key)
         with _using(self.shown):
             if self._is_local:
-                Path(found._path).mkdir(mode=0o700, parents=True)
+                Path(folder._path).mkdir(mode=0o700, parents=True)
             elif not _WITH_BUCKETS.match(self.shown):
-                self._fs.makedirs(found._path, exist_ok=True)
-            self._fs.pipe_file(f"{found._path}/{MANIFEST}.new", b"\n")
-        found._names()
-        return found
+                self._fs.makedirs(folder._path, exist_ok=True)
+            self._fs.pipe_file(f"{folder._path}/{MANIFEST}.new", b"\n")
+        folder._names()
+        return folder
 
     def backups(self) -> list[Folder]:
         """Returns the backups in this folder, complete or not, or the folder itself if it is one."""

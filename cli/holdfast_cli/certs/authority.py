@@ -224,11 +224,11 @@ def describe(file: Path) -> list[dict[str, Any]]:
 
 
 def _fields(certificate: x509.Certificate) -> dict[str, Any]:
-    found: dict[type, Any] = {type(each.value): each.value for each in certificate.extensions}
-    others = [str(name.value) for name in found.get(x509.SubjectAlternativeName, ())]
+    extensions: dict[type, Any] = {type(each.value): each.value for each in certificate.extensions}
+    others = [str(name.value) for name in extensions.get(x509.SubjectAlternativeName, ())]
     hosts = [name for name in others if not name.startswith(URI_START)]
     user, device = next((named_in(name) for name in others if name.startswith(URI_START)), (None, None))
-    is_ca = x509.BasicConstraints in found and found[x509.BasicConstraints].ca
+    is_ca = x509.BasicConstraints in extensions and extensions[x509.BasicConstraints].ca
     start, end, now = certificate.not_valid_before_utc, certificate.not_valid_after_utc, datetime.now(UTC)
     with _long_names():
         name = _name_text(certificate.subject)
@@ -263,8 +263,8 @@ def _long_names() -> Iterator[None]:
 
 
 def _name_text(name: x509.Name) -> str:
-    found = name.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
-    return str(found[-1].value) if found else name.rfc4514_string()
+    common_names = name.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    return str(common_names[-1].value) if common_names else name.rfc4514_string()
 
 
 def alternative_name(text: str) -> x509.GeneralName:

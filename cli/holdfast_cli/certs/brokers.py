@@ -41,12 +41,12 @@ def write_crl(options: Options, signer: authority.Authority, file: Path) -> None
             listed += [Path(fields["file"])] * (fields["state"] != "expired")
     until, left_out = signer.write_crl(file, listed)
     unknown = [row.name for row in rows if row.name.startswith("device ") and row.key not in devices]
-    found = {
+    document = {
         "file": str(file), "revoked": [str(each) for each in listed if each not in left_out],
         "valid_until": until.isoformat(),
     }  # fmt: skip
     done = f"{file} revokes {count_text(len(listed) - len(left_out), 'certificate')}"
-    print_result(options, found, done, "Next: install it as the broker's crlfile, and restart the broker")
+    print_result(options, document, done, "Next: install it as the broker's crlfile, and restart the broker")
     if unknown:
         note(
             f"warning: {signer.folder} has no certificate for {_some(unknown)}, so the list cannot include"

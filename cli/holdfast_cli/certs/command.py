@@ -317,9 +317,9 @@ def revoke(
 @cluster_options
 def revoked(options: Options) -> None:
     """Lists the revoked keys."""
-    found = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
+    entries = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
     print_rows(
-        options, found, {"KEY": "key", "NAME": "name", "REVOKED": ("revoked_ms", time_text)}, json_fields
+        options, entries, {"KEY": "key", "NAME": "name", "REVOKED": ("revoked_ms", time_text)}, json_fields
     )
 
 
@@ -364,8 +364,8 @@ def _named(text: str | None, device: str | None) -> tuple[pb.RevokeCertificateRe
         return pb.RevokeCertificateRequest(key=text.lower()), None
     if not Path(text).exists():
         raise click.UsageError(f"{text[:200]!r} is neither a file nor a key of 64 hex digits")
-    found = authority.describe(Path(text))[0]
-    return revocations.request_for(found), found
+    fields = authority.describe(Path(text))[0]
+    return revocations.request_for(fields), fields
 
 
 def _files_in(folder: Path) -> list[Path]:

@@ -33,10 +33,10 @@ def keep_replaced(file: Path, now: float, *, syncs: bool) -> None:
 
 def replaced_in(folder: Path) -> dict[Path, list[Path]]:
     """Returns the copies of replaced certificates, grouped by their original file."""
-    found = defaultdict(list)
+    copies = defaultdict(list)
     for copy in sorted((folder / REPLACED).glob("*.crt")):
-        found[folder / f"{copy.stem.rpartition('.')[0]}.crt"].append(copy)
-    return dict(found)
+        copies[folder / f"{copy.stem.rpartition('.')[0]}.crt"].append(copy)
+    return dict(copies)
 
 
 def is_revoked(folder: Path, key: str) -> bool:

@@ -44,7 +44,7 @@ def revoke(
     `named` describes the certificate if it was given as a file. If it is the current certificate for its
     name, the certificates that it replaced are revoked too.
     """
-    found = _revoke_one(options, request, folder)
+    outcome = _revoke_one(options, request, folder)
     known = list(_certificates_in(folder))
     own = [(file, fields) for file, fields in known if fields["key"] == request.key]
     present = {file for file, fields in own if named and fields["file"] == str(file)}
@@ -61,13 +61,13 @@ def revoke(
     earlier, left = [], []
     for file, fields in others:
         if fields["key"] not in revoked and file in present:
-            found |= {**_revoke_replaced(options, fields, request.key, folder), **_row_of(found)}
+            outcome |= {**_revoke_replaced(options, fields, request.key, folder), **_row_of(outcome)}
             earlier.append(fields["file"])
         elif fields["key"] not in revoked:
             left.append(fields["file"])
-    found |= {"also_revoked": earlier, "still_valid": left}
-    print_result(options, found, _summary(found, is_known=bool(own), folder=folder))
-    warn_of_nodes_behind(options, found)
+    outcome |= {"also_revoked": earlier, "still_valid": left}
+    print_result(options, outcome, _summary(outcome, is_known=bool(own), folder=folder))
+    warn_of_nodes_behind(options, outcome)
     if any(fields and fields["device"] for fields in (named, *(fields for _, fields in own))):
         remark(options, "an MQTT broker accepts it until it has the new list of `holdfast certs crl`")
     if named and named["kind"] != "ca" and (present or not own):
@@ -110,14 +110,14 @@ def forget(options: Options, undone: Fields, folder: Path) -> None:
             records.note_unrevoked(folder, key)
 
 
-def _row_of(found: Fields) -> Fields:
-    return {name: found[name] for name in ("key", "name", "revoked_ms")}
+def _row_of(outcome: Fields) -> Fields:
+    return {name: outcome[name] for name in ("key", "name", "revoked_ms")}
 
 
-def _summary(found: Fields, *, is_known: bool, folder: Path) -> str:
-    key, earlier = f"the key {found['key']}", ", ".join(found["also_revoked"])
+def _summary(outcome: Fields, *, is_known: bool, folder: Path) -> str:
+    key, earlier = f"the key {outcome['key']}", ", ".join(outcome["also_revoked"])
     also = earlier and f", as are the earlier certificates {earlier}"
-    if left := ", ".join(found["still_valid"]):
+    if left := ", ".join(outcome["still_valid"]):
         return (
             f"{key} is refused{also}. But other certificates of this name still work: {left}. To revoke one,"
             " run `holdfast certs revoke FILE`"
@@ -127,13 +127,13 @@ def _summary(found: Fields, *, is_known: bool, folder: Path) -> str:
             f"{key} is refused. {folder} does not know it, so earlier or later certificates of its name may"
             " still work: give the folder of the CA with --dir"
         )
-    return f"{key} is revoked{also}" if found["changed"] else "no change: this was already the case"
+    return f"{key} is revoked{also}" if outcome["changed"] else "no change: this was already the case"
 
 
 def _revoke_one(options: Options, request: pb.RevokeCertificateRequest, folder: Path) -> Fields:
-    found = changed(options, lambda admin: admin.revoke_certificate(request))
+    outcome = changed(options, lambda admin: admin.revoke_certificate(request))
     _remember(folder, [request.key])
-    return found
+    return outcome
 
 
 def _revoke_replaced(options: Options, fields: Fields, later_key: str, folder: Path) -> Fields:

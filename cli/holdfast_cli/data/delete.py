@@ -96,9 +96,9 @@ def delete(
         _delete_key(options, ask, _key_of(key), if_revision, previous=previous, dry_run=dry_run)
         return
     if dry_run:
-        found = ask(lambda client: _count(client, bounds))
-        _print_dry_run(options, found)
-        if found > PAGE_KEYS and not paged:
+        count = ask(lambda client: _count(client, bounds))
+        _print_dry_run(options, count)
+        if count > PAGE_KEYS and not paged:
             note(f"at most {PAGE_KEYS} keys can be deleted atomically: add --paged")
         return
     if not any(bounds.values()):
@@ -173,14 +173,14 @@ async def _delete_range(client: Client, bounds: dict[str, Any], *, paged: bool) 
 
 
 async def _count(client: Client, bounds: dict[str, Any]) -> int:
-    found = pages(client, bounds, None, keys_only=True, fresh=Freshness())
-    return sum([len(page.items) async for page in found])
+    key_pages = pages(client, bounds, None, keys_only=True, fresh=Freshness())
+    return sum([len(page.items) async for page in key_pages])
 
 
 def _print_deleted(options: Options, fields: dict[str, Any]) -> None:
     print_line(options, fields, f"deleted {fields['deleted']}")
 
 
-def _print_dry_run(options: Options, found: int) -> None:
-    print_line(options, {"would_delete": found, "dry_run": True}, f"would delete {count_text(found, 'key')}")
+def _print_dry_run(options: Options, count: int) -> None:
+    print_line(options, {"would_delete": count, "dry_run": True}, f"would delete {count_text(count, 'key')}")
     remark(options, DRY_RUN)

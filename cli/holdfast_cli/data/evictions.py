@@ -23,7 +23,7 @@ async def eviction_counters(options: Options, client: Client) -> Counters | None
         return None  # the in-memory fake of tests evicts nothing, and has no nodes that could be asked
     with suppress(HoldfastError, CommandError):
         async with open_admin(options) as admin:
-            replicas = (await survey.replicas(admin, is_prompt=True)).found
+            replicas = (await survey.replicas(admin, is_prompt=True)).replicas
         return {
             (replica.group, replica.node): replica.status.evicted
             for replica in replicas

@@ -78,8 +78,8 @@ def get(
             return [await client.get(names[0], **fresh.arguments())]
         return await client.get_many(names, **fresh.arguments())
 
-    found = ask_cluster(options, namespace, session_file, read)
-    for name, reading in zip(names, found, strict=True):
+    readings = ask_cluster(options, namespace, session_file, read)
+    for name, reading in zip(names, readings, strict=True):
         if options.is_json:
             (print_json if len(names) == 1 else print_json_line)(_fields(name, reading))
         elif reading.value is None:
@@ -90,8 +90,8 @@ def get(
             _write_value(reading.value, raw=raw, is_alone=not options.is_shell)
             lifetime = f", expires in {reading.ttl_ms} ms" if reading.ttl_ms else ""
             note(f"revision {reading.revision}{lifetime}; {served_text(reading.served)}")
-    note_age(reading.served.age_ms for reading in found if len(names) > 1 and not (level or bound_ms))
-    if not all(reading.found for reading in found):
+    note_age(reading.served.age_ms for reading in readings if len(names) > 1 and not (level or bound_ms))
+    if not all(reading.found for reading in readings):
         click.get_current_context().exit(EXIT_ERROR)
 
 

@@ -83,22 +83,22 @@ def scan(
     line = _json_line if options.is_json else _text_line
 
     async def print_keys(client: Client) -> int:
-        found, ages_ms = 0, set()
+        count, ages_ms = 0, set()
         async for page in pages(client, bounds, limit, keys_only or count_only, fresh):
-            found += len(page.items)
+            count += len(page.items)
             ages_ms.add(page.served.age_ms)
             if page.items and not count_only:
                 click.echo("\n".join(line(item, page, keys_only) for item in page.items))
         if level is None and bound_ms is None:
             note_age(ages_ms)
-        return found
+        return count
 
-    found = ask_cluster(options, namespace, session_file, print_keys)
+    count = ask_cluster(options, namespace, session_file, print_keys)
     if not count_only:
-        note(count_text(found, "key"))
+        note(count_text(count, "key"))
     else:
-        print_line(options, {"count": found}, str(found))
-    if not found:
+        print_line(options, {"count": count}, str(count))
+    if not count:
         note_pattern(prefix)
 
 

@@ -70,7 +70,9 @@ def txn(
         options, namespace, session_file, lambda client: client.txn(*transaction), writes=True
     )
     done = transaction.then if result.succeeded else transaction.otherwise
-    results = [_result_fields(step, found) for step, found in zip(done, result.results, strict=False)]
+    results = [
+        _result_fields(step, step_result) for step, step_result in zip(done, result.results, strict=False)
+    ]
     print_json({"succeeded": result.succeeded, "revision": result.revision, "results": results})
     if not result.succeeded:
         click.get_current_context().exit(EXIT_ERROR)
@@ -91,14 +93,18 @@ def _read(spec: BinaryIO) -> Transaction:
         raise click.UsageError(f"{name}: {place}: {error}") from None
 
 
-def _result_fields(step: Step, found: StepResult) -> dict[str, Any]:
-    fields: dict[str, Any] = {"step": step.kind, **bytes_field("key", step.key), "revision": found.revision}
+def _result_fields(step: Step, step_result: StepResult) -> dict[str, Any]:
+    fields: dict[str, Any] = {
+        "step": step.kind,
+        **bytes_field("key", step.key),
+        "revision": step_result.revision,
+    }
     if step.kind == "get":
-        return {**fields, **bytes_field("value", found.value), "ttl_ms": found.ttl_ms}
+        return {**fields, **bytes_field("value", step_result.value), "ttl_ms": step_result.ttl_ms}
     if step.return_previous:
-        fields |= bytes_field("previous", found.value)
+        fields |= bytes_field("previous", step_result.value)
     if step.kind == "increment":
-        fields["value"] = found.number
+        fields["value"] = step_result.number
     if step.kind == "delete":
-        fields["deleted"] = found.deleted
+        fields["deleted"] = step_result.deleted
     return fields

@@ -137,16 +137,16 @@ def parse(document: Any) -> Transaction:
     parts = Transaction._fields
     if not isinstance(document, dict):
         raise SpecError((), f"must be an object with {', '.join(parts)}, not {_shown(document)}")
-    found: dict[str, list[Any]] = {}
+    sections: dict[str, list[Any]] = {}
     for name, entries in document.items():
         _check_name((), name, parts)
         if not isinstance(entries, list):
             raise SpecError((name,), f"must be a list, not {_shown(entries)}")
         read = _compare if name == "compares" else _step
-        found[name] = [read((name, position), entry) for position, entry in enumerate(entries)]
-    if not any(found.values()):
+        sections[name] = [read((name, position), entry) for position, entry in enumerate(entries)]
+    if not any(sections.values()):
         raise SpecError((), "it has no compares and no steps")
-    return Transaction(*(found.get(name, []) for name in parts))
+    return Transaction(*(sections.get(name, []) for name in parts))
 
 
 def _compare(path: Path, entry: Any) -> Compare:
@@ -174,23 +174,23 @@ def _step(path: Path, entry: Any) -> Step:
 def _arguments(path: Path, fields: Any, allowed: Iterable[str]) -> dict[str, Any]:
     if not isinstance(fields, dict):
         raise SpecError(path, f"must be an object with a key, not {_shown(fields)}")
-    found: dict[str, Any] = {}
+    arguments: dict[str, Any] = {}
     for name, value in fields.items():
         _check_name(path, name, allowed)
         if value is None:
             continue
         argument, convert = _FIELDS[name]
-        if argument in found:
+        if argument in arguments:
             raise SpecError((*path, name), f"{argument} is already given in another form")
         try:
-            found[argument] = convert(value)
+            arguments[argument] = convert(value)
         except click.BadParameter as error:
             raise SpecError((*path, name), error.message) from None
         except ValueError as error:
             raise SpecError((*path, name), str(error)) from None
-    if "key" not in found:
+    if "key" not in arguments:
         raise SpecError(path, "key is missing")
-    return found
+    return arguments
 
 
 def _check_name(path: Path, name: str, allowed: Iterable[str]) -> None:
@@ -231,9 +231,9 @@ def _described(step: Step) -> dict[str, Any]:
     for name in _STEPS[step.kind]:
         if name in ("ttl", "key", "key_b64", "value", "value_b64"):
             continue
-        found = getattr(step, _FIELDS[name][0])
-        if found is not None and found is not False and (name, found) != ("ttl_ms", 0):
-            fields[name] = found
+        value = getattr(step, _FIELDS[name][0])
+        if value is not None and value is not False and (name, value) != ("ttl_ms", 0):
+            fields[name] = value
     return {step.kind: fields}
 
 

@@ -75,16 +75,16 @@ def _assigned(words: tuple[str, ...], section: str) -> patches.Json:
     return patch
 
 
-def _unwrapped(file: Path, found: patches.Json, section: str) -> patches.Json:
+def _unwrapped(file: Path, document: patches.Json, section: str) -> patches.Json:
     """Extracts the patch if the document is the JSON output of `device show` or `device sync`."""
-    if found.keys() >= {"device", "desired", "reported", "delta", "revisions"}:
-        inner = found[section]
-        if found.get("labels") and section == "desired":
+    if document.keys() >= {"device", "desired", "reported", "delta", "revisions"}:
+        inner = document[section]
+        if document.get("labels") and section == "desired":
             note(f"the labels in {file} are not copied: set them with `holdfast device set --label`")
-    elif found.keys() == {"patch", "point", "full"}:
-        inner = found["patch"]
+    elif document.keys() == {"patch", "point", "full"}:
+        inner = document["patch"]
     else:
-        return found
+        return document
     if not isinstance(inner, dict):
         raise click.UsageError(f"{file}: its {section} is not a JSON object")
     return inner
@@ -144,13 +144,13 @@ def of_file(file: Path, section: str) -> patches.Json:
 
 def _document(text: str, section: str) -> patches.Json:
     try:
-        found = read_json(text)
+        value = read_json(text)
     except JsonError as error:
         raise click.UsageError(f"{error}{_other_format(text)}") from None
-    first = found[0] if isinstance(found, list) and found else found
+    first = value[0] if isinstance(value, list) and value else value
     if isinstance(first, dict) and first.get("op") in _OPERATIONS and str(first.get("path")).startswith("/"):
         advice = 'a JSON Patch: give PATH=VALUE, or a merge patch such as {"mode": 1}'
-        if first is not found:
+        if first is not value:
             raise click.UsageError(f"this is {advice}")
         note(f"warning: op and path become fields, but look like {advice}")
     document = _parsed(text, section)

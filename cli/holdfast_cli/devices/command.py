@@ -121,24 +121,24 @@ def _ask(
     return ask_cluster(options, namespace, None, lambda client: call(client.devices), writes=writes)
 
 
-def _existing(found: T | None, device: str, namespace: str) -> T:
-    if not found:
+def _existing(value: T | None, device: str, namespace: str) -> T:
+    if not value:
         message = f"namespace {namespace} has no device {device!r}"
         if habits.is_like_several(device):
             message += "; a name is not a pattern or list: `holdfast device list --prefix` finds devices"
         raise CommandError(message)
-    return found
+    return value
 
 
 async def _before(devices: Devices, device: str, *, literal: bool) -> tuple[Device | None, bool]:
     """Returns the document that is about to be patched, and whether the device is surely new."""
-    found, is_new = None, False
+    document, is_new = None, False
     with suppress(PermissionDeniedError):  # write permission is enough
-        found = await devices.get(device)
-        is_new = found is None
-    if found is None and not literal:
+        document = await devices.get(device)
+        is_new = document is None
+    if document is None and not literal:
         await habits.check_new_device(devices, device)
-    return found, is_new
+    return document, is_new
 
 
 def _done(options: Options, device: str, done: Updated, *, is_new: bool = False) -> None:
@@ -150,8 +150,8 @@ def _done(options: Options, device: str, done: Updated, *, is_new: bool = False)
     if created:
         note(f"device {device!r} is created")
     if options.is_json:
-        found = {"version": done.version, "created": created, "changed": done.changed, "resent": done.resent}
-        print_json({"device": device, "revision": int(done), **found, "superseded": done.superseded})
+        fields = {"version": done.version, "created": created, "changed": done.changed, "resent": done.resent}
+        print_json({"device": device, "revision": int(done), **fields, "superseded": done.superseded})
     elif done.superseded:
         click.echo(f"revision {done}: superseded, because the document has a newer row version")
     elif done.changed is None:
@@ -191,32 +191,33 @@ def show(options: Options, device: str, namespace: str) -> None:
     REVISION and TIME refer to the desired value, if there is one. The connection state and rejected requests
     are known only for devices that use an MQTT bridge. The exit code is 1 if the device does not exist.
     """
-    found = _existing(_ask(options, namespace, lambda devices: devices.get(device)), device, namespace)
-    note_age([found.age_ms])
+    document = _existing(_ask(options, namespace, lambda devices: devices.get(device)), device, namespace)
+    note_age([document.age_ms])
     if options.is_json:
         stamps = {
-            n: {path: at._asdict() for path, at in getattr(found, n).stamps.items()} for n in showing.SECTIONS
+            n: {path: at._asdict() for path, at in getattr(document, n).stamps.items()}
+            for n in showing.SECTIONS
         }
-        more = {"row_version": found.row_version, "point": found.desired.point, "stamps": stamps}
-        print_json(showing.fields(found) | more)
+        more = {"row_version": document.row_version, "point": document.desired.point, "stamps": stamps}
+        print_json(showing.fields(document) | more)
         return
-    heard = f"last heard: {time_text(found.heard_ms or 0) or 'never'}"
+    heard = f"last heard: {time_text(document.heard_ms or 0) or 'never'}"
     click.echo(
-        "\n".join([heard, *showing.connection_lines(found), f"labels: {showing.labels(found) or '-'}"])
+        "\n".join([heard, *showing.connection_lines(document), f"labels: {showing.labels(document) or '-'}"])
     )
-    if found.version:
-        click.echo(f"version: {found.version}")
-    if found.row_version is not None:
-        click.echo(f"row version: {found.row_version}")
+    if document.version:
+        click.echo(f"version: {document.version}")
+    if document.row_version is not None:
+        click.echo(f"row version: {document.row_version}")
     click.echo(
-        "revisions: " + ", ".join(f"{name} {getattr(found, name).revision}" for name in showing.SECTIONS)
+        "revisions: " + ", ".join(f"{name} {getattr(document, name).revision}" for name in showing.SECTIONS)
     )
-    if found.unconfirmed:
-        paths = ", ".join(patches.where(patches.path_of(each)) for each in found.unconfirmed)
+    if document.unconfirmed:
+        paths = ", ".join(patches.where(patches.path_of(each)) for each in document.unconfirmed)
         click.echo(f"unconfirmed: {paths} (it may run a deleted value, or went down during a soak time)")
-    desired, reported = patches.fields(found.desired), patches.fields(found.reported)
-    delta = showing.differing(found)
-    known, rows = found.reported.stamps | found.desired.stamps, []
+    desired, reported = patches.fields(document.desired), patches.fields(document.reported)
+    delta = showing.differing(document)
+    known, rows = document.reported.stamps | document.desired.stamps, []
     for path in sorted(desired | reported):
         revision, time_ms = known[patches.pointer(path)]
         values = showing.cell(desired.get(path)), showing.cell(reported.get(path))
@@ -275,8 +276,8 @@ def set_fields(
     given["labels"] = assignments.labels_of(labels, way_out) or None
 
     async def work(devices: Devices) -> tuple[Updated, bool]:
-        found, is_new = await _before(devices, device, literal=literal)
-        before: Fields = found.desired if found else {}
+        document, is_new = await _before(devices, device, literal=literal)
+        before: Fields = document.desired if document else {}
         patch = _meant(typed, words, before, literal=literal)
         done = await devices.update(device, patch, **given)
         if patch and not (replace or is_row):
@@ -317,9 +318,9 @@ def unset(
     wanted: Fields = {"desired": {*map(assignments.path_of, paths)}, "labels": {(name,) for name in labels}}
 
     async def work(devices: Devices, attempts: int = 10) -> Updated:
-        found = _existing(await devices.get(device), device, namespace)
-        given: Fields = {name: _deleting(found, name, each) for name, each in wanted.items() if each}
-        seen = max(getattr(found, name).revision for name in given)
+        document = _existing(await devices.get(device), device, namespace)
+        given: Fields = {name: _deleting(document, name, each) for name, each in wanted.items() if each}
+        seen = max(getattr(document, name).revision for name in given)
         try:
             return await devices.update(
                 device, **given, if_revision=seen if if_revision is None else if_revision
@@ -372,17 +373,19 @@ def sync(
     async def work(devices: Devices) -> Changes:
         before, is_new = await _before(devices, device, literal=literal)
         patch = _meant(report, words, before.reported if before else {}, literal=literal)
-        found = await devices.sync(device, since, patch, replace=replace)
+        synced = await devices.sync(device, since, patch, replace=replace)
         if is_new:
             note(f"device {device!r} is created")
-        return found
+        return synced
 
-    found = _ask(options, namespace, work, writes=True)
-    note_age([found.age_ms])
+    synced = _ask(options, namespace, work, writes=True)
+    note_age([synced.age_ms])
     print_json(
-        {"patch": found.patch, "point": found.point, "full": found.full} if options.is_json else found.patch
+        {"patch": synced.patch, "point": synced.point, "full": synced.full}
+        if options.is_json
+        else synced.patch
     )
-    remark(options, f"{'all settings' if found.full else 'changes only'}; next time: --since {found.point}")
+    remark(options, f"{'all settings' if synced.full else 'changes only'}; next time: --since {synced.point}")
 
 
 @click.argument("device")
@@ -404,15 +407,15 @@ def history(options: Options, device: str, section: str | None, limit: int, name
         )
     kept = json_fields(ask(options, lambda admin: admin.history(request)))
     _existing(current or kept["changes"], device, namespace)
-    found = [row for row in changes.rows(device, kept, current) if section in (None, row["section"])]
+    rows = [row for row in changes.rows(device, kept, current) if section in (None, row["section"])]
     columns: Columns[Fields] = {
         "REVISION": "revision", "TIME": ("time_ms", time_text), "USER": changes.made_by,
         "FIELD": lambda row: row["section"] + patches.printable(row["path"]),
         "FROM": lambda row: showing.cell(row["previous"]) if "previous" in row else "?",
         "TO": lambda row: showing.cell(row["value"]),
     }  # fmt: skip
-    print_rows(options, found[:limit], columns)
-    if len(found) > limit:
+    print_rows(options, rows[:limit], columns)
+    if len(rows) > limit:
         note("there are older changes: raise --limit")
 
 
@@ -427,10 +430,10 @@ def delete(options: Options, device: str, if_revision: int | None, wait: bool, n
     its settings. The exit code is 1 if there was no document. From feature level 7, the row and the device's
     settings go even then, but --wait does not wait for that.
     """
-    found = _ask(
+    existed = _ask(
         options, namespace, lambda devices: devices.delete(device, if_revision=if_revision), writes=True
     )
-    _existing(found, device, namespace)
+    _existing(existed, device, namespace)
     if wait:
         ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, 0))
     print_result(options, {"device": device, "deleted": True}, f"device {device!r} is deleted")

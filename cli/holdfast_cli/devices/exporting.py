@@ -140,11 +140,11 @@ def _ours(device: Device) -> Json:
 
 
 def _metadata(section: Section, stamp_of: Callable[[int], Json]) -> Json:
-    found: Json = {}
+    metadata: Json = {}
     for path in patches.fields(section):
         if stamp := section.stamps.get(patches.pointer(path)):  # nodes of earlier releases list none
-            patches.put(found, path, stamp_of(stamp.time_ms))
-    return found
+            patches.put(metadata, path, stamp_of(stamp.time_ms))
+    return metadata
 
 
 def _shadow(device: Device) -> Json:

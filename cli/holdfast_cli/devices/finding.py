@@ -116,25 +116,25 @@ def list_devices(
 def _count(
     options: Options, namespace: str, selection: Fields, by: tuple[str, ...], limit: int | None
 ) -> None:
-    found = ask_cluster(options, namespace, None, lambda client: client.devices.count(**selection, by=by))
-    note_age([found.age_ms])
-    groups = found.groups[: limit or (None if options.is_json else ROWS_DEFAULT)]
-    total = found.total if by else min(found.total, limit or found.total)
+    counts = ask_cluster(options, namespace, None, lambda client: client.devices.count(**selection, by=by))
+    note_age([counts.age_ms])
+    groups = counts.groups[: limit or (None if options.is_json else ROWS_DEFAULT)]
+    total = counts.total if by else min(counts.total, limit or counts.total)
     if options.is_json:
         listed = [{"values": dict(zip(by, values, strict=True)), "count": count} for values, count in groups]
         more = {"groups": listed} if by else {}
-        doubts = {"doubts": [vars(each) for each in found.doubts]} if found.doubts else {}
+        doubts = {"doubts": [vars(each) for each in counts.doubts]} if counts.doubts else {}
         print_json({"count": total, **more, **doubts})
     elif by:
         rows = [(count, *(showing.cell(each) or "(missing)" for each in values)) for values, count in groups]
         print_table(("DEVICES", *map(patches.printable, by)), rows)
     else:
         print_json(total)
-    if total < found.total:
+    if total < counts.total:
         note(f"there are more than {count_text(total, 'device')}: raise --limit")
-    if len(groups) < len(found.groups):
-        note(f"there are {len(found.groups)} different values: raise --limit")
-    for doubt in found.doubts:
+    if len(groups) < len(counts.groups):
+        note(f"there are {len(counts.groups)} different values: raise --limit")
+    for doubt in counts.doubts:
         note(str(doubt))
 
 

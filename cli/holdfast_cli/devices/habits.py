@@ -260,9 +260,9 @@ async def _meant_device(devices: Devices, name: str) -> str | None:
                 for each in re.findall(r"""[^\s,;|"'\u201c\u201d]+""", name)[:MEMBERS_MAX]
                 if each != name
             ]
-            found = [str(each) for each in members if await devices.get(each)]
-            if found and ("," in name or found == members):  # "hall lamp" may exist beside "hall"
-                return found[0]
+            existing = [str(each) for each in members if await devices.get(each)]
+            if existing and ("," in name or existing == members):  # "hall lamp" may exist beside "hall"
+                return existing[0]
             if wildcard := _WILDCARD.search(name):
                 pattern = re.sub(r"\.\*|\{.+\}", "*", name)
                 async for each in devices.list(name[: wildcard.start()]):

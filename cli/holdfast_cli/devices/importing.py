@@ -209,10 +209,10 @@ class Import:
         self._compared += 1
 
     async def _get(self, client: Client, device: str) -> pb.DevicesGetResponse:
-        found: pb.DevicesGetResponse = await call_devices(
+        response: pb.DevicesGetResponse = await call_devices(
             client, pb.DevicesGetRequest(device=device), self._timeout_s
         )
-        return found
+        return response
 
     # ---- writing ----
 
@@ -276,10 +276,10 @@ class Import:
         return await self._merge_once(client, request)
 
     async def _merge_once(self, client: Client, request: pb.DevicesImportRequest) -> str:
-        found = await self._get(client, request.device)
-        before = effects.sections_of(found.document)
+        stored = await self._get(client, request.device)
+        before = effects.sections_of(stored.document)
         after = effects.merged(before, effects.sections_of(request.document))
-        if not found.HasField("document"):  # an import keeps its version and times
+        if not stored.HasField("document"):  # an import keeps its version and times
             new = pb.DevicesImportRequest(device=request.device, document=request.document, partial=True)
             for name, values in after.items():
                 getattr(new.document, name).json = patches.dumps(values)
@@ -290,7 +290,7 @@ class Import:
         if texts and not self._dry_run:
             update = pb.DevicesUpdateRequest(
                 device=request.device, **texts, unheard=True,
-                if_revision=max(getattr(found.document, name).revision for name in texts),
+                if_revision=max(getattr(stored.document, name).revision for name in texts),
                 request_id=secrets.token_urlsafe(6), first_attempt=True,
             )  # fmt: skip
             await call_devices(client, update, self._timeout_s)

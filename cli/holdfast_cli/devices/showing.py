@@ -32,11 +32,16 @@ def differing(device: Device) -> list[patches.Path]:
 
 
 def connection_lines(device: Device) -> list[str]:
-    found = device.connection
-    lines = [f"connection: {found.state}" + f" since {time_text(found.since_ms or 0)}" * bool(found.since_ms)]
-    if found.rejection:
-        title = "last request rejected" if found.rejected else "an earlier request was rejected"
-        lines.append(f"{title}: {time_text(found.rejection_ms or 0)}, {patches.printable(found.rejection)}")
+    connection = device.connection
+    lines = [
+        f"connection: {connection.state}"
+        + f" since {time_text(connection.since_ms or 0)}" * bool(connection.since_ms)
+    ]
+    if connection.rejection:
+        title = "last request rejected" if connection.rejected else "an earlier request was rejected"
+        lines.append(
+            f"{title}: {time_text(connection.rejection_ms or 0)}, {patches.printable(connection.rejection)}"
+        )
     return lines
 
 

@@ -89,8 +89,8 @@ def plain(name: str) -> str:
 
 def are_names(cells: Sequence[str]) -> bool:
     """Returns whether a row names a key column and a value column, and so is a header."""
-    found = _fields([plain(cell) for cell in cells])
-    return bool({"key", "key_b64"} & set(found)) and bool({"value", "value_b64"} & set(found))
+    fields = _fields([plain(cell) for cell in cells])
+    return bool({"key", "key_b64"} & set(fields)) and bool({"value", "value_b64"} & set(fields))
 
 
 def may_be_names(cells: Sequence[str]) -> bool:
@@ -126,21 +126,21 @@ def find_columns(names: Sequence[str], places: Sequence[Place]) -> Columns[Place
             "call the column value_b64, or convert with jq: jq -c '.[] | {key, value_b64: .value}'",
         )
     fields = _fields(simple)
-    found: dict[Field, Place] = {}
+    locations: dict[Field, Place] = {}
     unknown = []
     for name, short, field, place in zip(names, simple, fields, places, strict=True):
         if field is None:
             if short and short not in _OF_A_READ:
                 unknown.append(name)
-        elif field in found:
+        elif field in locations:
             raise RowError("two columns have the same meaning", f"{names[fields.index(field)]} and {name}")
         else:
-            found[field] = place
+            locations[field] = place
     for name in unknown:
         _refuse_similar(name, fields)
     # Revisions indicate the output of `holdfast scan -o json`, which has separate fields for bytes.
     base64_text: Base64Text = "text" if "revision" in simple else "refused"
-    key, key_b64, value, value_b64, ttl, ttl_ms = (found.get(field) for field in FIELDS)
+    key, key_b64, value, value_b64, ttl, ttl_ms = (locations.get(field) for field in FIELDS)
     return Columns(key, key_b64, value, value_b64, ttl, ttl_ms, tuple(unknown), base64_text)
 
 

@@ -52,9 +52,9 @@ def names_in(file: Path, error_of: Callable[[str], str] = lambda _: "") -> list[
         raise CommandError(f"{file}: {error}") from None
 
 
-def _checked(found: Numbered, error_of: Callable[[str], str]) -> list[str]:
+def _checked(numbered_names: Numbered, error_of: Callable[[str], str]) -> list[str]:
     names: dict[str, None] = {}
-    for line, name in found:
+    for line, name in numbered_names:
         if error := undecoded(name) or error_of(name):
             raise FileError(f"line {line}: {error}")
         names[name] = None
@@ -116,18 +116,18 @@ def _of_lines(lines: TextLines, remark: Remark) -> Numbered:
 
 
 def _of_table(lines: TextLines, header: tuple[tables.Dialect, int], remark: Remark) -> Numbered:
-    for found in Spreadsheet(header, _OPTIONS, remark).entries(lines):
-        if isinstance(found, BadRow):
-            raise FileError(f"line {found.line}: {found.message}")
-        yield found[0], found[1].name
+    for row in Spreadsheet(header, _OPTIONS, remark).entries(lines):
+        if isinstance(row, BadRow):
+            raise FileError(f"line {row.line}: {row.message}")
+        yield row[0], row[1].name
 
 
 def _of_json(lines: TextLines, remark: Remark) -> Numbered:
     formats = Formats(remark)
-    for found in json_rows.across_lines(blocks(lines), decoder=formats.decoder, page=PAGE):
-        if isinstance(found, BadRow):
-            raise FileError(f"line {found.line}: {found.message}")
-        line, value = found
+    for item in json_rows.across_lines(blocks(lines), decoder=formats.decoder, page=PAGE):
+        if isinstance(item, BadRow):
+            raise FileError(f"line {item.line}: {item.message}")
+        line, value = item
         try:
             yield from ((line, name) for name in formats.names(value))
         except RowError as error:

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared.text_files import LINE_CHARACTERS_MAX
 
-from holdfast_cli.files.json_rows import Found
+from holdfast_cli.files.json_rows import Parsed
 from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.rows import BadRow, Remark, decode_base64
 
@@ -38,9 +38,9 @@ class Export(NamedTuple):
     fields: Callable[[dict[str, Any]], dict[str, Any] | None]
     pieces: Callable[[Iterable[str]], Iterable[str]] = iter
 
-    def rows(self, found: Iterable[Found], remark: Remark) -> Iterator[Found]:
+    def rows(self, items: Iterable[Parsed], remark: Remark) -> Iterator[Parsed]:
         """Yields each element of the array with its fields renamed, or a BadRow."""
-        for item in found:
+        for item in items:
             if isinstance(item, BadRow):
                 yield item
                 continue

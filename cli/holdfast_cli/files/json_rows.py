@@ -44,10 +44,10 @@ _LITERAL: Final = len("false")
 _OBJECT_ON_LINE: Final = re.compile(r"\n[\s,\[]*\{")
 _OPENS_ALONE: Final = re.compile(r"\{[ \t]*\r?\n")
 _STRING: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?')
-Found = tuple[int, Any] | BadRow
+Parsed = tuple[int, Any] | BadRow
 
 
-def by_line(lines: Iterable[str]) -> Iterator[Found]:
+def by_line(lines: Iterable[str]) -> Iterator[Parsed]:
     """Yields the value in each line, with the line's number."""
     for line, text in enumerate(lines, 1):
         try:
@@ -62,7 +62,7 @@ def by_line(lines: Iterable[str]) -> Iterator[Found]:
 def across_lines(
     pieces: Iterable[str], *, is_all: bool = True, in_object: bool = False,
     decoder: json.JSONDecoder = _DECODER, page: re.Pattern[str] | None = None,
-) -> Iterator[Found]:  # fmt: skip
+) -> Iterator[Parsed]:  # fmt: skip
     """Yields the elements of arrays, or consecutive values, with the lines where they begin.
 
     After an error, reading resumes at the next line that begins with { and is not indented inside the row.
@@ -102,7 +102,7 @@ class _ValueReader:
         self._open = 0  # objects that are open at the end of the buffered chunks
         self._resume: re.Pattern[str] | None = None  # finds the end of a broken row
 
-    def feed(self, piece: str) -> Iterator[Found]:
+    def feed(self, piece: str) -> Iterator[Parsed]:
         """Adds text, and yields the values that are complete.
 
         A row of many lines is parsed again when its braces are closed or its length has doubled, so the
@@ -119,7 +119,7 @@ class _ValueReader:
         self._open = _opened(rest)
         self._patience = max(len(rest), 256) if rest.endswith(("\n", "\r")) else 0
 
-    def values(self) -> Iterator[Found]:
+    def values(self) -> Iterator[Parsed]:
         """Yields the values that are complete."""
         self._text = self._text[self._at :] + "".join(self._waiting)
         self._at = 0
@@ -162,7 +162,7 @@ class _ValueReader:
             return True
         return False
 
-    def end(self) -> Iterator[Found]:
+    def end(self) -> Iterator[Parsed]:
         """Reports an incomplete row at the end of the file."""
         if self._skip_between():
             yield bad_row(self._line, RowError("the file ends inside this row: it is cut off"))
@@ -188,10 +188,10 @@ class _ValueReader:
             self._advance(after.end() if after else len(self._text))
             if after:
                 self._resume = None
-        found = (_BETWEEN_IN_PAGE if self._page_head else self._between).match(self._text, self._at)
-        assert found is not None
-        self._depth += found[0].count("[") - found[0].count("]") - found[0].count("}")
-        self._advance(found.end())
+        separators = (_BETWEEN_IN_PAGE if self._page_head else self._between).match(self._text, self._at)
+        assert separators is not None
+        self._depth += separators[0].count("[") - separators[0].count("]") - separators[0].count("}")
+        self._advance(separators.end())
         return self._at < len(self._text)
 
     def _advance(self, end: int) -> None:
@@ -217,8 +217,8 @@ def _may_continue(error: json.JSONDecodeError) -> bool:
 
 def _next_object(text: str, start: int) -> int:
     """Returns the position of the next line that begins with {, or the end of the text."""
-    found = _OBJECT_ON_LINE.search(text, start)
-    return found.start() + 1 if found else len(text)
+    match = _OBJECT_ON_LINE.search(text, start)
+    return match.start() + 1 if match else len(text)
 
 
 def _not_json(line: int, error: Exception, text: str) -> BadRow:
@@ -232,9 +232,9 @@ def _not_json(line: int, error: Exception, text: str) -> BadRow:
     return bad_row(line, RowError("not JSON", str(error)))
 
 
-def json_rows(found: Iterable[Found], remark: Remark) -> Iterator[Row | BadRow]:
+def json_rows(items: Iterable[Parsed], remark: Remark) -> Iterator[Row | BadRow]:
     """Converts the values from `by_line` or `across_lines` to rows."""
-    for item in found:
+    for item in items:
         if isinstance(item, BadRow):
             yield item
             continue
@@ -295,31 +295,31 @@ def _row(line: int, fields: Any, remark: Remark) -> Row:
 def _bytes(
     fields: dict[str, Any], field: str, plain: str | None, coded: str | None, base64_text: Base64Text
 ) -> bytes:
-    found = fields[plain] if plain is not None else None
+    value = fields[plain] if plain is not None else None
     if coded is not None and fields[coded] is not None:
-        if found is not None:
+        if value is not None:
             raise RowError(f"{field}: give either {field} or {field}_b64")
         return decode_base64(fields[coded], f"{field}_b64")
-    if type(found) is str:
-        return bytes_of(found, field, base64_text)
-    if found is None:
+    if type(value) is str:
+        return bytes_of(value, field, base64_text)
+    if value is None:
         raise RowError(
             f"{field}: null is neither text nor empty", 'write "" for nothing, or "null" for this word'
         )
     if field == "key":
-        raise RowError("key: must be text", f"not {json_text(found)[:80]}")
-    return bytes_of(json_text(found), field)
+        raise RowError("key: must be text", f"not {json_text(value)[:80]}")
+    return bytes_of(json_text(value), field)
 
 
 def _ttl_ms(fields: dict[str, Any], columns: Columns[str]) -> int | None:
-    found: list[int | None] = []
+    ttls: list[int | None] = []
     for name, convert in ((columns.ttl, ttl_of), (columns.ttl_ms, ttl_ms_of)):
         text = fields[name] if name is not None else None
         if text is None or text == "":
             continue
         if not isinstance(text, str):
             raise RowError(f"{name}: must be a number or text such as 10m", f"not {json_text(text)[:80]}")
-        found.append(convert(str(text)))
-    if len(found) > 1:
+        ttls.append(convert(str(text)))
+    if len(ttls) > 1:
         raise RowError("give either ttl or ttl_ms")
-    return found[0] if found else None
+    return ttls[0] if ttls else None

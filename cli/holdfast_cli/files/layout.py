@@ -83,10 +83,12 @@ def find_header(
     Raises FileError, with a message that ends in `remedy`, if a data row precedes that line.
     """
     readings, _ = _readings(block, separator)
-    found = [(reading, at) for reading in readings if (at := _header(reading.rows, is_header)) is not None]
-    if not found:
+    candidates = [
+        (reading, at) for reading in readings if (at := _header(reading.rows, is_header)) is not None
+    ]
+    if not candidates:
         return None
-    reading, at = max(found, key=lambda each: len(each[0].rows[each[1]][1]))
+    reading, at = max(candidates, key=lambda each: len(each[0].rows[each[1]][1]))
     if above := _row_above(reading, at):
         line = reading.rows[at][0]
         raise FileError(
@@ -127,8 +129,8 @@ def _read(lines: Sequence[str], separator: str) -> _Reading:
 
 
 def _filled_rows(lines: Sequence[str], dialect: Dialect) -> list[Numbered]:
-    found = (row for row in cells(lines, dialect) if not isinstance(row, BadRow))
-    return [(line, row) for line, row in found if not is_rule(row)]
+    rows = (row for row in cells(lines, dialect) if not isinstance(row, BadRow))
+    return [(line, row) for line, row in rows if not is_rule(row)]
 
 
 def _header(rows: Sequence[Numbered], is_header: Callable[[Sequence[str]], bool]) -> int | None:

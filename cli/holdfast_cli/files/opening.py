@@ -66,8 +66,8 @@ def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
     lines = TextLines(file, encoding=asked.encoding)
     try:
         if dump := _open_redis(lines, asked):
-            found, description = dump
-            return OpenFile(keys.rows(found, asked.redis_db, remark), description, lines)
+            redis_keys, description = dump
+            return OpenFile(keys.rows(redis_keys, asked.redis_db, remark), description, lines)
         block = lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)
     except TextFileError as error:
         raise FileError(str(error)) from None
@@ -107,8 +107,8 @@ def _open_redis(lines: TextLines, asked: Asked) -> tuple[Iterator[keys.RedisKey 
         with lines.as_bytes() as content:
             return commands.read(content), "commands of Redis"
     block = "".join(lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)).lstrip(BLANKS)
-    found = json_dumps.read(lines, block) if block.startswith(("{", "[")) else None
-    return None if found is None else (found, "a dump of Redis in JSON")
+    redis_keys = json_dumps.read(lines, block) if block.startswith(("{", "[")) else None
+    return None if redis_keys is None else (redis_keys, "a dump of Redis in JSON")
 
 
 def _open_json(
@@ -120,8 +120,8 @@ def _open_json(
         lines.read_in_pieces()
         values = export.rows(json_rows.across_lines(export.pieces(lines)), remark)
         return OpenFile(json_rows.json_rows(values, remark), f"{export.name}, {encoding}", lines)
-    found = next(json_rows.by_line([first]), None)
-    is_by_line = not first.startswith("[") and (not isinstance(found, BadRow) or _is_broken(block))
+    first_value = next(json_rows.by_line([first]), None)
+    is_by_line = not first.startswith("[") and (not isinstance(first_value, BadRow) or _is_broken(block))
     if asked.form is None:
         sample = next(json_rows.by_line(block) if is_by_line else _across(block), None)
         _check_first(sample)
@@ -139,11 +139,11 @@ def _is_broken(block: Sequence[str]) -> bool:
     return isinstance(next(_across(block), None), BadRow)
 
 
-def _across(block: Sequence[str]) -> Iterator[json_rows.Found]:
+def _across(block: Sequence[str]) -> Iterator[json_rows.Parsed]:
     return json_rows.across_lines(block, is_all=False)
 
 
-def _check_first(sample: json_rows.Found | None) -> None:
+def _check_first(sample: json_rows.Parsed | None) -> None:
     if isinstance(sample, BadRow):
         raise FileError(f"line {sample.line}: {sample.message}")
     if sample is not None:

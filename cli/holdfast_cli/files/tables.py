@@ -167,12 +167,12 @@ def _first_swallowed(row: list[str], taken: list[str], separator: str) -> int:
 def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[Row | BadRow]:
     """Yields the rows below the header."""
     dialect = table.dialect
-    for found in cells(lines, dialect):
-        if isinstance(found, BadRow):
-            if found.line >= table.first_line:
-                yield found
+    for item in cells(lines, dialect):
+        if isinstance(item, BadRow):
+            if item.line >= table.first_line:
+                yield item
             continue
-        line, row = found
+        line, row = item
         if line < table.first_line or not any(row):
             continue
         if (dialect.is_aligned or line == table.first_line) and is_rule(row):

@@ -111,8 +111,8 @@ def _chosen_settings(job: Job) -> dict[str, Any]:
 
 def _differences_text(entry: Entry) -> str:
     """Describes the write-behind keys whose database rows differ from their values."""
-    found = entry.progress.details.get("differences") if entry.progress else None
-    keys = found.items() if isinstance(found, dict) else ()
+    differences = entry.progress.details.get("differences") if entry.progress else None
+    keys = differences.items() if isinstance(differences, dict) else ()
     return ", ".join(f"{key} from its row in column {column}" for key, column in keys)
 
 

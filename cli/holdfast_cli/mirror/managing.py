@@ -164,7 +164,7 @@ async def promote(
 
 def _row(mirror: promotion.Mirror) -> Fields:
     def bound(name: str, place: bytes) -> Fields:
-        return {name: place.hex()} if mirror.found.hashed else bytes_field(name, place)
+        return {name: place.hex()} if mirror.description.hashed else bytes_field(name, place)
 
     return {
         "namespace": mirror.name,

@@ -77,13 +77,13 @@ async def _save(
 
 async def _queued(here: Side, consumer: str) -> dict[bytes, bool]:
     """Maps each key whose last change the mirror has not confirmed to whether it was deleted."""
-    found: dict[bytes, bool] = {}
+    is_deleted: dict[bytes, bool] = {}
     start = b""
     while True:
         page = await here.client.changes.take(consumer, start=start)
-        found.update((change.key, change.kind is EventKind.DELETED) for change in page.changes)
+        is_deleted.update((change.key, change.kind is EventKind.DELETED) for change in page.changes)
         if not (start := page.next):
-            return found
+            return is_deleted
 
 
 class _Comparison:

@@ -50,18 +50,18 @@ def advise(options: Options, name: str) -> None:
     evicts = namespace.eviction != namespace.EVICTION_NOEVICT
     used = None if namespace.uncounted_shards or not room_bytes else min(1.0, namespace.bytes / room_bytes)
     limit = (room_bytes, used) if used and setting != "budget_bytes" else ()
-    found = simulation.predict(samples, eviction_name(namespace), *limit)
-    ratios = found.ratios if evicts else {}
+    prediction = simulation.predict(samples, eviction_name(namespace), *limit)
+    ratios = prediction.ratios if evicts else {}
     advice = (
-        advice_of(found, setting, size, used)
+        advice_of(prediction, setting, size, used)
         if evicts
         else "This namespace never evicts keys, so its size does not change its hit ratio."
     )
     if options.is_json:
         print_json({
             "name": name, "eviction": eviction_name(namespace), "setting": setting,
-            "measured_hit_ratio": found.measured and round(found.measured, 4),
-            "reads": found.reads, "seconds": found.seconds, "sampled_reads": found.sampled_reads,
+            "measured_hit_ratio": prediction.measured and round(prediction.measured, 4),
+            "reads": prediction.reads, "seconds": prediction.seconds, "sampled_reads": prediction.sampled_reads,
             "predictions": [
                 {"factor": factor, "size": int(factor * size), "hit_ratio": round(ratio, 4)}
                 for factor, ratio in ratios.items()
@@ -70,7 +70,7 @@ def advise(options: Options, name: str) -> None:
         })  # fmt: skip
         return
     if ratios:
-        _print_ratios(found, setting, size)
+        _print_ratios(prediction, setting, size)
     click.echo(advice)
     figures.note_unanswered(unanswered)
 
@@ -109,44 +109,44 @@ def _size_text(setting: str, size: float) -> str:
     return str(int(size)) if setting == "max_keys" else size_text(int(size))
 
 
-def _print_ratios(found: Prediction, setting: str, size: int) -> None:
+def _print_ratios(prediction: Prediction, setting: str, size: int) -> None:
     rows = [
         (
             f"{factor:g}x", _size_text(setting, factor * size), figures.percent_text(ratio),
-            figures.percent_text(found.measured) if factor == 1 else None,
+            figures.percent_text(prediction.measured) if factor == 1 else None,
         )
-        for factor, ratio in found.ratios.items()
+        for factor, ratio in prediction.ratios.items()
     ]  # fmt: skip
     print_table(("SIZE", _OPTIONS[setting].removeprefix("--").upper(), "HIT RATIO", "MEASURED"), rows)
     click.echo()
-    note(f"from {found.sampled_reads} of the {found.reads} reads in {age_text(found.seconds)}")
-    if abs(found.ratios[1] - (found.measured or 0)) > DOUBT:
+    note(f"from {prediction.sampled_reads} of the {prediction.reads} reads in {age_text(prediction.seconds)}")
+    if abs(prediction.ratios[1] - (prediction.measured or 0)) > DOUBT:
         note("warning: the simulation misses the measured ratio, so all predictions are uncertain")
 
 
-def advice_of(found: Prediction, setting: str, size: int, used: float | None) -> str:
+def advice_of(prediction: Prediction, setting: str, size: int, used: float | None) -> str:
     """Returns one sentence of advice on the namespace's size.
 
     `used` is the fraction of its capacity that the namespace fills, or None if that is unknown.
     """
-    if not found.ratios:
+    if not prediction.ratios:
         return (
-            f"Too few reads for advice: the sample has {found.sampled_reads} and needs {found.reads_needed},"
+            f"Too few reads for advice: the sample has {prediction.sampled_reads} and needs {prediction.reads_needed},"
             " so ask again after more traffic."
         )
-    present = found.ratios[1]
+    present = prediction.ratios[1]
     noticeable = max(POINTS_MIN, MISSES_MIN * (1 - present))
 
     def change(verb: str, factor: float) -> str:
         return f"{verb} {_OPTIONS[setting]} to {_size_text(setting, factor * size)}"
 
     for factor in (2, 4):
-        if (gain := found.ratios[factor] - present) >= noticeable:
+        if (gain := prediction.ratios[factor] - present) >= noticeable:
             return (
                 f"{change('Raising', factor)} would add {100 * gain:.1f} points"
                 f" and avoid {100 * gain / (1 - present):.0f} % of the misses."
             )
-    if (loss := present - found.ratios[0.5]) >= noticeable:
+    if (loss := present - prediction.ratios[0.5]) >= noticeable:
         return f"The size fits: half of it would lose {100 * loss:.1f} points, and more would add little."
     if used is not None and used <= 0.5:
         return "The cache is at most half full, so its size does not limit its hit ratio."

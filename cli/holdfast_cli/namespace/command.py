@@ -182,13 +182,13 @@ def _policy_text(namespace: Namespace) -> str:
 @cluster_options
 def list_namespaces(options: Options) -> None:
     """Lists all namespaces with their policies and sizes."""
-    found, warning = ask(options, list_all)
+    namespaces, warning = ask(options, list_all)
     warn(options, warning)
     columns: Columns[Namespace] = {
         "NAMESPACE": "name", "SHARDS": "shards", "KEYS": lambda each: _at_least(each, str(each.keys)),
         "SIZE": lambda each: _at_least(each, size_text(each.bytes)), "POLICY": _policy_text,
     }  # fmt: skip
-    print_rows(options, found, columns, namespace_fields)
+    print_rows(options, namespaces, columns, namespace_fields)
 
 
 def _at_least(namespace: Namespace, figure: str) -> str | None:
@@ -210,19 +210,19 @@ def show(options: Options, name: str) -> None:
     async def read(admin: Connection) -> tuple[Namespace, str, Fields]:
         return *await find(admin, name), await figures.fetch(admin, name)
 
-    namespace, warning, found = ask(options, read)
+    namespace, warning, usage = ask(options, read)
     warn(options, warning)
     settings, consumers = namespace_fields(namespace), []
     if namespace.consumers:
         consumers = ask_cluster(options, name, None, lambda client: client.changes.list())
     if options.is_json:
-        print_json(settings | figures.json_of(found) | {"consumers": list(map(consumer_fields, consumers))})
+        print_json(settings | figures.json_of(usage) | {"consumers": list(map(consumer_fields, consumers))})
         return
     rows = {field.replace("_", " "): value for field, value in settings.items()}
     if namespace.limits.bytes:  # a byte quota replaces the budget
         del rows["budget bytes"]
     print_table(("FIELD", "VALUE"), list(rows.items()))
-    figures.print_figures(settings | found)
+    figures.print_figures(settings | usage)
     if consumers:
         click.echo()
         print_consumers(options, consumers)
@@ -241,8 +241,8 @@ def _change(
             f"the cluster {ignored}, because it runs an older release; the other settings apply."
             " See `holdfast cluster upgrade`"
         )
-    found = namespace_fields(with_defaults(changed.namespace))
-    print_change(options, found, changed.explanation, text, dry_run=dry_run)
+    fields = namespace_fields(with_defaults(changed.namespace))
+    print_change(options, fields, changed.explanation, text, dry_run=dry_run)
 
 
 def _one_byte(_ctx: click.Context, _parameter: click.Parameter, value: str | None) -> bytes:

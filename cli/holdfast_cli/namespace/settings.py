@@ -42,17 +42,17 @@ _OPTIONS = {
 async def list_all(admin: Connection) -> tuple[list[Namespace], str]:
     """Returns all namespaces ordered by name, and a warning that may be empty."""
     answer = await admin.list_namespaces(pb.ListNamespacesRequest())
-    found = sorted(map(with_defaults, answer.namespaces), key=lambda namespace: namespace.name)
-    return found, answer.warning and f"this is one node's copy, because {answer.warning}"
+    namespaces = sorted(map(with_defaults, answer.namespaces), key=lambda namespace: namespace.name)
+    return namespaces, answer.warning and f"this is one node's copy, because {answer.warning}"
 
 
 async def find(admin: Connection, name: str) -> tuple[Namespace, str]:
     """Returns the named namespace and any warning, or raises CommandError if it does not exist."""
-    found, warning = await list_all(admin)
-    for namespace in found:
+    namespaces, warning = await list_all(admin)
+    for namespace in namespaces:
         if namespace.name == name:
             return namespace, warning
-    names = ", ".join(namespace.name for namespace in found) or "none"
+    names = ", ".join(namespace.name for namespace in namespaces) or "none"
     raise CommandError(f"no namespace {name!r}; the namespaces are {names}")
 
 

@@ -155,7 +155,7 @@ def _shards(nodes: list[list[Any]], limit_bytes: float, used: float) -> list[_Sh
         for group, report in chunk.shards.items():
             reports[group].append(report)
     # The keys below the lowest threshold are in all samples.
-    thresholds = {group: min(report.threshold for report in found) for group, found in reports.items()}
+    thresholds = {group: min(report.threshold for report in each) for group, each in reports.items()}
     by_node = [_events(node, thresholds) for node in nodes]
     shards = []
     for group, (first, *_) in reports.items():

@@ -59,38 +59,42 @@ def plan(options: Options) -> None:
     If one of the supposedly missing nodes answers this command directly, the command refuses, and so does
     `recover apply`.
     """
-    found = ask(options, lambda admin: recovery.checked_plan(admin, max(options.timeout_s, PLAN_S)))
+    recovery_plan = ask(options, lambda admin: recovery.checked_plan(admin, max(options.timeout_s, PLAN_S)))
     if options.is_json:
-        print_json(_plan_fields(found))
+        print_json(_plan_fields(recovery_plan))
         return
-    lost = ",".join(str(node.node) for node in found.lost)
-    if found.lost:
-        named = (f"{node.node} at {node.address or 'an unknown address'}" for node in found.lost)
+    lost = ",".join(str(node.node) for node in recovery_plan.lost)
+    if recovery_plan.lost:
+        named = (f"{node.node} at {node.address or 'an unknown address'}" for node in recovery_plan.lost)
         note(f"these nodes do not answer: {', '.join(named)}")
-    if not found.id:
+    if not recovery_plan.id:
         note("every shard has a majority: there is nothing to recover")
         return
-    _print_ranges(found)
-    empty = [each.source.namespace for each in found.ranges if not each.source.group]
+    _print_ranges(recovery_plan)
+    empty = [each.source.namespace for each in recovery_plan.ranges if not each.source.group]
     namespaces = ", ".join(sorted(set(empty)))
     remarks = (
         namespaces and f"ALL KEYS of {count_text(len(empty), 'range')} will be lost, in: {namespaces}",
-        found.shards_kept and f"{count_text(found.shards_kept, 'shard')} with a majority will stay unchanged",
-        found.placement_lost and "the placement group has lost its majority",
-        f"access control will be {'on' if found.access_enabled else 'OFF'}",
-        f"users, roles and tokens will come from version {found.access_version}, the newest that survived",
-        found.finalizes_upgrade and "this finalizes the upgrade: older versions cannot be used afterwards",
-        found.unfinished and "a recovery has begun and must be finished",
+        recovery_plan.shards_kept
+        and f"{count_text(recovery_plan.shards_kept, 'shard')} with a majority will stay unchanged",
+        recovery_plan.placement_lost and "the placement group has lost its majority",
+        f"access control will be {'on' if recovery_plan.access_enabled else 'OFF'}",
+        f"users, roles and tokens will come from version {recovery_plan.access_version}, the newest that survived",
+        recovery_plan.finalizes_upgrade
+        and "this finalizes the upgrade: older versions cannot be used afterwards",
+        recovery_plan.unfinished and "a recovery has begun and must be finished",
     )
     note("\n".join(remark for remark in remarks if remark))
-    if not found.lost:
-        note(f"\nAll nodes answer. To continue:\n  holdfast recover apply {found.id}")
+    if not recovery_plan.lost:
+        note(f"\nAll nodes answer. To continue:\n  holdfast recover apply {recovery_plan.id}")
         return
-    if found.unfinished:
+    if recovery_plan.unfinished:
         note("\nIf missing nodes can be started and were not given up yet, start them first.")
     else:
         note("\nIf the missing nodes can be started, start them instead: then nothing is lost.")
-    note(f"Once they are switched off permanently:\n  holdfast recover apply {found.id} --confirm-off {lost}")
+    note(
+        f"Once they are switched off permanently:\n  holdfast recover apply {recovery_plan.id} --confirm-off {lost}"
+    )
 
 
 @click.argument("plan_id", metavar="PLAN")
@@ -147,14 +151,14 @@ async def _check_lost_nodes(admin: Connection, timeout_s: float) -> None:
         await recovery.checked_plan(admin, timeout_s)
 
 
-def _plan_fields(found: RecoveryPlan) -> Fields:
+def _plan_fields(recovery_plan: RecoveryPlan) -> Fields:
     names = (
         "lost survivors shards_kept placement_lost access_enabled access_version finalizes_upgrade unfinished"
     )
     return {
-        "plan": found.id or None,
-        **json_fields(found, names),
-        "ranges": list(map(_range_fields, found.ranges)),
+        "plan": recovery_plan.id or None,
+        **json_fields(recovery_plan, names),
+        "ranges": list(map(_range_fields, recovery_plan.ranges)),
     }
 
 
@@ -169,9 +173,9 @@ def _range_fields(recovered: RecoveredRange) -> Fields:
     }
 
 
-def _print_ranges(found: RecoveryPlan) -> None:
+def _print_ranges(recovery_plan: RecoveryPlan) -> None:
     rows = []
-    for recovered in found.ranges:
+    for recovered in recovery_plan.ranges:
         source = shard_messages.shard_of(recovered.source)
         survivor = f"shard {source.group} on node {source.replicas[0].node}" if source.group else "none"
         rows.append((source.namespace, range_text(source), survivor, _loss_text(recovered)))

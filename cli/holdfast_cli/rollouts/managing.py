@@ -37,7 +37,7 @@ _COLUMNS: Columns[Rollout] = {
     "NAME": "name",
     "STATE": "state",
     "STAGE": "stage",
-    "DEVICES": lambda found: str(sum(found.counts.values())),
+    "DEVICES": lambda rollout: str(sum(rollout.counts.values())),
     "VERDICTS": showing.counts_text,
 }
 
@@ -53,53 +53,53 @@ async def start(
     async with open_client(options, namespace) as client:
         options.note_cluster()
         await typos.warn(client.devices, patch, selection, settings["devices"])
-        found = await client.rollouts.start(name, patch, **selection, **settings)
-        if not found.total:
+        rollout = await client.rollouts.start(name, patch, **selection, **settings)
+        if not rollout.total:
             note("no device matches yet")
-        if found.state != "planned":
+        if rollout.state != "planned":
             with _after(f"rollout {name} has started"):
-                found = await (_settled if waits else _taken)(client, name)
-    showing.print_rollout(options, found)
-    _check_success(found, waits=waits)
+                rollout = await (_settled if waits else _taken)(client, name)
+    showing.print_rollout(options, rollout)
+    _check_success(rollout, waits=waits)
 
 
 async def list_rollouts(options: Options, namespace: str) -> None:
     async with open_client(options, namespace) as client:
-        found = await client.rollouts.list()
-    document = {"rollouts": list(map(dataclasses.asdict, found))}
+        rollouts = await client.rollouts.list()
+    document = {"rollouts": list(map(dataclasses.asdict, rollouts))}
     empty = f"namespace {namespace} has no rollouts"
-    print_rows(options, found, _COLUMNS, dataclasses.asdict, document=document, empty=empty)
-    for each in found:
+    print_rows(options, rollouts, _COLUMNS, dataclasses.asdict, document=document, empty=empty)
+    for each in rollouts:
         if why := each.problem or (each.state == "aborted" and each.reason):
             note(f"{each.name}: {why}")
 
 
 async def show(options: Options, namespace: str, name: str, outcomes: Sequence[str], *, waits: bool) -> None:
     async with open_client(options, namespace) as client:
-        found = await (_settled(client, name) if waits else client.rollouts.get(name))
+        rollout = await (_settled(client, name) if waits else client.rollouts.get(name))
         devices = [each async for each in client.rollouts.devices(name, outcomes)] if outcomes else []
     if outcomes:
         showing.print_devices(options, devices, f"no device is {' or '.join(outcomes)}")
     else:
-        showing.print_rollout(options, found)
-    _check_success(found, waits=waits)
+        showing.print_rollout(options, rollout)
+    _check_success(rollout, waits=waits)
 
 
 async def change(options: Options, namespace: str, name: str, action: str) -> None:
     """Applies `action` (pause, resume, abort or undo) to a rollout, and prints the result."""
     async with open_client(options, namespace) as client:
         options.note_cluster()
-        found = await getattr(client.rollouts, action)(name)
+        rollout = await getattr(client.rollouts, action)(name)
         kept = []
         with _after(f"the {action} is stored"):
             if action != "pause":
-                found = await (_taken if action == "resume" else _settled)(client, name)
-            if found.state == "undone" and any(found.verdicts[each] for each in _NOT_RESTORED):
+                rollout = await (_taken if action == "resume" else _settled)(client, name)
+            if rollout.state == "undone" and any(rollout.verdicts[each] for each in _NOT_RESTORED):
                 kept = [each async for each in client.rollouts.devices(name, _NOT_RESTORED)]
     more = {"kept": list(map(showing.device_fields, kept))} if action == "undo" else {}
-    showing.print_rollout(options, found, more)
+    showing.print_rollout(options, rollout, more)
     if kept and not options.is_json:
-        _print_not_restored(options, found, kept)
+        _print_not_restored(options, rollout, kept)
     if refused := sum(each.outcome == "refused" for each in kept):
         advice = "change the schema, and undo it again"
         raise CommandError(f"the earlier values of {count_text(refused, 'device')} are refused: {advice}")
@@ -110,19 +110,21 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
             f" see `holdfast rollout status {name} --devices bad --devices unknown -n {namespace}`."
             " MQTT devices are not told about deletions, so set a value for any field that had none before"
         )
-    if found.state == "undone" and (gone := found.counts["deleted"]):
+    if rollout.state == "undone" and (gone := rollout.counts["deleted"]):
         raise CommandError(
             f"the documents of {count_text(gone, 'device')} were deleted after rollout {name} had changed"
             " them, so they could not be restored. If those devices are in use, set their values by hand"
         )
 
 
-def _print_not_restored(options: Options, found: Rollout, devices: Sequence[RolloutDevice]) -> None:
+def _print_not_restored(options: Options, rollout: Rollout, devices: Sequence[RolloutDevice]) -> None:
     click.echo(f"\nnot restored on {count_text(len(devices), 'device')}:")
     showing.print_devices(options, devices[:KEPT_ROWS_MAX])
     if len(devices) > KEPT_ROWS_MAX:
         chosen = " ".join(f"--devices {verdict}" for verdict in _NOT_RESTORED)
-        note(f"to list them all, run `holdfast rollout status {found.name} {chosen} -n {found.namespace}`")
+        note(
+            f"to list them all, run `holdfast rollout status {rollout.name} {chosen} -n {rollout.namespace}`"
+        )
 
 
 @contextmanager
@@ -134,22 +136,22 @@ def _after(done: str) -> Iterator[None]:
         raise CommandError(f"{done}, but its state cannot be read: {error}", EXIT_UNKNOWN) from None
 
 
-async def _lacks_worker(client: Client, found: Rollout) -> bool:
+async def _lacks_worker(client: Client, rollout: Rollout) -> bool:
     """Returns whether the rollout has a problem because no worker is running it.
 
     A problem alone does not show this, because it may be that devices are offline, which can last for days.
     """
-    entry = found.problem and await Jobs(client).get(found.namespace, found.name)
+    entry = rollout.problem and await Jobs(client).get(rollout.namespace, rollout.name)
     return bool(entry and entry.phase != "running")
 
 
 async def _taken(client: Client, name: str) -> Rollout:
     """Waits for a worker to take the rollout. If none does, the result has the reason."""
     for _ in range(int(WORKER_S / POLL_S)):
-        if not await _lacks_worker(client, found := await client.rollouts.get(name)):
+        if not await _lacks_worker(client, rollout := await client.rollouts.get(name)):
             break
         await asyncio.sleep(POLL_S)
-    return found
+    return rollout
 
 
 async def _settled(client: Client, name: str) -> Rollout:
@@ -158,11 +160,11 @@ async def _settled(client: Client, name: str) -> Rollout:
     worked_at, noted_at, noted = clock(), clock(), ""
     while True:
         try:
-            if (found := await client.rollouts.get(name)).is_settled:
-                return found
-            progress = f"{found.state}: {showing.counts_text(found)}. It waits for {found.waits_for}"
-            text = found.problem or progress
-            if not await _lacks_worker(client, found):
+            if (rollout := await client.rollouts.get(name)).is_settled:
+                return rollout
+            progress = f"{rollout.state}: {showing.counts_text(rollout)}. It waits for {rollout.waits_for}"
+            text = rollout.problem or progress
+            if not await _lacks_worker(client, rollout):
                 worked_at = clock()
         except HoldfastError as failure:
             if not may_pass(failure.reason):
@@ -176,13 +178,13 @@ async def _settled(client: Client, name: str) -> Rollout:
         await asyncio.sleep(POLL_S)
 
 
-def _check_success(found: Rollout, *, waits: bool) -> None:
-    if waits and found.state in {"aborted", "undone"}:
+def _check_success(rollout: Rollout, *, waits: bool) -> None:
+    if waits and rollout.state in {"aborted", "undone"}:
         raise CommandError(
-            f"rollout {found.name} was {found.state}" + (f": {found.reason}" if found.reason else "")
+            f"rollout {rollout.name} was {rollout.state}" + (f": {rollout.reason}" if rollout.reason else "")
         )
-    if waits and found.state == "done" and (count := found.counts["kept"]):
+    if waits and rollout.state == "done" and (count := rollout.counts["kept"]):
         raise CommandError(
-            f"rollout {found.name} is done, but {count_text(count, 'device')} still reported a deleted value."
+            f"rollout {rollout.name} is done, but {count_text(count, 'device')} still reported a deleted value."
             " MQTT devices are not told about deletions, so roll out the value that they should use"
         )

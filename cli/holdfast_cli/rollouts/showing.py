@@ -26,26 +26,26 @@ _DEVICE_COLUMNS: Columns[RolloutDevice] = {
 }
 
 
-def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None = None) -> None:
+def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | None = None) -> None:
     """Prints a rollout as labelled lines, or as JSON with the additional fields in `more`."""
     if options.is_json:
-        print_json(dataclasses.asdict(found) | (more or {}))
+        print_json(dataclasses.asdict(rollout) | (more or {}))
         return
-    is_planned, where = found.state == "planned", f"{found.name} -n {found.namespace}"
-    unhappy = " ".join(f"--devices {verdict}" for verdict in (BAD, UNKNOWN) if found.verdicts[verdict])
+    is_planned, where = rollout.state == "planned", f"{rollout.name} -n {rollout.namespace}"
+    unhappy = " ".join(f"--devices {verdict}" for verdict in (BAD, UNKNOWN) if rollout.verdicts[verdict])
     lines = {
-        "rollout": found.name + ("" if is_planned else f", started {time_text(found.created_ms)}"),
-        "state": "planned (dry run: nothing was changed)" if is_planned else found.state,
-        "reason": found.reason,
-        "problem": found.problem,
-        "waits for": not found.problem and found.waits_for,
-        "devices": _devices_text(found),
-        "stage": found.state in {"planned", "running", "paused"} and _stage_text(found),
-        "desired": patches.dumps(found.desired),
-        "selection": _selection_text(found.plan["selection"]),
-        "rules": _rules_text(found.plan),
+        "rollout": rollout.name + ("" if is_planned else f", started {time_text(rollout.created_ms)}"),
+        "state": "planned (dry run: nothing was changed)" if is_planned else rollout.state,
+        "reason": rollout.reason,
+        "problem": rollout.problem,
+        "waits for": not rollout.problem and rollout.waits_for,
+        "devices": _devices_text(rollout),
+        "stage": rollout.state in {"planned", "running", "paused"} and _stage_text(rollout),
+        "desired": patches.dumps(rollout.desired),
+        "selection": _selection_text(rollout.plan["selection"]),
+        "rules": _rules_text(rollout.plan),
         "why": unhappy and f"see `holdfast rollout status {where} {unhappy}`",
-        "next": found.state == "aborted" and f"`holdfast rollout undo {where}` restores the earlier values",
+        "next": rollout.state == "aborted" and f"`holdfast rollout undo {where}` restores the earlier values",
     }
     for label, text in lines.items():
         if text:
@@ -61,20 +61,22 @@ def print_devices(options: Options, devices: Sequence[RolloutDevice], empty: str
     print_rows(options, devices, _DEVICE_COLUMNS, device_fields, document=document, empty=empty)
 
 
-def counts_text(found: Rollout) -> str:
-    return ", ".join(f"{count} {verdict}" for verdict, count in found.verdicts.items() if count)
+def counts_text(rollout: Rollout) -> str:
+    return ", ".join(f"{count} {verdict}" for verdict, count in rollout.verdicts.items() if count)
 
 
-def _devices_text(found: Rollout) -> str:
-    if not (total := sum(found.counts.values())):
+def _devices_text(rollout: Rollout) -> str:
+    if not (total := sum(rollout.counts.values())):
         return "0"
-    return f"{total}{' at its end' if found.state in ENDS else ''}: {counts_text(found)}"
+    return f"{total}{' at its end' if rollout.state in ENDS else ''}: {counts_text(rollout)}"
 
 
-def _stage_text(found: Rollout) -> str:
-    if found.limit >= found.total:
-        return f"{found.stage}, the last: all devices" + (", without a canary" if found.stage == 1 else "")
-    return f"{found.stage}, with up to {count_text(found.limit, 'device')}"
+def _stage_text(rollout: Rollout) -> str:
+    if rollout.limit >= rollout.total:
+        return f"{rollout.stage}, the last: all devices" + (
+            ", without a canary" if rollout.stage == 1 else ""
+        )
+    return f"{rollout.stage}, with up to {count_text(rollout.limit, 'device')}"
 
 
 def _selection_text(chosen: dict[str, Any]) -> str:

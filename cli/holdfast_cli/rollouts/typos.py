@@ -54,15 +54,15 @@ def warnings(patch: patches.Json, sample: list[Device]) -> list[str]:
     """Returns a warning for each field that the sampled devices lack, or have with another type."""
     sections = [dict(section) for device in sample for section in (device.desired, device.reported)]
     known = {habits.quoted(path) for section in sections for path in patches.fields(section)}
-    found = []
+    messages = []
     for path, value in patches.fields(patch).items() if known else ():
         name = habits.quoted(path)
         values = [each for section in sections if (each := patches.at(section, path)) is not None]
         kinds = [habits.KINDS[type(each)] for each in values]
         if not values:
             guess = "".join(f". Did you mean {each}?" for each in difflib.get_close_matches(name, known, 1))
-            found.append(f"{name} was not found in a sample of {count_text(len(sample), 'device')}{guess}")
+            messages.append(f"{name} was not found in a sample of {count_text(len(sample), 'device')}{guess}")
         elif value is not None and (kind := habits.KINDS[type(value)]) not in kinds:
             others = f"the devices have {kinds[0]}, such as {showing.cell(values[0])}"
-            found.append(f"{name} gets {kind}, but {others}")
-    return found
+            messages.append(f"{name} gets {kind}, but {others}")
+    return messages

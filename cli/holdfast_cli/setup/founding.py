@@ -74,10 +74,10 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
     unchanged.
     """
     founding = _Founding(options, wait_s, restore=restore, again=again or restore)
-    found = ask(options, founding.run, writes=True, continues=f"to finish, {founding.remedy()}")
-    what = "is bootstrapped" if found.founded else "already exists"
-    text = f"cluster {found.cluster_id} {what}; access control is {'on' if found.rights else 'off'}"
-    print_result(options, found._asdict(), text)
+    result = ask(options, founding.run, writes=True, continues=f"to finish, {founding.remedy()}")
+    what = "is bootstrapped" if result.founded else "already exists"
+    text = f"cluster {result.cluster_id} {what}; access control is {'on' if result.rights else 'off'}"
+    print_result(options, result._asdict(), text)
     if founding.awaits_restore:
         remark(options, "It serves no keys yet. Next: holdfast backup restore")
         return
@@ -87,7 +87,7 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
             "the cluster is serving, and is not waiting for a restore: it has already been restored, or was"
             " bootstrapped without --restore",
         )
-    if not found.rights and options.tls:
+    if not result.rights and options.tls:
         warn(
             options,
             "every client with a certificate from the CA may do everything until you run"
@@ -115,15 +115,15 @@ class _Founding:
 
     async def run(self, admin: Connection) -> Result:
         self._seeds = [address for address in admin.endpoints if not address.startswith("unix:")]
-        await self._repeat(partial(self._found, admin))
+        await self._repeat(partial(self._bootstrap, admin))
         if self._state == "begun":
             self._remember("founded")
         if self._state in _UNFINISHED:
             await self._repeat(partial(self._missing_replicas, admin))
-        found = await admin.get_catalog(backup_pb2.GetCatalogRequest())
-        self.awaits_restore = found.restore.whole_cluster
+        response = await admin.get_catalog(backup_pb2.GetCatalogRequest())
+        self.awaits_restore = response.restore.whole_cluster
         self._remember("done")
-        return Result(found.catalog.cluster_id, self._has_founded, found.catalog.access_enabled)
+        return Result(response.catalog.cluster_id, self._has_founded, response.catalog.access_enabled)
 
     async def _repeat(self, step: Callable[[], Awaitable[str]]) -> None:
         said, quiet_until = "", time.monotonic() + 5
@@ -151,7 +151,7 @@ class _Founding:
                 document["contexts"][self._context]["init"] = state
         self._state = state
 
-    async def _found(self, admin: Connection) -> str:
+    async def _bootstrap(self, admin: Connection) -> str:
         question = pb.InitClusterRequest(dry_run=True, restore=self._restore)
         asked = (admin.at(address).init_cluster(question) for address in admin.endpoints)
         answers = await asyncio.gather(*asked, return_exceptions=True)
@@ -166,9 +166,9 @@ class _Founding:
                 " their disks, and restart them. If its data is lost, add --restore or --again",
                 EXIT_REFUSED,
             )
-        found = [answer for answer in answers if not isinstance(answer, BaseException)]
-        routes = {answer.address: address for answer, address in zip(found, admin.endpoints, strict=True)}
-        self._seeds, before = found[0].seeds, self._state
+        responses = [answer for answer in answers if not isinstance(answer, BaseException)]
+        routes = {answer.address: address for answer, address in zip(responses, admin.endpoints, strict=True)}
+        self._seeds, before = responses[0].seeds, self._state
         self._remember("restoring" if self._restore else "begun")
         try:
             first = admin.at(routes.get(self._seeds[0], self._seeds[0]))
@@ -187,8 +187,8 @@ class _Founding:
         if len(self._seeds) < REPLICAS:
             return ""
         hosts = min(REPLICAS, len(set(map(host_of, self._seeds))))
-        found = await admin.get_map(pb.GetMapRequest())
-        for shard in (found.placement, *found.map.shards):
+        response = await admin.get_map(pb.GetMapRequest())
+        for shard in (response.placement, *response.map.shards):
             addresses = {replica.node: replica.address for replica in shard.replicas}
             rule = HostRule(addresses, addresses)
             if len(addresses) < REPLICAS or len(rule.counts(addresses)) < hosts or rule.excess(addresses):

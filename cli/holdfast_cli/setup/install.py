@@ -139,8 +139,8 @@ def _check_readable() -> None:
     Under a strict umask, venv and pip create files that only their owner can read.
     """
     for path in (Path(sys.prefix), Path(__file__)):
-        found = path.stat()
-        if not found.st_mode & 0o004 and (found.st_uid, found.st_gid) == (os.geteuid(), os.getegid()):
+        stat = path.stat()
+        if not stat.st_mode & 0o004 and (stat.st_uid, stat.st_gid) == (os.geteuid(), os.getegid()):
             raise CommandError(f"the user {USER} could not read {path}: run `chmod -R a+rX {sys.prefix}`")
 
 
@@ -219,8 +219,8 @@ def _write(path: Path, data: bytes, mode: int, group: str) -> list[str]:
     import grp  # exists on Unix only
 
     if path.exists() and path.read_bytes() == data:
-        found = path.stat()
-        if (found.st_mode & 0o777, found.st_gid) == (mode, grp.getgrnam(group).gr_gid):
+        stat = path.stat()
+        if (stat.st_mode & 0o777, stat.st_gid) == (mode, grp.getgrnam(group).gr_gid):
             return []
     with replacing(path, mode) as file:
         shutil.chown(file.name, "root", group)

@@ -104,14 +104,14 @@ def _parsed(texts: Sequence[str]) -> list[Host]:
     if len(texts) > HOSTS_MAX:
         raise click.UsageError(f"a cluster has at most {HOSTS_MAX} nodes, not {len(texts)}")
     for text in texts:
-        found = _HOST.fullmatch(text) if text.isascii() else None
-        if found is None or (port := int(found[3] or host_file.PORT)) not in _PORTS:
+        match = _HOST.fullmatch(text) if text.isascii() else None
+        if match is None or (port := int(match[3] or host_file.PORT)) not in _PORTS:
             raise click.UsageError(
                 f"{text!r} is not HOST[:PORT][=ZONE] with a port of {_PORTS[0]} to {_PORTS[-1]}. Write an"
                 " IPv6 address in brackets"
             )
-        spelled = str(certs.authority.alternative_name(found[1] or found[2]).value)  # as in its certificate
-        host = host_file.Host(spelled, port, found[4] or "")
+        spelled = str(certs.authority.alternative_name(match[1] or match[2]).value)  # as in its certificate
+        host = host_file.Host(spelled, port, match[4] or "")
         if host.stem in ("ca", ADMIN, *hosts):
             raise click.UsageError(f"{host.stem}.crt would be made twice: name each host once, and in full")
         hosts[host.stem] = host
@@ -194,16 +194,16 @@ def _earlier_zones(name: str, folder: Path) -> dict[str, str]:
 
     zones = {}
     for file in sorted(folder.glob("*.tar")):
-        found: dict[str, Any] = {}
+        config: dict[str, Any] = {}
         with contextlib.suppress(CommandError, ValueError):  # not ours, or damaged: it is written again
-            found = tomllib.loads(host_file.read(file)[host_file.CONFIG].decode())
-        if found.get("cluster_id", name) != name:
+            config = tomllib.loads(host_file.read(file)[host_file.CONFIG].decode())
+        if config.get("cluster_id", name) != name:
             raise CommandError(
-                f"{file} belongs to the cluster {found['cluster_id']}, whose certificates would be valid in"
+                f"{file} belongs to the cluster {config['cluster_id']}, whose certificates would be valid in"
                 f" {name} too: give another folder with --dir"
             )
-        if re.fullmatch(_NAME, zone := str(found.get("zone", ""))):
-            zones[str(found.get("advertise"))] = zone
+        if re.fullmatch(_NAME, zone := str(config.get("zone", ""))):
+            zones[str(config.get("advertise"))] = zone
     return zones
 
 
@@ -212,15 +212,15 @@ def _certify(signer: Authority, stem: str, name: str, hosts: Sequence[str]) -> N
     if not file.exists():
         signer.issue(stem, name, hosts, timedelta(365))
         return
-    found = certs.authority.describe(file)[0]
+    fields = certs.authority.describe(file)[0]
     wanted = {host: str(certs.authority.alternative_name(host).value) for host in hosts}
     for host, name_in_file in wanted.items():
-        if {name_in_file, f"*.{name_in_file.partition('.')[2]}"}.isdisjoint(found["hosts"]):
+        if {name_in_file, f"*.{name_in_file.partition('.')[2]}"}.isdisjoint(fields["hosts"]):
             raise CommandError(
                 f"{file} is not valid for {host}: run `holdfast certs node --replace --file {stem}"
                 f" {' '.join(hosts)}`"
             )
-    if found["state"] == "expired":
+    if fields["state"] == "expired":
         raise CommandError(f"{file} has expired: run `holdfast certs renew`")
 
 

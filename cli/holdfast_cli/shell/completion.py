@@ -84,11 +84,13 @@ class ShellCompleter(Completer):
         if typed.startswith("--") and "=" in typed:
             start = line.index("=", start) + 1
         if words[:1] == ["use"]:
-            found = [(name, "") for name in self._namespaces(await self._client()) if name.startswith(typed)]
+            candidates = [
+                (name, "") for name in self._namespaces(await self._client()) if name.startswith(typed)
+            ]
         elif words[:1] == ["help"]:
-            found = self._of_click(words[1:], typed)[0]
+            candidates = self._of_click(words[1:], typed)[0]
         else:
-            found, param, context = self._of_click(words, typed)
+            candidates, param, context = self._of_click(words, typed)
             if isinstance(param, click.Parameter):
                 typed = typed.partition("=")[2] if start > last.start else typed
                 if isinstance(param.type, click.Path | click.File):
@@ -97,9 +99,9 @@ class ShellCompleter(Completer):
                     ):
                         yield path
                     return
-                found += await self._of_cluster(context, param, typed)
-        end = " " if len(found) == 1 else ""
-        for text, explanation in found:
+                candidates += await self._of_cluster(context, param, typed)
+        end = " " if len(candidates) == 1 else ""
+        for text, explanation in candidates:
             yield Completion(
                 shlex.quote(text) + end,
                 start - len(line),
@@ -175,9 +177,9 @@ class ShellCompleter(Completer):
         """Returns the existing keys that start with the typed text."""
         namespace = context.params.get("namespace") or self._interpreter.namespace
         reader = client_of(client, namespace, level=Level.ANY, timeout_s=LIMIT_S)
-        found: list[str] = []
+        keys: list[str] = []
         with suppress(HoldfastError, TimeoutError):
             async with asyncio.timeout(LIMIT_S):
                 async for item in reader.scan(prefix=typed, limit=KEYS_MAX, keys_only=True):
-                    found.append(bytes_text(item.key))  # noqa: PERF401 - a timeout keeps these
-        return found
+                    keys.append(bytes_text(item.key))  # noqa: PERF401 - a timeout keeps these
+        return keys

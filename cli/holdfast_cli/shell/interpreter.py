@@ -170,9 +170,9 @@ class Interpreter:
         command, path = self.root, list[str]()
         context = click.Context(command)
         for word in words:
-            found = command.get_command(context, word) if isinstance(command, click.Group) else None
-            if found is not None:
-                command = found
+            child = command.get_command(context, word) if isinstance(command, click.Group) else None
+            if child is not None:
+                command = child
                 path.append(word)
         options = {param.name: param for param in command.params if isinstance(param, click.Option)}
         values: dict[str, Any] = {}

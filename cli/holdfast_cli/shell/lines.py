@@ -17,8 +17,8 @@ _LINE: Final = re.compile(rf"[ \t]*#[^\n]*|(?:{_QUOTED.pattern}|[^\n])+", re.DOT
 
 def lines_of(text: str) -> list[str]:
     """Splits pasted text into non-blank lines, which continue in quotes and after a backslash."""
-    found = (line for line in _LINE.findall(text) if line.strip())
-    return [_QUOTED.sub(lambda quoted: "" if quoted[0] == "\\\n" else quoted[0], line) for line in found]
+    lines = (line for line in _LINE.findall(text) if line.strip())
+    return [_QUOTED.sub(lambda quoted: "" if quoted[0] == "\\\n" else quoted[0], line) for line in lines]
 
 
 def words_of(line: str) -> list[str]:
@@ -32,8 +32,8 @@ def words_of(line: str) -> list[str]:
     except ValueError as error:
         text = str(error).lower()
         raise ValueError(f"{text}: quote the whole word, or write \\ before a single quote") from None
-    if found := _MANGLED.search(_QUOTED.sub(lambda quoted: quoted[0][: 1 + (quoted[0][0] == "\\")], line)):
-        lost = "backslashes" if found[0][0] == "\\" else "quotes"
+    if match := _MANGLED.search(_QUOTED.sub(lambda quoted: quoted[0][: 1 + (quoted[0][0] == "\\")], line)):
+        lost = "backslashes" if match[0][0] == "\\" else "quotes"
         raise ValueError(
             f"a word would lose its {lost}: write it in single quotes, as '{{\"a\": 1}}' or 'C:\\x'"
         )

@@ -69,7 +69,7 @@ def plan(
     concurrently.
     """
     last_s = times.length - times.tail
-    found: list[Planned] = []
+    faults: list[Planned] = []
     busy: dict[str, float] = {}  # name -> end of its last fault
     turn: list[Kind] = []
     at = times.lead
@@ -86,10 +86,10 @@ def plan(
         if begin + kind.shortest_s > last_s:
             break
         end = min(begin + length, last_s)
-        found.append(Planned(kind.name, round(begin, 3), round(end, 3), rng.getrandbits(32)))
+        faults.append(Planned(kind.name, round(begin, 3), round(end, 3), rng.getrandbits(32)))
         busy[kind.name] = end
         # Half an interval to one and a half. The next fault may begin before this one ends.
         at = begin + times.interval * (0.5 + rng.random())
         if side_by_side == 1:
             at = max(at, end)
-    return tuple(sorted(found, key=lambda fault: fault.begin_s))
+    return tuple(sorted(faults, key=lambda fault: fault.begin_s))

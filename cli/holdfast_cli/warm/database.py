@@ -61,10 +61,10 @@ async def pages(
                 f" {spool.conflict[:80]!r}; the first is kept. Without ORDER BY, any row may be the first"
             )
         if after is None:  # rows without a key come first
-            found = spool.file.execute("SELECT * FROM rows ORDER BY key")
+            cursor = spool.file.execute("SELECT * FROM rows ORDER BY key")
         else:
-            found = spool.file.execute("SELECT * FROM rows WHERE key > ? ORDER BY key", [after])
-        while page := found.fetchmany(size):
+            cursor = spool.file.execute("SELECT * FROM rows WHERE key > ? ORDER BY key", [after])
+        while page := cursor.fetchmany(size):
             rows = [BadRow(0, why, why) if why else Row(0, key, value, None) for key, value, why in page]
             last = page[-1][0]
             yield rows, {"after": last.hex()} if last else None

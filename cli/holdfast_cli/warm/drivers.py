@@ -120,8 +120,8 @@ def execute(engine: Any, query: str, take: Callable[[Result], None], *, keeps_js
     """
 
     def ask(connection: Any) -> None:
-        with _started(connection, query) as found:
-            take(_result(found, connection.dialect.name, keeps_json_text=keeps_json_text))
+        with _started(connection, query) as result:
+            take(_result(result, connection.dialect.name, keeps_json_text=keeps_json_text))
 
     async def ask_async() -> None:
         async with engine.connect() as connection:
@@ -151,10 +151,10 @@ def _started(connection: Any, query: str) -> Any:
     return connection.execution_options(yield_per=FETCH_ROWS).execute(statement)
 
 
-def _result(found: Any, database: str, *, keeps_json_text: bool) -> Result:
-    if not found.returns_rows:
+def _result(result: Any, database: str, *, keeps_json_text: bool) -> Result:
+    if not result.returns_rows:
         raise CommandError("--query must be a SELECT")
-    types = [column[1] for column in found.cursor.description]
+    types = [column[1] for column in result.cursor.description]
     if database in ("mysql", "mariadb"):
         is_json = [kind == _MYSQL_JSON for kind in types]
         parsed = [] if keeps_json_text else [at for at in range(1, len(types)) if is_json[at]]
@@ -166,7 +166,7 @@ def _result(found: Any, database: str, *, keeps_json_text: bool) -> Result:
             json.loads(value) if at in parsed and value else _plain(value) for at, value in enumerate(row)
         ]
 
-    return Result(list(found.keys()), is_json, map(values, found))
+    return Result(list(result.keys()), is_json, map(values, result))
 
 
 def _plain(value: Any) -> Any:

@@ -49,8 +49,8 @@ async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int 
             # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: Any = getattr(source, "raw", source)
             file = await in_new_thread(partial(open_file, raw, asked, remarks.add))
-            async with aclosing(batches(file._replace(rows=rest(file.rows)))) as found:
-                async for batch in found:
+            async with aclosing(batches(file._replace(rows=rest(file.rows)))) as file_batches:
+                async for batch in file_batches:
                     for first in range(0, len(batch), size):
                         page = batch[first : first + size]
                         yield page, max(positions.popleft() for _ in page)

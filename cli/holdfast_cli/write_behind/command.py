@@ -163,9 +163,9 @@ def refused(options: Options, namespace: str | None, name: str, limit: int) -> N
     A refused write is kept until you retry it, discard it or write its key again. A reason that begins with
     "not yet:" means that the write is only delayed. -o json also prints the values.
     """
-    found = run(managing.refused(options, job_path(namespace, name), limit + 1))
-    print_rows(options, found[:limit], _REFUSED_COLUMNS, _refusal_fields, empty="no write is refused")
-    if len(found) > limit:
+    changes = run(managing.refused(options, job_path(namespace, name), limit + 1))
+    print_rows(options, changes[:limit], _REFUSED_COLUMNS, _refusal_fields, empty="no write is refused")
+    if len(changes) > limit:
         note(f"there are more than {limit}: raise --limit")
 
 

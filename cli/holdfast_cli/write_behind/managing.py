@@ -98,23 +98,23 @@ def _mapping_of(asked: Asked) -> mapping.Mapping:
 
 
 @asynccontextmanager
-async def _found(options: Options, name: str) -> AsyncIterator[tuple[Tracker, Job]]:
+async def _open_job(options: Options, name: str) -> AsyncIterator[tuple[Tracker, Job]]:
     async with tracking.open_tracker(options) as tracker:
         yield tracker, (await tracker.find(name, kind=KIND)).job
 
 
 async def refused(options: Options, name: str, limit: int) -> list[Change]:
-    async with _found(options, name) as (tracker, job):
+    async with _open_job(options, name) as (tracker, job):
         return await refusals.listed(tracker, job, limit)
 
 
 async def retry(options: Options, name: str) -> dict[str, int]:
-    async with _found(options, name) as (tracker, job):
+    async with _open_job(options, name) as (tracker, job):
         return await refusals.retry(tracker, job)
 
 
 async def discard(options: Options, name: str, keys: set[bytes] | None) -> int:
-    async with _found(options, name) as (tracker, job):
+    async with _open_job(options, name) as (tracker, job):
         return await refusals.discard(tracker, job, keys)
 
 
@@ -122,7 +122,7 @@ async def resolve(
     options: Options, name: str, *, trust: str, unclear: Winner | None, take_over: bool, confirm: str | None,
     no_wait: bool,
 ) -> None:  # fmt: skip
-    async with _found(options, name) as (tracker, job):
+    async with _open_job(options, name) as (tracker, job):
         entry = await setup.resolve(
             tracker,
             job,

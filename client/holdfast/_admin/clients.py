@@ -75,11 +75,11 @@ def pin_of(client: Client) -> Pin:
 async def pinned(connecting: AbstractAsyncContextManager[Client], pin: Pin) -> AsyncIterator[Client]:
     """Opens a client. Raises ConditionFailedError if it has reached another cluster than the pinned one."""
     async with connecting as client:
-        if (found := pin_of(client).cluster) and not pin.accepts(found):
+        if (identity := pin_of(client).cluster) and not pin.accepts(identity):
             raise error(
                 Reason.CONDITION_FAILED,
                 f"the work began in {pin.cluster and pin.cluster.origin}, but the endpoints now lead to"
-                f" {found.origin}: check the endpoints, and start again",
+                f" {identity.origin}: check the endpoints, and start again",
             )
         yield client
 

@@ -178,12 +178,12 @@ class Connection(Admin):
         own = self.pin.cluster
         if own is None or self.pin.endpoints_agree or len(self._given) < 2:
             return
-        found = await self._identify_endpoints(quickly=own.addresses)
-        if found and not any(map(own.is_same_cluster, found.values())):
-            found = await self._identify_endpoints(quickly=())  # the cluster may be slow or replaced
-        answering_own = [each for each in found.values() if own.is_same_cluster(each)]
-        first = next(iter(answering_own or found.values()), own)
-        for address, other in found.items():
+        identities = await self._identify_endpoints(quickly=own.addresses)
+        if identities and not any(map(own.is_same_cluster, identities.values())):
+            identities = await self._identify_endpoints(quickly=())  # the cluster may be slow or replaced
+        answering_own = [each for each in identities.values() if own.is_same_cluster(each)]
+        first = next(iter(answering_own or identities.values()), own)
+        for address, other in identities.items():
             if not first.is_same_cluster(other):
                 message = (
                     f"the endpoints lead to two clusters: {address} belongs to {other.origin}, and another"
@@ -201,8 +201,8 @@ class Connection(Admin):
             max(0.0, HEDGE_S - self._links.connecting_s(each)) if each in quickly else self.silence_s
             for each in self._given
         )
-        found = await asyncio.gather(*map(self.identify, self._given, limits_s), return_exceptions=True)
-        answers = zip(self._given, found, strict=True)
+        results = await asyncio.gather(*map(self.identify, self._given, limits_s), return_exceptions=True)
+        answers = zip(self._given, results, strict=True)
         return {address: each for address, each in answers if isinstance(each, Identity)}
 
     async def identify(self, address: str, timeout_s: float) -> Identity | None:
@@ -225,10 +225,10 @@ class Connection(Admin):
             return None
 
         def origin_at(address: str) -> Origin | None:
-            found = findings.clusters.get(address, own)
-            if found is not None and found.origin == own.origin and not own.is_same_cluster(found):
-                return found.origin._replace(incarnation=0)  # neither is known to be the later one
-            return found and found.origin
+            identity = findings.clusters.get(address, own)
+            if identity is not None and identity.origin == own.origin and not own.is_same_cluster(identity):
+                return identity.origin._replace(incarnation=0)  # neither is known to be the later one
+            return identity and identity.origin
 
         origins = list(map(origin_at, self._given))
         silent_s = system.monotonic() - findings.connected_at
@@ -397,16 +397,16 @@ class Connection(Admin):
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
         failures, attempt = Failures(), partial(self._attempt, method, request, timeout_s)
-        found = await self._first(
+        success = await self._first(
             list(self.endpoints), partial(attempt, self._headers()), failures, timeout_s
         )
-        if found is None and failures.outside_majority:
+        if success is None and failures.outside_majority:
             self._no_majority_at = system.monotonic()
-            found = await self._first(failures.outside_majority, partial(attempt, ()), failures, timeout_s)
-        if found is None:
+            success = await self._first(failures.outside_majority, partial(attempt, ()), failures, timeout_s)
+        if success is None:
             raise failures.error(method.name)
-        self._prefer(found[0])
-        return found[1]
+        self._prefer(success[0])
+        return success[1]
 
     async def _send_once(
         self, method: Method[Request, Response], request: Request, timeout_s: float
@@ -418,8 +418,8 @@ class Connection(Admin):
             return await self._connect(address, min(timeout_s, self.timeout_s))
 
         for left, headers in ((list(self.endpoints), self._headers()), (failures.outside_majority, ())):
-            while found := await self._first(left, connect, failures, timeout_s):
-                address = found[0]
+            while connected := await self._first(left, connect, failures, timeout_s):
+                address = connected[0]
                 left.remove(address)
                 if not self._is_for_one_node:
                     await self.check_endpoints()

@@ -51,8 +51,8 @@ class Hedge(Generic[T]):
             while self._waiting or (self._running and not gives_up(self._running.values())):
                 self._start_next(may_retry=system.monotonic() < deadline)
                 await asyncio.wait(self._running, timeout=HEDGE_S, return_when=asyncio.FIRST_COMPLETED)
-                if found := self._collect():
-                    return found
+                if success := self._collect():
+                    return success
         finally:
             for task in self._running:
                 if not task.cancel() and not task.cancelled():

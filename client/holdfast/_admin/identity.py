@@ -58,10 +58,10 @@ class Pin:
     cluster: Identity | None = None
     endpoints_agree: bool = False
 
-    def accepts(self, found: Identity) -> bool:
+    def accepts(self, identity: Identity) -> bool:
         """Returns whether this is the pinned cluster. If none is pinned yet, it pins this one."""
-        self.cluster = self.cluster or found
-        return self.cluster.is_same_cluster(found)
+        self.cluster = self.cluster or identity
+        return self.cluster.is_same_cluster(identity)
 
 
 async def identify(channel: Channel, metadata: Metadata) -> Identity:

@@ -110,8 +110,8 @@ class Jobs:
 
     async def live_rollout(self, namespace: str) -> Job | None:
         """Returns a rollout that may still write to the namespace's devices, or None if there is none."""
-        found = await self.entries(namespace)
-        return next((each.job for each in found if each.job.kind == ROLLOUT and each.phase != "done"), None)
+        entries = await self.entries(namespace)
+        return next((each.job for each in entries if each.job.kind == ROLLOUT and each.phase != "done"), None)
 
     async def workers(self) -> list[Worker]:
         """Returns the running workers."""

@@ -17,16 +17,16 @@ UNANSWERED_S_MAX: Final = 60.0
 This is longer than any election, so that a wait survives a change of the placement leader.
 """
 
-Found = TypeVar("Found")
+T = TypeVar("T")
 
 
 async def poll(
-    read: Callable[[], Awaitable[Found]],
-    has_ended: Callable[[Found], bool],
+    read: Callable[[], Awaitable[T]],
+    has_ended: Callable[[T], bool],
     on_outage: Callable[[HoldfastError], None] = lambda _: None,
     *,
     timeout_s: float = 0.0,
-) -> Found:
+) -> T:
     """Repeats a query until its result satisfies `has_ended`, which may also display progress.
 
     `on_outage` is called with the first error of each series of failures.
@@ -37,7 +37,7 @@ async def poll(
     answered_at, is_outage = system.monotonic(), False
     while True:
         try:
-            found = await read()
+            result = await read()
         except HoldfastError as error:
             # A handshake also fails while a node restarts.
             may_pass = retry.may_pass(error.reason) or isinstance(error, HandshakeError)
@@ -47,12 +47,12 @@ async def poll(
                 on_outage(error)
             is_outage = True
         else:
-            if has_ended(found):
-                return found
+            if has_ended(result):
+                return result
             answered_at, is_outage = system.monotonic(), False
         await asyncio.sleep(POLL_S)
 
 
-async def until_answered(call: Callable[[], Awaitable[Found]]) -> Found:
+async def until_answered(call: Callable[[], Awaitable[T]]) -> T:
     """Retries an idempotent call while nodes restart or elect a leader. Raises as `poll` does."""
     return await poll(call, lambda _: True)

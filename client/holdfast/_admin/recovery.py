@@ -44,10 +44,10 @@ async def _answers(admin: Connection, node: Replica) -> bool:
     if not node.address:
         return False
     try:
-        found = await admin.identify(node.address, admin.silence_s)
+        identity = await admin.identify(node.address, admin.silence_s)
     except HoldfastError as exc:  # a node that denies access is running, though unidentified
         return exc.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
-    if found is None or found.node not in (0, node.node):
+    if identity is None or identity.node not in (0, node.node):
         return False
     own = admin.pin.cluster
-    return own is None or found.origin.cluster_id == own.origin.cluster_id
+    return own is None or identity.origin.cluster_id == own.origin.cluster_id

@@ -29,7 +29,7 @@ GROUPS_AT_ONCE: Final = 32
 class Replicas(NamedTuple):
     """The replicas that some nodes reported, in node order. `Overview` describes the fields."""
 
-    found: list[NodeReplica]
+    replicas: list[NodeReplica]
     unanswered: dict[int, str]
     reported: tuple[tuple[int, str], ...]
 
@@ -50,28 +50,34 @@ async def overview(admin: Connection, *, with_disks: bool = False, directly: boo
         own = await replicas(admin, (node for node in known if not node.expected), is_prompt=not directly)
         shards = wire.shard_map(mapped.map)
         group = shard_of(mapped.placement) if mapped.placement.replicas else None
-        found = Overview(
-            mapped.cluster_id, shards.epoch, list(shards.shards), known, own.found, group, own.unanswered,
+        result = Overview(
+            mapped.cluster_id, shards.epoch, list(shards.shards), known, own.replicas, group, own.unanswered,
             own.reported, warnings,
         )  # fmt: skip
         with contextlib.suppress(HoldfastError):  # the gaps remain
-            found = await _completed(admin, found, directly=directly)
-        if not found.lacks_replicas():
+            result = await _completed(admin, result, directly=directly)
+        if not result.lacks_replicas():
             break
-    return found
+    return result
 
 
-async def _completed(admin: Connection, found: Overview, *, directly: bool) -> Overview:
+async def _completed(admin: Connection, incomplete: Overview, *, directly: bool) -> Overview:
     """Fills the gaps of nodes that answer another node, but not this client."""
-    silent = {node.id for node in found.nodes if node.id in found.unanswered and node.state == node.STATE_UP}
+    silent = {
+        node.id
+        for node in incomplete.nodes
+        if node.id in incomplete.unanswered and node.state == node.STATE_UP
+    }
     if not silent:
-        return found
+        return incomplete
     status = await admin.get_status(GetStatusRequest())
     distant = silent & {node.id for node in status.nodes if node.state == node.STATE_UP and not node.problem}
     if directly:
         explained = dict.fromkeys(distant, f"is up. {NEEDS_DIRECT}")
-        return dataclasses.replace(found, unanswered=found.unanswered | explained)
-    groups = [shard.group for shard in found.groups if distant.intersection(found.unanswered_of(shard))]
+        return dataclasses.replace(incomplete, unanswered=incomplete.unanswered | explained)
+    groups = [
+        shard.group for shard in incomplete.groups if distant.intersection(incomplete.unanswered_of(shard))
+    ]
     reported: list[NodeReplica] = []
     for at in range(0, len(groups), GROUPS_AT_ONCE):
         requests = (GetStatusRequest(group=group) for group in groups[at : at + GROUPS_AT_ONCE])
@@ -79,10 +85,10 @@ async def _completed(admin: Connection, found: Overview, *, directly: bool) -> O
             own = (node for node in sorted(answer.replicas) if node in distant)
             reported += (NodeReplica(node, answer.replicas[node]) for node in own)
     return dataclasses.replace(
-        found,
-        replicas=sorted([*found.replicas, *reported], key=lambda replica: replica.node),
-        unanswered={node: why for node, why in found.unanswered.items() if node not in distant},
-        warnings=(*found.warnings, *_distant_nodes(found.nodes, distant, status.node)),
+        incomplete,
+        replicas=sorted([*incomplete.replicas, *reported], key=lambda replica: replica.node),
+        unanswered={node: why for node, why in incomplete.unanswered.items() if node not in distant},
+        warnings=(*incomplete.warnings, *_distant_nodes(incomplete.nodes, distant, status.node)),
     )
 
 
@@ -110,10 +116,10 @@ async def _own_states(admin: Connection) -> dict[int, pb.Node]:
     Returns an empty dict if the call fails, because the node list is useful without these fields.
     """
     try:
-        found = (await admin.get_status(GetStatusRequest())).nodes
+        statuses = (await admin.get_status(GetStatusRequest())).nodes
     except HoldfastError:
         return {}
-    return {n.id: pb.Node(disk=n.disk, runs=n.runs if n.HasField("runs") else None) for n in found}
+    return {n.id: pb.Node(disk=n.disk, runs=n.runs if n.HasField("runs") else None) for n in statuses}
 
 
 def timeout_for(admin: Connection, node: pb.Node) -> float:
@@ -147,16 +153,16 @@ async def replicas(
         return answer
 
     ordered = sorted(asked, key=lambda node: node.id)
-    found: list[NodeReplica] = []
+    collected: list[NodeReplica] = []
     unanswered: dict[int, str] = {}
     reported: list[tuple[int, str]] = []
     for node, answer in zip(ordered, await asyncio.gather(*map(ask, ordered)), strict=True):
         if isinstance(answer, str):
             unanswered[node.id] = answer
         else:
-            found += replicas_in(answer, node.id)
+            collected += replicas_in(answer, node.id)
             reported += ((node.id, text) for text in sorted(answer.problems))
-    return Replicas(found, unanswered, tuple(reported))
+    return Replicas(collected, unanswered, tuple(reported))
 
 
 def replicas_in(answer: pb.ListReplicasResponse, node: int) -> list[NodeReplica]:

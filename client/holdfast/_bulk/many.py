@@ -48,13 +48,13 @@ def keys_of(keys: Iterable[str | bytes]) -> list[bytes]:
     """Converts the keys of `get_many` to bytes. Raises InvalidError with the position of an invalid key."""
     if isinstance(keys, str | bytes | bytearray | memoryview) or not isinstance(keys, Iterable):
         raise wrong_type("keys", "a list of keys", keys, "[key]")
-    found: list[bytes] = []
+    encoded: list[bytes] = []
     for at, key in enumerate(keys):
         try:
-            found.append(key_bytes(key))
+            encoded.append(key_bytes(key))
         except InvalidError as exc:
             raise _with_position(at, exc) from None
-    return found
+    return encoded
 
 
 def pairs_of(items: Items) -> list[tuple[bytes, bytes]]:
@@ -62,14 +62,14 @@ def pairs_of(items: Items) -> list[tuple[bytes, bytes]]:
     pairs = items.items() if isinstance(items, Mapping) else items
     if isinstance(pairs, str | bytes | bytearray | memoryview) or not isinstance(pairs, Iterable):
         raise wrong_type("items", "a dict, or a list of pairs (key, value)", pairs)
-    found: list[tuple[bytes, bytes]] = []
+    encoded: list[tuple[bytes, bytes]] = []
     for at, pair in enumerate(pairs):
         key, value = pair if type(pair) is tuple and len(pair) == 2 else _pair(pair, at)
         try:
-            found.append((key_bytes(key), value_bytes(value)))
+            encoded.append((key_bytes(key), value_bytes(value)))
         except InvalidError as exc:
             raise _with_position(at, exc) from None
-    return found
+    return encoded
 
 
 def _pair(given: object, at: int) -> tuple[str | bytes, str | bytes]:

@@ -90,9 +90,9 @@ class Entries:
             return
         spared = 0
         while self.bytes + entry.size > self._max_bytes:
-            oldest, found = next(iter(self.by_key.items()))
-            if found.is_used and spared < SPARED_MAX:
-                found.is_used, spared = False, spared + 1
+            oldest, candidate = next(iter(self.by_key.items()))
+            if candidate.is_used and spared < SPARED_MAX:
+                candidate.is_used, spared = False, spared + 1
                 self.by_key.move_to_end(oldest)
             else:
                 self.remove(oldest)

@@ -161,8 +161,8 @@ class NearSession(Session):
         self, key: bytes, bound_ms: int, timeout_s: float, how: dict[str, Any]
     ) -> asyncio.Future[Answer]:
         answer: asyncio.Future[Answer] = self._loop.create_future()
-        if (found := self.entries.hit(key, bound_ms)) is not None:
-            answer.set_result((found, found.served))
+        if (cached := self.entries.hit(key, bound_ms)) is not None:
+            answer.set_result((cached, cached.served))
             return answer
         now, load = elapsed_ms(), self._loads.get(key)
         timeout_ms = 1000 * timeout_s
@@ -204,27 +204,27 @@ class NearSession(Session):
         return None
 
     def _loaded(self, key: bytes, load: _Load, part: WatchPart | None, call: asyncio.Future[Answer]) -> None:
-        found = call.exception() or reading(call.result())
-        behind_ms = 0 if isinstance(found, BaseException) else found.served.age_ms
+        result = call.exception() or reading(call.result())
+        behind_ms = 0 if isinstance(result, BaseException) else result.served.age_ms
         if self._loads.get(key) is load:
             del self._loads[key]
-            if not isinstance(found, BaseException) and behind_ms is not None:
+            if not isinstance(result, BaseException) and behind_ms is not None:
                 # The watch of a mirror proves nothing about its primary.
                 self.entries.add(
-                    key, Entry(key, found, load.sent_ms - behind_ms, None if behind_ms else part)
+                    key, Entry(key, result, load.sent_ms - behind_ms, None if behind_ms else part)
                 )
         for answer, age_ms, bound_ms in load.waiting:
             if answer.done():
                 continue
-            if isinstance(found, BaseException):
-                answer.set_exception(found)
+            if isinstance(result, BaseException):
+                answer.set_exception(result)
             elif behind_ms is None or (behind_ms and behind_ms + age_ms > bound_ms):
                 behind = "any time" if behind_ms is None else f"{behind_ms + age_ms} ms"
                 message = f"this cluster may be {behind} behind the key's primary; the bound is {bound_ms} ms"
                 answer.set_exception(error(Reason.LAGGING, message, field=MIRROR))
             else:
-                served = found.served._replace(level=Level.BOUNDED, age_ms=behind_ms + age_ms)
-                answer.set_result((found._replace(served=served), served))
+                served = result.served._replace(level=Level.BOUNDED, age_ms=behind_ms + age_ms)
+                answer.set_result((result._replace(served=served), served))
 
     # ---- in the background ----
 

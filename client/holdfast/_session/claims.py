@@ -81,14 +81,16 @@ class Claims:
 
         Claims that the token `seen` already covers are dropped.
         """
-        found = []
+        clipped = []
         for name in self._overlapping(span):
             entry = self._claims[name][0].entry
             if seen.covers(Token(entries=(entry,))):
                 del self._claims[name]
             else:
-                found.append(entry._replace(start=max(entry.start, span.start), end=min(entry.end, span.end)))
-        return found
+                clipped.append(
+                    entry._replace(start=max(entry.start, span.start), end=min(entry.end, span.end))
+                )
+        return clipped
 
     def imported(self) -> Iterator[TokenEntry]:
         """Returns the imported entries, which are the only claims that a token can express."""

@@ -47,14 +47,18 @@ async def check_peer(
     await stream.write(hello)
     try:
         first = await within_running_time(streams.welcome_s(address), stream.read())
-        found = None if first is EOF else origin_of(wire.StreamResponse.FromString(first).welcome)
+        peer_origin = None if first is EOF else origin_of(wire.StreamResponse.FromString(first).welcome)
     except TimeoutError:
         streams.record_missed_welcome(address)
         raise TransportError(StatusCode.UNAVAILABLE, "no welcome in time") from None
     except DecodeError:
-        found = None
-    if found != own:
-        why = f"the node there belongs to {found}, not to {own}" if found else "it has sent no welcome"
+        peer_origin = None
+    if peer_origin != own:
+        why = (
+            f"the node there belongs to {peer_origin}, not to {own}"
+            if peer_origin
+            else "it has sent no welcome"
+        )
         raise TransportError(StatusCode.UNAVAILABLE, why)
 
 
@@ -66,13 +70,13 @@ class ClusterIdentity:
 
     def __init__(self) -> None:
         self.endpoints: Sequence[str] = ()
-        self._found: dict[str, Origin | None] = {}  # None means that the attempt failed
+        self._origins: dict[str, Origin | None] = {}  # None means that the attempt failed
         self._served: set[str] = set()  # the addresses that have ever led to the session's cluster
         self._rejecting: set[str] = set()
         self._lost_at = 0.0
 
     def record_welcome(self, address: str, origin: Origin, *, is_own: bool) -> None:
-        self._found[address] = origin
+        self._origins[address] = origin
         self._rejecting.discard(address)
         if is_own:
             self._served.add(address)
@@ -80,7 +84,7 @@ class ClusterIdentity:
             self._served.discard(address)
 
     def record_failure(self, address: str, *, was_rejected: bool) -> None:
-        self._found[address] = None
+        self._origins[address] = None
         self._rejecting.discard(address)
         if was_rejected:
             self._rejecting.add(address)
@@ -92,17 +96,17 @@ class ClusterIdentity:
         """
         self._lost_at = now
         for address in self._served:
-            self._found.pop(address, None)
+            self._origins.pop(address, None)
 
     def forget(self) -> None:
         """Starts over, because the session has moved to another cluster."""
-        self._found.clear()
+        self._origins.clear()
         self._served.clear()
         self._rejecting.clear()
 
     def is_own(self, address: str, own: Origin) -> bool:
         """Returns whether the address leads to the session's cluster, or has not been tried yet."""
-        return self._found.get(address, own) == own
+        return self._origins.get(address, own) == own
 
     def is_behind_proxy(self, learned: Collection[str]) -> bool:
         """Returns whether none of the endpoints is a node's own address."""
@@ -117,7 +121,7 @@ class ClusterIdentity:
 
     def addresses_to_check(self, own: Origin, learned: Collection[str]) -> list[str]:
         """Returns the addresses whose answers could show that the session is with the wrong cluster."""
-        if any(self._found.get(address) not in (own, None) for address in self.endpoints):
+        if any(self._origins.get(address) not in (own, None) for address in self.endpoints):
             return [*self.endpoints, *learned]
         unknown = [each for each in self.endpoints if each not in learned and each not in self._served]
         return unknown if 2 * len(unknown) > len(self.endpoints) else []
@@ -128,7 +132,7 @@ class ClusterIdentity:
         """Returns the cluster that has replaced the session's, if there is one."""
         return cluster_to_follow(
             own,
-            [self._found.get(address, own) for address in dict.fromkeys(self.endpoints)],
-            [self._found.get(address, own) for address in learned],
+            [self._origins.get(address, own) for address in dict.fromkeys(self.endpoints)],
+            [self._origins.get(address, own) for address in learned],
             silent_s=0.0 if is_connected else now - self._lost_at,
         )

@@ -290,7 +290,7 @@ class Router:
 
         ranks = {replica.node: rank(replica.node) for replica in shard.replicas}
         best = min(ranks.values())
-        nodes = [node for node, found in ranks.items() if found == best]
+        nodes = [node for node, node_rank in ranks.items() if node_rank == best]
         return nodes[self._turn % len(nodes)]
 
     # ---- health ----
@@ -338,8 +338,8 @@ class Router:
 
     def is_suspect(self, node: int, now: float) -> bool:
         """Returns whether the node has failed recently."""
-        found = self._suspect.get(node)
-        return found is not None and now < found[0]
+        suspicion = self._suspect.get(node)
+        return suspicion is not None and now < suspicion[0]
 
     def has_failed(self, node: int, since: float, now: float) -> bool:
         """Returns whether the node has lost its stream since the given time, and has no new one.

@@ -690,12 +690,12 @@ class Session:
         """Returns whether the namespace evicts keys, caching a negative result. Raises HoldfastError."""
         if self._loop.time() < self._never_evicts_until.get(namespace, 0.0):
             return False
-        found = wire.evictions(await unary.call(self, wire.LIST_NAMESPACES, b"", timeout_s))
-        if namespace not in found:
+        evictions = wire.evictions(await unary.call(self, wire.LIST_NAMESPACES, b"", timeout_s))
+        if namespace not in evictions:
             raise self.router.missing(namespace)
-        if not found[namespace]:
+        if not evictions[namespace]:
             self._never_evicts_until[namespace] = self._loop.time() + POLICY_VALID_S
-        return found[namespace]
+        return evictions[namespace]
 
     async def renew_apart(
         self, namespace: str, key: bytes, revision: int, ttl_ms: int, timeout_s: float
@@ -761,10 +761,10 @@ class Session:
     def on_stored(self, stored: Any) -> None:
         """Adopts a node's StoredPrefixes, unless another node has sent newer ones."""
         if stored.epoch >= self._stored_epoch:
-            found: dict[str, tuple[bytes, ...]] = {}
+            prefixes: dict[str, tuple[bytes, ...]] = {}
             for each in stored.prefixes:
-                found[each.namespace] = (*found.get(each.namespace, ()), each.prefix)
-            self.has_queues, self._stored, self._stored_epoch = True, found, stored.epoch
+                prefixes[each.namespace] = (*prefixes.get(each.namespace, ()), each.prefix)
+            self.has_queues, self._stored, self._stored_epoch = True, prefixes, stored.epoch
 
     def on_throttled(self, pause_ms: float) -> None:
         """Records that a rate limit is delaying calls, so that `heard_ms` does not report silence."""

@@ -105,11 +105,11 @@ class Tracer:
 
         Otherwise an instrumentation of gRPC would add the session's endless streams to a trace.
         """
-        found = contextvars.copy_context()
-        found.run(_shared.set, b"")
+        untraced = contextvars.copy_context()
+        untraced.run(_shared.set, b"")
         if self._variable:
-            found.run(self._variable.set, context.Context({_SUPPRESSED: True}))
-        return found
+            untraced.run(self._variable.set, context.Context({_SUPPRESSED: True}))
+        return untraced
 
     def _start(self, name: str, namespace: str) -> trace.Span:
         attributes = {"db.system.name": "holdfast", "db.operation.name": name}

@@ -78,9 +78,9 @@ class SignedToken(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> SignedToken | None:
         """Parses a signed token, or returns None if the text has another form."""
-        found = _SIGNED_TOKEN.fullmatch(text)
+        match = _SIGNED_TOKEN.fullmatch(text)
         try:
-            key, signature, device = map(bytes.fromhex, found.groups() if found else ())
+            key, signature, device = map(bytes.fromhex, match.groups() if match else ())
             return cls(key, signature, device.decode())
         except ValueError:
             return None

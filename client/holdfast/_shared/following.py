@@ -36,7 +36,7 @@ def cluster_to_follow(
         learned: the same for each address in the shard map.
         silent_s: for how long the client has had no connection to `own`.
     """
-    others = Counter(found for found in endpoints if found is not None and found != own)
+    others = Counter(origin for origin in endpoints if origin is not None and origin != own)
     remaining = max(endpoints.count(own), learned.count(own))
 
     def has_replaced_own(other: Origin) -> bool:

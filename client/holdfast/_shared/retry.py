@@ -441,16 +441,16 @@ class Attempts:
         """Returns the most informative failure, with an outcome that covers all attempts."""
         last = self.last
         assert last is not None, "an attempt has failed"
-        found = more_telling(self._telling, last)
-        if found.outcome is None or (self.in_doubt and not self._policy.repeats_unknown):
+        best = more_telling(self._telling, last)
+        if best.outcome is None or (self.in_doubt and not self._policy.repeats_unknown):
             return last  # The last attempt took effect (PREVIOUS_NOT_KEPT), or is the only one that may have.
-        if found.reason is not last.reason:
-            found = copy.copy(found)  # several calls may have failed with the same object
-            found.message += f" (last attempt: {last})"
-            found.args = (found.message,)
-        elif found.reason in SILENCE and self._silent_ms >= self._policy.silence_patience_ms:
-            found = error(Reason.NO_QUORUM, f"no replica answers (last attempt: {last})")
-        return found.under(Outcome.UNKNOWN if self.in_doubt else Outcome.REFUSED)
+        if best.reason is not last.reason:
+            best = copy.copy(best)  # several calls may have failed with the same object
+            best.message += f" (last attempt: {last})"
+            best.args = (best.message,)
+        elif best.reason in SILENCE and self._silent_ms >= self._policy.silence_patience_ms:
+            best = error(Reason.NO_QUORUM, f"no replica answers (last attempt: {last})")
+        return best.under(Outcome.UNKNOWN if self.in_doubt else Outcome.REFUSED)
 
 
 def connection_lost(why: str, sent: bool, is_write: bool) -> HoldfastError:

@@ -75,10 +75,10 @@ def verdicts_of(counts: Mapping[str, int], state: str, kept_bad: int = 0) -> dic
 
     `kept_bad` is the field of that name in RolloutsSurveyResponse.
     """
-    found, kept_bad = dict.fromkeys(VERDICTS, 0), min(kept_bad, counts.get(Outcome.KEPT, 0))
+    verdicts, kept_bad = dict.fromkeys(VERDICTS, 0), min(kept_bad, counts.get(Outcome.KEPT, 0))
     for outcome, count in counts.items():
-        found[verdict_of(outcome, state)] += count
-    return found | {BAD: found[BAD] + kept_bad, UNKNOWN: found[UNKNOWN] - kept_bad}
+        verdicts[verdict_of(outcome, state)] += count
+    return verdicts | {BAD: verdicts[BAD] + kept_bad, UNKNOWN: verdicts[UNKNOWN] - kept_bad}
 
 
 def state_of(goal: object, saved: dict[str, Any], generation: int, *, is_paused: bool) -> str:

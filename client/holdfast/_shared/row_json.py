@@ -62,7 +62,7 @@ def split_zone(value: bytes) -> tuple[bytes, str | None]:
     """Splits a value into its data and the zone that `with_zone` added, or None if it has no zone."""
     if value.endswith(b"\r\n"):
         data = value[: value.rfind(b"\r\n", 0, -2)]
-        if found := _ZONE.fullmatch(value, len(data)):
-            bits = found[1].replace(b" ", b"0").replace(b"\t", b"1")
+        if match := _ZONE.fullmatch(value, len(data)):
+            bits = match[1].replace(b" ", b"0").replace(b"\t", b"1")
             return data, "".join(chr(int(bits[at : at + 8], 2)) for at in range(0, len(bits), 8))
     return value, None

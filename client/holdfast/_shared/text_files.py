@@ -76,7 +76,7 @@ def read_text(file: Path | BinaryIO, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
     if isinstance(file, Path):
         with file.open("rb") as opened:
             return read_text(opened, bytes_max=bytes_max)
-    found: list[str] = []
+    parts: list[str] = []
     left = bytes_max
     lines = TextLines(file, characters_max=bytes_max)
     for line in lines:
@@ -86,20 +86,20 @@ def read_text(file: Path | BinaryIO, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
         left -= len(line)
         if left < 0:
             raise TextFileError(f"the file is larger than {bytes_max >> 20} MiB")
-        found.append(line)
-    return re.sub("\r\n?", "\n", "".join(found))
+        parts.append(line)
+    return re.sub("\r\n?", "\n", "".join(parts))
 
 
 def undecoded(line: str, encoding: str = "utf-8") -> str | None:
     """Describes the undecodable bytes in a line from `TextLines`, or returns None if there are none."""
     if line.isascii():
         return None
-    found = _ESCAPED_BYTES.search(line)
-    if found is None:
+    match = _ESCAPED_BYTES.search(line)
+    if match is None:
         return "there is half a surrogate pair: the text is damaged" if _SURROGATES.search(line) else None
-    data = found[0].encode("utf-8", "surrogateescape")[:8]
+    data = match[0].encode("utf-8", "surrogateescape")[:8]
     shown = " ".join(f"0x{byte:02X}" for byte in data)
-    before = line[max(0, found.start() - 20) : found.start()].lstrip("\ufeff")
+    before = line[max(0, match.start() - 20) : match.start()].lstrip("\ufeff")
     where = f" after {before!r}" if before.isprintable() and before else ""
     if not encoding.startswith("utf-8"):
         return f"{shown}{where} is not {encoding}"
@@ -176,10 +176,10 @@ class TextLines:
             is_all = self._content.has_ended
             # The block may end inside a character.
             text = codecs.getincrementaldecoder(self.encoding)(self._errors).decode(block, final=is_all)
-        found = re.findall(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n", text)
-        if not is_all and len(found) > 1 and not found[-1].endswith(("\n", "\r")):
-            found.pop()
-        return found
+        lines = re.findall(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n", text)
+        if not is_all and len(lines) > 1 and not lines[-1].endswith(("\n", "\r")):
+            lines.pop()
+        return lines
 
     def first_bytes(self, pause_s: float) -> bytes:
         """Returns the first decompressed bytes, which need not be text, without consuming them."""

@@ -14,9 +14,9 @@ from holdfast.v1.types_pb2 import NamespaceLimits
 
 def number(given: object, field: str, *, least: int = 1, bits: int = 32) -> int:
     """Validates an unsigned integer. By default it rejects 0, which most fields would treat as unset."""
-    if not least <= (found := whole(given, field)) < 1 << bits:
-        raise invalid(field, f"must be {least} to 2^{bits} - 1, not {found}")
-    return found
+    if not least <= (value := whole(given, field)) < 1 << bits:
+        raise invalid(field, f"must be {least} to 2^{bits} - 1, not {value}")
+    return value
 
 
 def id_of(given: object, field: str, attribute: str) -> int:
@@ -35,9 +35,9 @@ def several(given: object, field: str, of: str) -> list[Any]:
 def seconds(given: object, field: str) -> float | None:
     if given is None:
         return None
-    if (found := real(given, field)) <= 0:
-        raise invalid(field, f"must be more than 0, or None for no limit, not {found:g}")
-    return found
+    if (value := real(given, field)) <= 0:
+        raise invalid(field, f"must be more than 0, or None for no limit, not {value:g}")
+    return value
 
 
 def set_settings(

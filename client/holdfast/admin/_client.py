@@ -126,7 +126,7 @@ class AdminClient:
         )
         cluster = self._connection
         try:
-            found = await self._configure(Admin.create_namespace, request, wanted)
+            namespace = await self._configure(Admin.create_namespace, request, wanted)
         except InvalidError as exc:
             listed = await self._namespaces(cluster) if exc.field == "namespace.name" else []
             existing = next((each for each in listed if each.name == name), None)
@@ -134,9 +134,9 @@ class AdminClient:
                 raise
             if not exist_ok:
                 raise invalid("name", f"{exc.message}: pass exist_ok=True to accept that") from None
-            check_serves(found := existing, wanted)
+            check_serves(namespace := existing, wanted)
         await self._wait_for_nodes(cluster, name, exists=True)
-        return found
+        return namespace
 
     async def get_namespace(self, name: str) -> Namespace | None:
         """Returns a namespace, or None if it does not exist or the user has no permission on it."""
@@ -228,11 +228,11 @@ class AdminClient:
                 `UNKNOWN_NAMESPACE`).
         """
         request = pb.GetMapRequest(namespace="" if namespace is None else checked_namespace(namespace))
-        found = list(wire.shard_map((await self._call(Admin.get_map, request)).map).shards)
-        if namespace and not found:
+        shards = list(wire.shard_map((await self._call(Admin.get_map, request)).map).shards)
+        if namespace and not shards:
             message = f"there is no namespace {namespace!r}, or the user has no permission on it"
             raise error(Reason.UNKNOWN_NAMESPACE, message, field="namespace")
-        return found
+        return shards
 
     async def split_shard(self, shard: int, *, at: str | bytes | None = None) -> Plan:
         """Starts splitting a shard in two, and returns the plan without waiting for it.
@@ -356,8 +356,8 @@ class AdminClient:
         self._home.check()
         try:
             async with asyncio.timeout(timeout_s) as limit:
-                found = await polling.poll(
-                    read, lambda found: found is None or found.has_ended, timeout_s=timeout_s or 0.0
+                latest = await polling.poll(
+                    read, lambda latest: latest is None or latest.has_ended, timeout_s=timeout_s or 0.0
                 )
         except TimeoutError:
             if not limit.expired():
@@ -365,7 +365,7 @@ class AdminClient:
             raise error(
                 Reason.DEADLINE, f"plan {plan} was not seen to end in {seconds_text(timeout_s or 0)}"
             ) from None
-        return found or await self.get_plan(plan)  # `get_plan` raises because the client is closed
+        return latest or await self.get_plan(plan)  # `get_plan` raises because the client is closed
 
     # ---- the connection ----
 

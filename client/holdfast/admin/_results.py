@@ -110,41 +110,45 @@ class Plan:
     progress: str
 
 
-def namespace_of(found: pb.Namespace) -> Namespace:
+def namespace_of(message: pb.Namespace) -> Namespace:
     """Converts a namespace message. Older nodes send 0 for a setting that has its default value."""
-    is_counted = not found.uncounted_shards
-    limits = {field.name: value for field, value in found.limits.ListFields()}
+    is_counted = not message.uncounted_shards
+    limits = {field.name: value for field, value in message.limits.ListFields()}
     return Namespace(
-        name=found.name,
-        eviction=NOEVICT if found.eviction == found.EVICTION_NOEVICT else found.eviction_policy or "clock",
+        name=message.name,
+        eviction=NOEVICT
+        if message.eviction == message.EVICTION_NOEVICT
+        else message.eviction_policy or "clock",
         limits=Limits(**limits),
-        budget_bytes=found.budget_bytes,
-        replicas=found.replicas or 3,
-        strict_ttl=found.strict_ttl,
-        leases=found.leases,
-        compression=not found.uncompressed,
-        hashed=found.hashed,
-        unit_parts=found.unit_parts,
-        unit_separator=found.unit_separator or b"/",
-        shards=found.shards,
-        keys=found.keys if is_counted else None,
-        bytes=found.bytes if is_counted else None,
+        budget_bytes=message.budget_bytes,
+        replicas=message.replicas or 3,
+        strict_ttl=message.strict_ttl,
+        leases=message.leases,
+        compression=not message.uncompressed,
+        hashed=message.hashed,
+        unit_parts=message.unit_parts,
+        unit_separator=message.unit_separator or b"/",
+        shards=message.shards,
+        keys=message.keys if is_counted else None,
+        bytes=message.bytes if is_counted else None,
     )
 
 
-def node_of(found: pb.Node) -> Node:
-    is_up = found.state == found.STATE_UP
-    return Node(id=found.id, address=found.address, is_up=is_up, zone=found.zone, version=found.version)
+def node_of(message: pb.Node) -> Node:
+    is_up = message.state == message.STATE_UP
+    return Node(
+        id=message.id, address=message.address, is_up=is_up, zone=message.zone, version=message.version
+    )
 
 
-def plan_of(found: pb.Plan) -> Plan:
+def plan_of(message: pb.Plan) -> Plan:
     return Plan(
-        id=found.id,
-        kind=word(found, "kind"),
-        phase=word(found, "phase"),
-        has_ended=has_ended(found),
-        sources=tuple(map(shard_of, found.sources)),
-        targets=tuple(map(shard_of, found.targets)),
-        reason=found.reason,
-        progress=found.progress,
+        id=message.id,
+        kind=word(message, "kind"),
+        phase=word(message, "phase"),
+        has_ended=has_ended(message),
+        sources=tuple(map(shard_of, message.sources)),
+        targets=tuple(map(shard_of, message.targets)),
+        reason=message.reason,
+        progress=message.progress,
     )

@@ -146,19 +146,19 @@ class ChangeQueues:
             "copy_number": checked_revision("copy_number", copy_number),
         }
         request = placement_pb2.SetNamespaceRequest(name=self._client.namespace, set_consumer=settings)
-        found = await self._call(request, self._slow(timeout_s))
+        response = await self._call(request, self._slow(timeout_s))
         return next(
-            consumer_of(each, found.namespace, found.incarnation)
-            for each in found.namespace.consumers
+            consumer_of(each, response.namespace, response.incarnation)
+            for each in response.namespace.consumers
             if each.name == name
         )
 
     async def list(self, *, timeout_s: float | None = None) -> builtins.list[Consumer]:
         """Returns the namespace's consumers, each with its backlog if that is known."""
-        found = await self._call(placement_pb2.ListNamespacesRequest(), timeout_s)
-        for namespace in found.namespaces:
+        response = await self._call(placement_pb2.ListNamespacesRequest(), timeout_s)
+        for namespace in response.namespaces:
             if namespace.name == self._client.namespace:
-                return [consumer_of(each, namespace, found.incarnation) for each in namespace.consumers]
+                return [consumer_of(each, namespace, response.incarnation) for each in namespace.consumers]
         raise error(Reason.UNKNOWN_NAMESPACE, f"there is no namespace {self._client.namespace!r}")
 
     async def drop(self, name: str, *, discard: bool = False, timeout_s: float | None = None) -> None:

@@ -83,8 +83,8 @@ class FakeChanges:
 
     @property
     def map(self) -> ShardMap:
-        found: ShardMap = self._backend.map
-        return found
+        shard_map: ShardMap = self._backend.map
+        return shard_map
 
     @property
     def stored_prefixes(self) -> tuple[bytes, ...]:
@@ -230,17 +230,19 @@ class FakeChanges:
 
     def _waiting(self, request: Any) -> list[Change]:
         queue = self._queue(request.consumer, request.consumer_id)
-        found = dict(queue.changes)
+        changes = dict(queue.changes)
         for key, (value, revision, deadline_ms) in self._store.keys.items() if queue.consumer.copies else ():
             if (
                 queue.copied_to is not None
                 and key >= queue.copied_to
                 and key.startswith(queue.consumer.prefix)
             ):
-                found.setdefault(key, Change(EventKind.PUT, key, value, revision, deadline_ms, copied=True))
+                changes.setdefault(key, Change(EventKind.PUT, key, value, revision, deadline_ms, copied=True))
         keys = KeyRange(getattr(request, "from"), request.until)
         return [
-            found[key] for key in sorted(found) if key in keys and bool(found[key].refusal) == request.refused
+            changes[key]
+            for key in sorted(changes)
+            if key in keys and bool(changes[key].refusal) == request.refused
         ]
 
     async def _take(self, request: Any, timeout_s: float) -> Any:

@@ -186,8 +186,8 @@ class Devices:
             fetch: Set this if you pass the settings on to the device, so that rollouts count them as fetched.
             timeout_s: Overrides the client's timeout.
         """
-        found = await self._call(_get_request(device, level, bound_ms, fetch), timeout_s)
-        return device_of(found.document, found.age_ms) if found.HasField("document") else None
+        response = await self._call(_get_request(device, level, bound_ms, fetch), timeout_s)
+        return device_of(response.document, response.age_ms) if response.HasField("document") else None
 
     async def get_desired(
         self,
@@ -204,8 +204,8 @@ class Devices:
         """
         request = _get_request(device, level, bound_ms, fetch)
         request.view = pb.DevicesGetRequest.VIEW_DESIRED
-        found = await self._call(request, timeout_s)
-        return desired_of(found.document, found.age_ms) if found.HasField("document") else None
+        response = await self._call(request, timeout_s)
+        return desired_of(response.document, response.age_ms) if response.HasField("document") else None
 
     async def sync(
         self,
@@ -405,20 +405,20 @@ class Devices:
             device=text(device, "device"), if_revision=_revision(if_revision), if_version=_version(if_version)
         )
         limit_s, began = self._client._timeout(timeout_s), system.monotonic()
-        if (found := await self.get(device, timeout_s=limit_s)) is not None:
+        if (document := await self.get(device, timeout_s=limit_s)) is not None:
             # A delayed attempt must not delete a newer document with the same name.
-            request.created_ms = found.created_ms
+            request.created_ms = document.created_ms
         elif if_revision is None and if_version is None:
             request.uncached, request.created_ms = True, 1  # with this time, an older node deletes nothing
         else:
             return False
         await self._call(request, max(0.01, began + limit_s - system.monotonic()))
-        return found is not None
+        return document is not None
 
     async def get_schema(self, *, timeout_s: float | None = None) -> dict[str, Any] | None:
         """Returns the namespace's JSON Schema for desired settings, or None if it has none."""
-        found = await self._call(pb.DevicesGetSchemaRequest(), timeout_s)
-        return json.loads(found.schema) if found.schema else None
+        response = await self._call(pb.DevicesGetSchemaRequest(), timeout_s)
+        return json.loads(response.schema) if response.schema else None
 
     async def set_schema(self, schema: Mapping[str, Any] | None, *, timeout_s: float | None = None) -> None:
         """Sets the JSON Schema that `desired` must satisfy after each later update. None removes it."""

@@ -83,9 +83,9 @@ class FakeDevices:
         raise error(Reason.STOPPED, "the client was closed")
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
-        found = await self.ask(pb.Operation(sequence=1, key=key, get=pb.Get()))
-        self.found_tombstone = not found.revision and key in self._backend.tombstones
-        return found.value, found.revision
+        result = await self.ask(pb.Operation(sequence=1, key=key, get=pb.Get()))
+        self.found_tombstone = not result.revision and key in self._backend.tombstones
+        return result.value, result.revision
 
     async def ask(self, operation: wire.OperationMessage) -> wire.Result:
         if self._backend.is_evicting:

@@ -174,12 +174,16 @@ class Updated(int):
 
 
 def updated_of(message: Any) -> Updated:
-    found = Updated(message.revision)
+    updated = Updated(message.revision)
     patched = {field.name: json.loads(text) for field, text in message.changes.ListFields()}
-    found.version, found.created, found.resent = message.version, message.created, patched.pop("resent", {})
+    updated.version, updated.created, updated.resent = (
+        message.version,
+        message.created,
+        patched.pop("resent", {}),
+    )
     is_known = message.HasField("changes") or (message.superseded and not message.repeated)
-    found.changed, found.superseded = patched if is_known else None, message.superseded
-    return found
+    updated.changed, updated.superseded = patched if is_known else None, message.superseded
+    return updated
 
 
 def changes_of(message: Any) -> Changes:
@@ -190,11 +194,11 @@ def changes_of(message: Any) -> Changes:
 
 def desired_of(message: Any, age_ms: int) -> Desired:
     section = message.desired
-    found = Desired(json.loads(section.json or "{}"))
-    found.revision, found.point = section.revision, section.point
-    found.version, found.age_ms = message.version, age_ms
-    found.row_version = message.row_version if message.HasField("row_version") else None
-    return found
+    desired = Desired(json.loads(section.json or "{}"))
+    desired.revision, desired.point = section.revision, section.point
+    desired.version, desired.age_ms = message.version, age_ms
+    desired.row_version = message.row_version if message.HasField("row_version") else None
+    return desired
 
 
 def device_of(message: Any, age_ms: int) -> Device:
@@ -220,10 +224,10 @@ def device_of(message: Any, age_ms: int) -> Device:
 
 
 def _section(message: Any) -> Section:
-    found = Section(json.loads(message.json or "{}"))
-    found.revision, found.point = message.revision, message.point
-    found.stamps = {field.path: Stamp(field.revision, field.time_ms) for field in message.fields}
-    return found
+    section = Section(json.loads(message.json or "{}"))
+    section.revision, section.point = message.revision, message.point
+    section.stamps = {field.path: Stamp(field.revision, field.time_ms) for field in message.fields}
+    return section
 
 
 @dataclass(frozen=True)
@@ -312,8 +316,8 @@ class FleetChange:
     def fields(self) -> dict[str, Any]:
         """The new values by path, such as "reported/net/mtu"."""
         sections = {"desired": self.desired, "reported": self.reported, "labels": self.labels}
-        found = patches.fields({name: patch for name, patch in sections.items() if patch})
-        return {patches.pointer(path)[1:]: value for path, value in found.items()}
+        values = patches.fields({name: patch for name, patch in sections.items() if patch})
+        return {patches.pointer(path)[1:]: value for path, value in values.items()}
 
 
 def doubt_of(message: Any) -> Doubt:

@@ -90,13 +90,13 @@ class Alias:
 
     def caller(self, *, blocks: bool) -> Caller:
         """Returns this process's caller for threads if `blocks` is set, or else for tasks."""
-        found = self._callers.get((fork_guard.count(), blocks))
-        if found is None:
-            found = caller_of(self.client, blocks=blocks)
-            found.cluster.invalidations.note_bound(self.options.near_cache_ms)
-            found.cluster.shards.pings_nodes = True
-            self._callers[fork_guard.count(), blocks] = found
-        return found
+        result = self._callers.get((fork_guard.count(), blocks))
+        if result is None:
+            result = caller_of(self.client, blocks=blocks)
+            result.cluster.invalidations.note_bound(self.options.near_cache_ms)
+            result.cluster.shards.pings_nodes = True
+            self._callers[fork_guard.count(), blocks] = result
+        return result
 
 
 _known: dict[tuple[Options, str], Alias] = {}
@@ -250,11 +250,11 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     async def _get_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> dict[Any, Any]:
         """Returns a dict of the given keys that have a cached value."""
-        found: dict[Any, Any] = {}
+        hits: dict[Any, Any] = {}
         for operations, names in (await self._locate_all(caller, keys, version)).items():
             values = await operations.get_many(caller, names)
-            found |= {key: values[name] for name, key in names.items() if values[name] is not MISSING}
-        return found
+            hits |= {key: values[name] for name, key in names.items() if values[name] is not MISSING}
+        return hits
 
     async def _get_or_set(
         self, caller: Caller, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
@@ -406,13 +406,13 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     async def _keys(self, caller: Caller, search: str, version: Version = None) -> list[str]:
         """Returns the keys that match a Redis glob pattern, or an empty list during an outage."""
-        found = []
+        keys = []
         head, searches = await self._searches(caller, search, version)
         for operations, start, matches in searches:
             names = await operations.scan(caller, start, matches, Patience.NONE) or {}
             skipped = len(operations.store.prefix) + len(head)
-            found += [name[skipped:].decode(errors="replace") for name in names if names[name]]
-        return found
+            keys += [name[skipped:].decode(errors="replace") for name in names if names[name]]
+        return keys
 
     async def _delete_pattern(
         self, caller: Caller, pattern: str, version: Version = None, *, itersize: int | None = None

@@ -45,15 +45,15 @@ class Operations:
 
     async def get_many(self, caller: Caller, keys: Collection[bytes]) -> dict[bytes, Any]:
         """Returns the value of each key, with `MISSING` for keys that have none."""
-        found = {key: change.current for key in keys if (change := self.transactions.find(key))}
-        asked, store = [key for key in keys if key not in found], self.store
+        stored = {key: change.current for key in keys if (change := self.transactions.find(key))}
+        asked, store = [key for key in keys if key not in stored], self.store
         for first in range(0, len(asked), AT_ONCE):
             some = asked[first : first + AT_ONCE]
             readings = await caller.run(
                 caller.cluster.read_many(some, bound_here(store.bound_ms), store.limit_s)
             )
-            found.update(zip(some, map(data_of, readings), strict=True))
-        return await all_unpickled(caller, found)
+            stored.update(zip(some, map(data_of, readings), strict=True))
+        return await all_unpickled(caller, stored)
 
     async def left_ms(self, caller: Caller, key: bytes) -> int | None:
         """Returns the key's remaining time to live, 0 if it is missing, or None if it never expires."""
@@ -68,12 +68,12 @@ class Operations:
         self, caller: Caller, prefix: bytes, matches: Matches, patience: Patience
     ) -> dict[bytes, bool] | None:
         """Lists keys like `Store.scan`, including the buffered changes of the caller's transactions."""
-        found = await caller.run(self.store.scan(caller.cluster, prefix, matches, patience))
-        if found is not None:
+        keys = await caller.run(self.store.scan(caller.cluster, prefix, matches, patience))
+        if keys is not None:
             for changes in self.transactions.known():
                 own = changes.by_key.items()
-                found |= {key: each.current is not None for key, each in own if matches(key)}
-        return found
+                keys |= {key: each.current is not None for key, each in own if matches(key)}
+        return keys
 
     # ---- values ----
 

@@ -42,11 +42,11 @@ class Deletes:
         keys, spared, scopes = set(self.keys), self.stored | self.locks, []
         for prefix, matches in self.ranges:
             must_scan = matches or spared
-            found = await store.scan(cluster, prefix, matches, Patience.ELECTION) if must_scan else None
-            if found is None:
+            scanned = await store.scan(cluster, prefix, matches, Patience.ELECTION) if must_scan else None
+            if scanned is None:
                 scopes.append(Scope(prefix))
             else:
-                keys |= found.keys() - spared
+                keys |= scanned.keys() - spared
         scopes += [Scope(store.prefix, frozenset(keys))] if keys else []
         await together(partial(store.delete, cluster, scope, may_raise=False) for scope in scopes)
 
@@ -86,8 +86,8 @@ class Protections:
             transaction.at_rollback(partial(from_anywhere, caller.cluster, remove))
 
     def _open(self, caller: Caller) -> list[Deletes]:
-        found = open_transactions() if self._are_on else ()
-        return [self._deletes.get(each) or self._begin(caller.cluster, each) for each in found]
+        transactions = open_transactions() if self._are_on else ()
+        return [self._deletes.get(each) or self._begin(caller.cluster, each) for each in transactions]
 
     def _begin(self, cluster: Cluster, transaction: Transaction) -> Deletes:
         deletes = self._deletes[transaction] = Deletes()

@@ -93,8 +93,8 @@ class Sessions(SessionCopies):
     raises_limits = True
 
     async def read(self, caller: Caller, key: bytes) -> Reading | None:
-        found = await super().read(caller, key)
-        return await caller.run(self._read_again(caller.cluster, key)) if found is None else found
+        reading = await super().read(caller, key)
+        return await caller.run(self._read_again(caller.cluster, key)) if reading is None else reading
 
     async def _read_again(self, cluster: Cluster, key: bytes) -> Reading | None:
         if cluster.invalidations.covers(key):

@@ -167,7 +167,7 @@ class Store:
         It reads only the values of matching keys that expire soon enough to be marks.
         """
         client, shards, cursor = cluster.client, cluster.shards, b""
-        found: dict[bytes, bool] = {}
+        has_value: dict[bytes, bool] = {}
 
         while True:
             page = shards.start(
@@ -182,14 +182,14 @@ class Store:
                     raise
                 return None
             items = [each for each in listed if matches is None or matches(each.key)]
-            found |= {each.key: not cluster.invalidations.covers(each.key) for each in items}
+            has_value |= {each.key: not cluster.invalidations.covers(each.key) for each in items}
             doubted = [each.key for each in items if 0 < each.ttl_ms <= self.mark_ms]
             for key, reading in zip(
                 doubted, await cluster.read_many(doubted, None, self.limit_s), strict=True
             ):
-                found[key] = data_of(reading) is not None
+                has_value[key] = data_of(reading) is not None
             if not cursor:
-                return found
+                return has_value
 
 
 async def together(calls: Iterable[Callable[[], Coroutine[Any, Any, T]]]) -> list[T]:

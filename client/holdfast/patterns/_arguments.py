@@ -48,9 +48,9 @@ def name_of(given: str | bytes, field: str) -> bytes:
 def full_key(prefix: bytes, key: object, field: str = "key") -> bytes:
     if isinstance(key, bool) or not isinstance(key, Key):
         raise wrong_type(field, "str, bytes, int or UUID", key)
-    found = prefix + (str(key).encode() if isinstance(key, int | UUID) else octets(key, field))
-    if len(found) > KEY_BYTES_MAX - SUFFIX_BYTES:
+    encoded = prefix + (str(key).encode() if isinstance(key, int | UUID) else octets(key, field))
+    if len(encoded) > KEY_BYTES_MAX - SUFFIX_BYTES:
         raise invalid(
-            field, f"may have {KEY_BYTES_MAX - SUFFIX_BYTES} bytes with its prefix, not {len(found)}"
+            field, f"may have {KEY_BYTES_MAX - SUFFIX_BYTES} bytes with its prefix, not {len(encoded)}"
         )
-    return found
+    return encoded

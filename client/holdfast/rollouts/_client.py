@@ -166,9 +166,9 @@ class Rollouts:
         deadline = clock() + real(timeout_s, "timeout_s")
         while True:
             try:
-                if (found := await self.get(name)).is_settled:
-                    return found
-                why = f"it is {found.state}" + (f": {found.problem}" if found.problem else "")
+                if (rollout := await self.get(name)).is_settled:
+                    return rollout
+                why = f"it is {rollout.state}" + (f": {rollout.problem}" if rollout.problem else "")
             except HoldfastError as exc:
                 if not may_pass(exc.reason):
                     raise
@@ -201,10 +201,10 @@ class Rollouts:
             with binding.applied():
                 page = await self._call(request, timeout_s)
             for each in page.devices:
-                found = RolloutDevice(each.device, each.outcome, each.detail)
-                found.verdict = each.verdict or verdict_of(each.outcome, state)
-                if found.outcome in wanted or found.verdict in wanted:
-                    yield found
+                device = RolloutDevice(each.device, each.outcome, each.detail)
+                device.verdict = each.verdict or verdict_of(each.outcome, state)
+                if device.outcome in wanted or device.verdict in wanted:
+                    yield device
             if not (place := page.next):
                 return
 
@@ -260,9 +260,9 @@ def _percent(given: object, field: str, other: str = "") -> float:
     """Parses a percentage. A bare number is rejected, because 0.5 could mean 50% or 0.5%."""
     if given in (0, "0"):
         return 0
-    if not isinstance(given, str) or not (found := _PERCENT.fullmatch(given)):
+    if not isinstance(given, str) or not (matched := _PERCENT.fullmatch(given)):
         raise invalid(field, f'must be a share such as "5%"{other}, not {given!r}')
-    return float(found[1])
+    return float(matched[1])
 
 
 def _canary(given: int | str | None) -> dict[str, Any]:

@@ -73,17 +73,17 @@ class RolloutDevice(_DeviceTuple):
     verdict: str = ""
 
 
-def rollout_of(found: pb.Rollout) -> Rollout:
-    plan, chosen = found.plan, found.plan.selection
+def rollout_of(message: pb.Rollout) -> Rollout:
+    plan, chosen = message.plan, message.plan.selection
     names = ("growth", "rate", "soak_ms", "deadline_ms", "max_failures_percent", "heard_again", "standing")
     settings = {name: getattr(plan, name) for name in (plan.WhichOneof("canary"), *names) if name}
     settings["selection"] = {
         "prefix": chosen.prefix, "labels": dict(chosen.labels), "where": list(chosen.where),
         "differs": chosen.differs, "silent_ms": chosen.silent_ms,
     }  # fmt: skip
-    counts = {outcome.value: 0 for outcome in Outcome} | {DELETED: 0} | dict(found.counts)
+    counts = {outcome.value: 0 for outcome in Outcome} | {DELETED: 0} | dict(message.counts)
     return Rollout(
-        found.namespace, found.name, found.state, found.reason or None, found.problem or None, found.total,
-        found.stage, found.limit, counts, json.loads(plan.desired or "{}"), settings, found.created_ms,
-        found.waits_for or None, verdicts_of(counts, found.state) | dict(found.verdicts),
+        message.namespace, message.name, message.state, message.reason or None, message.problem or None, message.total,
+        message.stage, message.limit, counts, json.loads(plan.desired or "{}"), settings, message.created_ms,
+        message.waits_for or None, verdicts_of(counts, message.state) | dict(message.verdicts),
     )  # fmt: skip

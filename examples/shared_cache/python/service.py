@@ -30,10 +30,10 @@ class Handler(web.RequestHandler):
     """Reads a device through the cache, and updates its mode."""
 
     async def get(self, device: str) -> None:
-        found = await self.settings["devices"].get(int(device))
-        if found is None:
+        row = await self.settings["devices"].get(int(device))
+        if row is None:
             raise web.HTTPError(404)
-        self.write(found)
+        self.write(row)
 
     async def put(self, device: str) -> None:
         try:

@@ -42,10 +42,10 @@ class UnauditedCoreError(ImportError):
 
 def check_core(source: Path) -> None:
     """Raises UnauditedCoreError unless `source` is the audited syncobj.py, byte for byte."""
-    found = hashlib.sha256(source.read_bytes()).hexdigest()
-    if found != AUDITED_SHA256:
+    digest = hashlib.sha256(source.read_bytes()).hexdigest()
+    if digest != AUDITED_SHA256:
         raise UnauditedCoreError(
-            f"{source} has sha256 {found}. Holdfast works only with pysyncobj 0.3.17, whose file has sha256"
+            f"{source} has sha256 {digest}. Holdfast works only with pysyncobj 0.3.17, whose file has sha256"
             f" {AUDITED_SHA256}. Install it: pip install pysyncobj==0.3.17"
         )
 

@@ -59,10 +59,10 @@ def verify_log(disk: Disk) -> WalCheck:
         snapshots = {group: [*earlier.get(group, ()), *now] for group, now in stored_indexes(disk).items()}
         check_log(replay, notes, snapshots)
 
-    found = verify(disk, check=compare)
-    if found.ok:
-        return found
-    return replace(found, damage=f"{found.damage}. {ways_out(describe_path(disk, ''))}")
+    result = verify(disk, check=compare)
+    if result.ok:
+        return result
+    return replace(result, damage=f"{result.damage}. {ways_out(describe_path(disk, ''))}")
 
 
 def holds(log: GroupReplay, snapshots: list[int], note: CommittedEntry) -> bool:

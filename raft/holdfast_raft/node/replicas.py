@@ -142,26 +142,26 @@ class Replicas:
             self._read[info.path] = builder
 
     def open(self, group: int, machine: StateMachine, committed: int) -> Group:
-        found = self._wal.recovered[group]
-        created = found.created
+        recovered = self._wal.recovered[group]
+        created = recovered.created
         assert created is not None, f"group {group} has no creation record"
         assert group not in self.groups, f"group {group} is open"
         assert not self.is_retired(group), f"group {group} is retired"
         info = self._node.store.latest(group)
-        applied_index, base_lsn = found.base[0], 0
+        applied_index, base_lsn = recovered.base[0], 0
         is_replayed = group in self._replayed
         if is_replayed:
             self._replayed.discard(group)
             applied_index = created.base_index
         elif info is not None:
             self._restore(info, machine)
-            base_lsn = self._align(found, info.index, info.term)
+            base_lsn = self._align(recovered, info.index, info.term)
             applied_index = info.index
         else:
             assert applied_index == created.base_index, "intact_log.py refuses a log without its snapshot"
-        journal = Journal(self._wal, found)
+        journal = Journal(self._wal, recovered)
         journal.appended_lsn = base_lsn  # the older snapshot stays until that record is durable
-        found.entries = []  # the journal has them; a second list would keep trimmed entries in memory
+        recovered.entries = []  # the journal has them; a second list would keep trimmed entries in memory
         opened = self._add(created, journal, machine, applied_index)
         # A replica is created only from committed state, so the log is committed up to its base.
         opened.recover(max(committed, created.base_index))
@@ -170,14 +170,14 @@ class Replicas:
         return opened
 
     def replay(self, group: int, machine: StateMachine) -> bool:
-        found = self._wal.recovered[group]
-        created, info = found.created, self._node.store.latest(group)
+        recovered = self._wal.recovered[group]
+        created, info = recovered.created, self._node.store.latest(group)
         assert created is not None, f"group {group} has no creation record"
         if info is None or not is_from_source(info, created):
             return False
         self._restore(info, machine)
-        self._align(found, info.index, info.term)
-        for command, index, term in found.entries:
+        self._align(recovered, info.index, info.term)
+        for command, index, term in recovered.entries:
             if index > created.base_index:
                 break
             if command[:1] == REGULAR:
@@ -203,20 +203,20 @@ class Replicas:
             reader.close()
         builder.finish()
 
-    def _align(self, found: RecoveredGroup, index: int, term: int) -> int:
+    def _align(self, recovered: RecoveredGroup, index: int, term: int) -> int:
         """Rebases the log on a snapshot, keeping later entries only if it contains that position (D4).
 
         Returns the LSN of the BASE record, or 0 if the log already starts there.
         """
-        base_index, _ = found.base
+        base_index, _ = recovered.base
         assert index >= base_index, "intact_log.py refuses a log without its snapshot"
         if index == base_index:
             return 0
-        held = {entry[1]: entry[2] for entry in found.entries}
+        held = {entry[1]: entry[2] for entry in recovered.entries}
         keeps = held.get(index) == term
-        lsn = self._wal.set_base(found.group, index, term, keep_suffix=keeps)
-        found.entries = [entry for entry in found.entries if entry[1] > index] if keeps else []
-        found.base = (index, term)
+        lsn = self._wal.set_base(recovered.group, index, term, keep_suffix=keeps)
+        recovered.entries = [entry for entry in recovered.entries if entry[1] > index] if keeps else []
+        recovered.base = (index, term)
         return lsn
 
     # ---- barrier rounds ------------------------------------------------------------------------------
@@ -260,9 +260,9 @@ class Replicas:
         if self.is_retired(group):
             return
         lsn = self._tombstone_lsns[group] = self._wal.retire(group)
-        found = self._wal.recovered.get(group)
-        if found is not None:
-            found.entries = []
+        recovered = self._wal.recovered.get(group)
+        if recovered is not None:
+            recovered.entries = []
         self._closed.pop(group, None)
         opened = self.groups.pop(group, None)
         if opened is not None:

@@ -135,8 +135,8 @@ class SimDisk:
     def names(self, folder: str) -> list[str]:
         self.need_power(folder)
         prefix = folder.rstrip("/") + "/" if folder not in ("", ".") else ""
-        found = {name[len(prefix) :].split("/")[0] for name in self._files if name.startswith(prefix)}
-        return sorted(found)
+        children = {name[len(prefix) :].split("/")[0] for name in self._files if name.startswith(prefix)}
+        return sorted(children)
 
     def create(self, path: str, size: int) -> SimOpenFile:
         self.begin("create", path)
@@ -251,9 +251,9 @@ class SimOpenFile:
     def read_at(self, offset: int, size: int) -> bytes:
         self._disk.begin("read", self._path)
         end = min(offset + size, self._file.size)
-        found = bytes(memoryview(self._file.written)[offset:end])
-        missing = end - offset - len(found)
-        return found + bytes(missing) if missing > 0 else found
+        data = bytes(memoryview(self._file.written)[offset:end])
+        missing = end - offset - len(data)
+        return data + bytes(missing) if missing > 0 else data
 
     def size(self) -> int:
         self._disk.need_power(self._path)

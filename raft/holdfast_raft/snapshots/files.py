@@ -320,12 +320,12 @@ class SnapshotStore:
 def stored_indexes(disk: Disk) -> dict[int, list[int]]:
     """Returns the indexes of each group's snapshots, from the file names. It only reads, and blocks."""
     folders = disk.names(FOLDER) if FOLDER in disk.names("") else []
-    found: dict[int, list[int]] = {}
+    indexes: dict[int, list[int]] = {}
     for group in map(int, filter(str.isdecimal, folders)):
         with contextlib.suppress(FileNotFoundError):  # a running node has just removed the group
             positions = filter(None, map(_position_in, disk.names(_folder(group))))
-            found[group] = [index for index, _term in positions]
-    return found
+            indexes[group] = [index for index, _term in positions]
+    return indexes
 
 
 def newest_readable(disk: Disk, group: int) -> SnapshotInfo | None:

@@ -96,11 +96,11 @@ class Acceptor:
         usable address is enough.
         """
         loop = asyncio.get_running_loop()
-        found = await self._resolve(host, port)
+        resolved = await self._resolve(host, port)
         if host == "::":  # all interfaces, as for gRPC
-            found += await self._resolve("0.0.0.0", port)  # noqa: S104
+            resolved += await self._resolve("0.0.0.0", port)  # noqa: S104
         missing: OSError | None = None
-        for address in dict.fromkeys(str(info[4][0]) for info in found):
+        for address in dict.fromkeys(str(info[4][0]) for info in resolved):
             try:
                 server = await loop.create_server(
                     lambda: PeerStream(accepted=self._accepted, tls=self._rules.tls), address, port

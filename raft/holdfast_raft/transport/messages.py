@@ -265,14 +265,14 @@ class Appends(NamedTuple):
     commands: list[bytes]
 
     def each(self) -> list[RaftMessage]:
-        found, end = [], 0
+        messages, end = [], 0
         for at in range(0, len(self.heads), 6):
             group, term, prev_index, prev_term, commit_index, count = self.heads[at : at + 6]
             start, end = end, end + count
-            found.append(
+            messages.append(
                 append_of(group, term, prev_index, prev_term, commit_index, self.commands[start:end])
             )
-        return found
+        return messages
 
 
 class AppendsReply(NamedTuple):

@@ -272,12 +272,12 @@ class PeerStream(asyncio.Protocol):
 
     def _read_preamble(self) -> bool:
         """Reads the first 24 bytes. Returns False if some are missing, and raises WireError if wrong."""
-        found = bytes(self._buffer[:_PREAMBLE_BYTES])
-        if not any(preamble.startswith(found) for preamble in _LANES):
-            raise WireError(f"not a holdfast peer: the connection began with {found!r}")
-        if len(found) < _PREAMBLE_BYTES:
+        received = bytes(self._buffer[:_PREAMBLE_BYTES])
+        if not any(preamble.startswith(received) for preamble in _LANES):
+            raise WireError(f"not a holdfast peer: the connection began with {received!r}")
+        if len(received) < _PREAMBLE_BYTES:
             return False
-        self.lane = _LANES[found]
+        self.lane = _LANES[received]
         self._preamble_missing = False
         return True
 

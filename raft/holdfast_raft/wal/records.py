@@ -264,11 +264,11 @@ def mark_at(data: bytes, offset: int, wal_id: bytes, segment: int) -> int | None
 def highest_mark(data: bytes, start: int, wal_id: bytes, segment: int) -> int:
     """Returns the highest LSN in any mark after `start`, or 0 if there is no mark."""
     highest = 0
-    found = data.find(wal_id, start)
-    while found >= 0:
-        synced_to = mark_at(data, found - HEAD.size, wal_id, segment)
+    position = data.find(wal_id, start)
+    while position >= 0:
+        synced_to = mark_at(data, position - HEAD.size, wal_id, segment)
         highest = max(highest, synced_to or 0)
-        found = data.find(wal_id, found + 1)
+        position = data.find(wal_id, position + 1)
     return highest
 
 

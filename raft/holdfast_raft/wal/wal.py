@@ -399,8 +399,8 @@ class Wal:
         oldest = next(iter(self._segments.values()))
         if oldest is self._segment:
             return {}
-        found = ((group, log.bytes_in(oldest)) for group, log in self._logs.items())
-        return dict(sorted((pin for pin in found if pin[1]), key=lambda pin: -pin[1]))
+        sizes = ((group, log.bytes_in(oldest)) for group, log in self._logs.items())
+        return dict(sorted((pin for pin in sizes if pin[1]), key=lambda pin: -pin[1]))
 
     def compact(self, entry_at: Callable[[int, int], tuple[bytes, int]]) -> bool:
         """Copies a few live entries of the oldest segment to the current one. Returns whether some are left.
@@ -553,9 +553,9 @@ class Wal:
 
     def _locate_entries(self, replay: Replay, kept_ids: set[int]) -> None:
         """Copies the entries that have to move, and records the segment of each entry."""
-        for group, found in replay.groups.items():
+        for group, replayed in replay.groups.items():
             log = self._logs[group]
-            for index, stored in sorted(found.entries.items()):
+            for index, stored in sorted(replayed.entries.items()):
                 segment = self._segment
                 if stays_in_place(stored, kept_ids, replay.marked):
                     segment = self._segments[stored.segment]

@@ -40,18 +40,18 @@ async def delete(
     `source` overrides the source's name that was given at creation. With `force`, a mirror is deleted even
     without the other side.
     """
-    found = []
+    mirrors = []
     for name in names:
         ours, stored = await clusters.here(name).describe() or Namespace(name=name), await clusters.job(name)
         if stored is None or (force and _queues(ours) and ours.mirror.role != Role.ROLE_SUPERSEDED):
             _check_is_source(ours, force=force)
             stored = None  # the job dates from before this side became the source
-        found.append((ours, stored))
+        mirrors.append((ours, stored))
     return [
         await (
             _at_copy(clusters, ours, stored, source, force=force) if stored else _at_source(clusters, ours)
         )
-        for ours, stored in found
+        for ours, stored in mirrors
     ]
 
 
@@ -127,17 +127,17 @@ async def _release(clusters: Clusters, source: Side, ours: Namespace, stored: St
     Returns whether the source's queue was dropped.
     """
     job, settings, name = stored.entry.job, stored.settings, ours.name
-    found = await source.describe()
-    is_ours = found is not None and found.mirror.peer == settings.successor
-    if found and is_ours and found.mirror.role == Role.ROLE_SUPERSEDED and _is_copy(ours):
+    theirs = await source.describe()
+    is_ours = theirs is not None and theirs.mirror.peer == settings.successor
+    if theirs and is_ours and theirs.mirror.role == Role.ROLE_SUPERSEDED and _is_copy(ours):
         raise refusal(
             f"a handover of {name} has begun, so neither side would accept writes. End it with `holdfast"
             f" mirror promote {name} --planned` here, or give it up with `promote --force` at the source"
         )
     await clusters.jobs.change(job, paused=True)  # or it would renew the fence
     await clusters.jobs.wait(job, lambda entry: entry.phase == "paused", source.at_least(STEP_S))
-    found = await source.describe()
-    role = found.mirror.role if found and found.mirror.peer == settings.successor else None
+    theirs = await source.describe()
+    role = theirs.mirror.role if theirs and theirs.mirror.peer == settings.successor else None
     if role == Role.ROLE_SUPERSEDED or (role == Role.ROLE_LEASED and ours.mirror.role == Role.ROLE_PROMOTED):
         await source.set_successor(settings.successor, timeout_s=source.at_least(STEP_S))
         clusters.note(
@@ -147,7 +147,7 @@ async def _release(clusters: Clusters, source: Side, ours: Namespace, stored: St
         return False
     if role == Role.ROLE_LEASED:
         await source.set_successor("", timeout_s=source.at_least(STEP_S))
-    if not consumer_in(found, settings):
+    if not consumer_in(theirs, settings):
         return False
     await source.client.changes.drop(settings.consumer, discard=True, timeout_s=source.at_least(STEP_S))
     clusters.note(f"the source no longer queues changes for {name} here, nor waits for it")

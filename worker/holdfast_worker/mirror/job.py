@@ -71,8 +71,8 @@ class _Job:
 
     async def _is_following(self) -> bool:
         """Returns True if the mirror follows and False if it was promoted, or else raises StoppedError."""
-        found = await self._mirror.describe()
-        return self._follows(found.mirror if found else types_pb2.Mirror())
+        namespace = await self._mirror.describe()
+        return self._follows(namespace.mirror if namespace else types_pb2.Mirror())
 
     def _follows(self, mirror: types_pb2.Mirror) -> bool:
         settings = self._settings
@@ -200,7 +200,7 @@ class _Job:
             f" holdfast mirror create {namespace} --from SUCCESSOR --overwrite"
         )
 
-    def _checked_consumer(self, source: Side, found: placement_pb2.Namespace | None) -> types_pb2.Consumer:
+    def _checked_consumer(self, source: Side, theirs: placement_pb2.Namespace | None) -> types_pb2.Consumer:
         """Returns the mirror's consumer at the source.
 
         Raises StoppedError or RetryError unless the source is the one that was copied, with all its changes.
@@ -213,11 +213,11 @@ class _Job:
             )
         elif source.incarnation != settings.incarnation:
             cause = "the source was restored, recovered or created again, and may have lost keys"
-        elif found is None:
+        elif theirs is None:
             raise RetryError(
                 f"the source has no namespace {namespace}, or gives this worker no permission on it"
             )
-        elif consumer := consumer_in(found, settings):
+        elif consumer := consumer_in(theirs, settings):
             self._has_seen_consumer = True
             return consumer
         elif self._has_seen_consumer:  # a new connection shows whether the cluster is still the same
@@ -274,21 +274,21 @@ async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> s
     Returns why it cannot be fenced yet, or an empty string when nothing is left to do. Raises HoldfastError
     if a call fails.
     """
-    found = await source.describe()
+    theirs = await source.describe()
     if source.cluster_id != settings.cluster_id or source.is_same_cluster(mirror):
         return f"the old primary's address now leads to cluster {source.peer}"
-    if found is None:
+    if theirs is None:
         return f"the old primary has no namespace {source.namespace}, or grants no permission on it"
-    role = found.mirror.role
+    role = theirs.mirror.role
     # A cluster that was built again may have drawn another home for the namespace of the same owner.
-    is_other = settings.source_home not in (None, found.home) and source.incarnation == settings.incarnation
-    if is_other and not role and not consumer_in(found, settings):
+    is_other = settings.source_home not in (None, theirs.home) and source.incarnation == settings.incarnation
+    if is_other and not role and not consumer_in(theirs, settings):
         return (
             f"the old primary has deleted {source.namespace}, and another namespace has its name. If nothing"
             f" writes there in place of this one, run `holdfast mirror delete {source.namespace}` here"
         )
     # If it has a role but not the consumer, the failback has begun, and it may be the primary again.
-    if not role or (consumer_in(found, settings) and role != Role.ROLE_SUPERSEDED):
+    if not role or (consumer_in(theirs, settings) and role != Role.ROLE_SUPERSEDED):
         await source.set_successor(settings.successor)
     return ""
 

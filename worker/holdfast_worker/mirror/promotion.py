@@ -41,7 +41,7 @@ class Mirror:
     """A namespace that is being promoted.
 
     Attributes:
-        found: The namespace's description at the start of the command.
+        description: The namespace's description at the start of the command.
         source: The source, or None if it is unreachable or unknown.
         is_drained: Whether the mirror has all of the source's writes.
         is_fenced: Whether the source refuses writes.
@@ -51,7 +51,7 @@ class Mirror:
     """
 
     here: Side
-    found: Namespace
+    description: Namespace
     stored: Stored | None
     source: Side | None = None
     is_drained: bool = False
@@ -66,7 +66,7 @@ class Mirror:
 
     @property
     def is_following(self) -> bool:
-        return self.found.mirror.role == Role.ROLE_FOLLOWING
+        return self.description.mirror.role == Role.ROLE_FOLLOWING
 
 
 async def promote(
@@ -94,25 +94,25 @@ async def promote(
 async def _checked(clusters: Clusters, name: str, given: str | None, *, planned: bool, force: bool) -> Mirror:
     """Returns the state of one namespace, or raises ObstacleError if it may not be promoted."""
     here, began = clusters.here(name), time.monotonic()
-    found = await here.describe()
-    if found is None or not found.mirror.role:
+    ours = await here.describe()
+    if ours is None or not ours.mirror.role:
         raise refusal(
             f"{name} is not a mirror in this cluster: run the command against the cluster that has the copy"
         )
-    if found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
+    if ours.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
         if not force:
             raise refusal(
-                f"{name} here is the source of {found.mirror.peer}, not a mirror. If that one was promoted,"
+                f"{name} here is the source of {ours.mirror.peer}, not a mirror. If that one was promoted,"
                 " the way back is `holdfast mirror reverse`. If it is lost, or was not promoted, add --force"
             )
-        return Mirror(here, found, None)
-    mirror = Mirror(here, found, await clusters.job(name))
+        return Mirror(here, ours, None)
+    mirror = Mirror(here, ours, await clusters.job(name))
     if mirror.is_following and not force and lag_s(await here.status()) is None:
         raise refusal(
             f"the first copy of {name} is not complete, so keys are missing. To accept that, add --force"
         )
     failure = await _reach_source(clusters, mirror, given)
-    if found.mirror.role == Role.ROLE_PROMOTING and not force:
+    if ours.mirror.role == Role.ROLE_PROMOTING and not force:
         await _check_not_given_up(mirror)
     elif mirror.is_following and planned:
         await _check_handover(mirror, failure)
@@ -132,14 +132,14 @@ async def _reach_source(clusters: Clusters, mirror: Mirror, given: str | None) -
         return error
     if source.cluster_id != settings.cluster_id or source.is_same_cluster(mirror.here):
         return LookupError(
-            f"{given or settings.source} is cluster {source.peer}, not {mirror.found.mirror.peer}"
+            f"{given or settings.source} is cluster {source.peer}, not {mirror.description.mirror.peer}"
         )
     mirror.source = source
     return None
 
 
 async def _check_lost(mirror: Mirror, failure: Exception | None, began: float) -> None:
-    peer = mirror.found.mirror.peer
+    peer = mirror.description.mirror.peer
     advice = (
         "For a handover without loss add --planned. To give up the writes that have not arrived, add --force"
     )
@@ -179,7 +179,7 @@ async def _check_handover(mirror: Mirror, failure: Exception | None) -> None:
         )
     settings, theirs = mirror.stored.settings, await mirror.source.describe()
     is_same = mirror.source.incarnation == settings.incarnation and consumer_in(theirs, settings)
-    if theirs is None or not is_same or mirror.found.mirror.is_broken:
+    if theirs is None or not is_same or mirror.description.mirror.is_broken:
         raise refusal(
             f"the mirror of {mirror.name} cannot catch up, because one side was restored, recovered or"
             " created again, or its queue was dropped: see `holdfast mirror status`"
@@ -248,7 +248,7 @@ async def _fence(mirror: Mirror) -> None:
 
 async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
     here, stored = mirror.here, mirror.stored
-    if mirror.found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
+    if mirror.description.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
         await here.set_successor("", timeout_s=here.at_least(FENCE_S))
         return
     if stored and mirror.source and not mirror.is_fenced:

@@ -84,10 +84,12 @@ class _Pair(NamedTuple):
     @property
     def old_consumer(self) -> Consumer | None:
         """The consumer here through which the source has followed this cluster."""
-        found = (each for each in (self.ours.consumers if self.ours else ()) if each.name.startswith(KIND))
+        consumers = (
+            each for each in (self.ours.consumers if self.ours else ()) if each.name.startswith(KIND)
+        )
         # Restoring this cluster changes the id, and restoring the other one changes the name.
         name, number = _consumer_name(self.source), self.theirs.mirror.consumer_id
-        return next((each for each in found if each.name == name or each.id == number), None)
+        return next((each for each in consumers if each.name == name or each.id == number), None)
 
     @property
     def lease_ms(self) -> int:

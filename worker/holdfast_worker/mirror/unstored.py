@@ -35,15 +35,15 @@ async def positions(source: Side) -> tuple[tuple[str, int], ...]:
 
     Call it once the source is fenced and all its writes are stored.
     """
-    jobs, found = Jobs(source.client), []
+    jobs, reached = Jobs(source.client), []
     queues = {(each.incarnation, each.id) for each in await source.client.changes.list()}
     for job in (each.job for each in await jobs.entries(source.namespace) if each.job.consumer):
         settings, state = job.settings, await jobs.state(job)
         has_queue = (settings.get("incarnation"), settings.get("consumer_id")) in queues
         is_begun = "position" in state and state.get("term") == settings.get("term")
         if has_queue and is_begun and not state.get("is_copying"):
-            found.append((state["term"], state["position"]))
-    return tuple(found)
+            reached.append((state["term"], state["position"]))
+    return tuple(reached)
 
 
 async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str:

@@ -162,8 +162,8 @@ class Actions:
         while True:
             document = await self._records.read(device)
             if not records.is_sealed(document):  # only a node knows the version of a copy
-                found = await self._read(device) if document.key_revision else None
-                document.version = found.version if found else 0
+                current = await self._read(device) if document.key_revision else None
+                document.version = current.version if current else 0
             state, shown = self._permitted(request, document)
             if document.has_receipt(request.identity):
                 if request.may_be_stored:
@@ -264,8 +264,8 @@ class Actions:
             return await call_devices(self._run.client, request)
 
     async def _read(self, device: str, *, fetch: bool = False) -> pb.DeviceDocument | None:
-        found: pb.DevicesGetResponse = await self._call(pb.DevicesGetRequest(device=device, fetch=fetch))
-        return found.document if found.HasField("document") else None
+        response: pb.DevicesGetResponse = await self._call(pb.DevicesGetRequest(device=device, fetch=fetch))
+        return response.document if response.HasField("document") else None
 
     async def _existing(self, address: Address, *, fetch: bool = False) -> pb.DeviceDocument:
         if (document := await self._read(address.device, fetch=fetch)) is None:

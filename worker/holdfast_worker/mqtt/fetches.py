@@ -83,16 +83,16 @@ class Fetches:
         `is_queued` means that the line dates from a time when no bridge ran. The broker may have restarted
         since, so such a line does not change the connection state.
         """
-        if not (found := _LINE.fullmatch(payload[:4000].decode(errors="replace"))):
+        if not (match := _LINE.fullmatch(payload[:4000].decode(errors="replace"))):
             return
-        thing, how = unquote(found["came"] or found["left"] or found["broke"]), found["how"] or ""
-        kind = Event.KIND_CAME if found["came"] else _kind_of_end(how)
+        thing, how = unquote(match["came"] or match["left"] or match["broke"]), match["how"] or ""
+        kind = Event.KIND_CAME if match["came"] else _kind_of_end(how)
         if is_queued:
-            ago_s = max(0, now_ms() / 1000 - int(found["second"]) - 1) if found["second"] else 0
+            ago_s = max(0, now_ms() / 1000 - int(match["second"]) - 1) if match["second"] else 0
             self._presence.note_event(thing, Event(kind=kind, brief=True), monotonic() - ago_s)
-        elif found["came"]:
+        elif match["came"]:
             self._note_coming(
-                thing, is_clean=found["clean"] == "1", patience_s=int(found["keepalive"]) * 3 // 2
+                thing, is_clean=match["clean"] == "1", patience_s=int(match["keepalive"]) * 3 // 2
             )
         else:
             self._note_leaving(thing, kind, has_timed_out="timeout" in how)

@@ -292,9 +292,9 @@ class Notices:
         HoldfastError.
         """
         if is_greeting:  # this read sends nothing, so it must not displace one that does
-            found = await call_devices(self._client, pb.DevicesGetRequest(device=device))
-            document = found.document if found.document.unfetched else None
-            is_greeting = document is not None or not await self._is_awaited(found.document)
+            response = await call_devices(self._client, pb.DevicesGetRequest(device=device))
+            document = response.document if response.document.unfetched else None
+            is_greeting = document is not None or not await self._is_awaited(response.document)
         if not is_greeting:
             document = await self._read(device, fetch=False)
         if is_offer := document is not None and document.unfetched:
@@ -318,21 +318,21 @@ class Notices:
         """
         if document.delta in ("", "{}"):
             return False
-        found = await self._client.get(document.device)
-        marks = Document(document.device, found.value or b"", found.revision, 0).record.marks
+        entry = await self._client.get(document.device)
+        marks = Document(document.device, entry.value or b"", entry.revision, 0).record.marks
         return any(mark.restored or (mark.trial.unasked and not mark.answered) for mark in marks)
 
     async def _read(self, device: str, *, fetch: bool) -> pb.DeviceDocument | None:
         """Reads a document. Returns None if it does not exist, or if a later read or event supersedes it."""
         self._being_read[device] = this_read = object()
         try:
-            found = await call_devices(
+            response = await call_devices(
                 self._client, pb.DevicesGetRequest(device=device, fetch=fetch, unasked=fetch)
             )
         finally:
             if is_latest := self._being_read.get(device) is this_read:
                 del self._being_read[device]
-        return found.document if found.HasField("document") and is_latest else None
+        return response.document if response.HasField("document") and is_latest else None
 
     async def _fetch(self, document: pb.DeviceDocument, **cause: bool) -> pb.DeviceDocument | None:
         """Starts the device's deadline, unless a message could not reach it now. Returns what to send."""

@@ -267,14 +267,14 @@ class Presence:
                 device.may_show_connected = False
         client, job = self._run.client, self._run.job.id.encode()
         with suppress(HoldfastError):  # as in a mirror, whose devices stay unknown
-            found = await client.get(BRIDGE_KEY, level=Level.LINEARIZABLE, timeout_s=CALL_S)
-            if not self._run.is_held() or (found.value and found.value[RUN.size :] != job):
+            entry = await client.get(BRIDGE_KEY, level=Level.LINEARIZABLE, timeout_s=CALL_S)
+            if not self._run.is_held() or (entry.value and entry.value[RUN.size :] != job):
                 return
-            if found.value == (value := RUN.pack(self._id) + job):
+            if entry.value == (value := RUN.pack(self._id) + job):
                 await client.touch(BRIDGE_KEY, ttl_ms=KEY_MS, timeout_s=CALL_S)
             else:
                 await client.compare_and_set(
-                    BRIDGE_KEY, found.revision, value, ttl_ms=KEY_MS, timeout_s=CALL_S
+                    BRIDGE_KEY, entry.revision, value, ttl_ms=KEY_MS, timeout_s=CALL_S
                 )
             if not self._has_key:
                 self._has_key = True
@@ -285,6 +285,6 @@ class Presence:
         """Deletes BRIDGE_KEY if it belongs to this job. If that fails, the key expires."""
         client = self._run.client
         with suppress(HoldfastError):
-            found = await client.get(BRIDGE_KEY, level=Level.LINEARIZABLE, timeout_s=LAST_CALL_S)
-            if self._run.is_held() and (found.value or b"")[RUN.size :] == self._run.job.id.encode():
-                await client.delete(BRIDGE_KEY, if_revision=found.revision, timeout_s=LAST_CALL_S)
+            entry = await client.get(BRIDGE_KEY, level=Level.LINEARIZABLE, timeout_s=LAST_CALL_S)
+            if self._run.is_held() and (entry.value or b"")[RUN.size :] == self._run.job.id.encode():
+                await client.delete(BRIDGE_KEY, if_revision=entry.revision, timeout_s=LAST_CALL_S)

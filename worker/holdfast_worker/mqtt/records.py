@@ -33,9 +33,9 @@ class Records:
 
         Changes to it are stamped with `at_ms`, or with the cluster's current time if that is 0.
         """
-        found = await self._client.get(key := device.encode(), level=Level.LINEARIZABLE)
+        entry = await self._client.get(key := device.encode(), level=Level.LINEARIZABLE)
         home, now_ms = home_and_time(self._client, self._drawn, key)
-        return Document(device, found.value or b"", found.revision, at_ms or now_ms, home)
+        return Document(device, entry.value or b"", entry.revision, at_ms or now_ms, home)
 
     async def write(self, document: Document, value: bytes, *, is_optional: bool = False) -> bool:
         """Writes `value`, from `document.encoded`, and returns False if another write came first.

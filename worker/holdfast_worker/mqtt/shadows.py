@@ -60,8 +60,8 @@ class Request:
 
 def guess_token(payload: bytes) -> str | None:
     """Extracts the client token from a payload that was not or cannot be parsed."""
-    found = _TOKEN.search(payload)
-    return found[1].decode() if found else None
+    match = _TOKEN.search(payload)
+    return match[1].decode() if match else None
 
 
 def request_of(action: str, payload: bytes) -> Request:

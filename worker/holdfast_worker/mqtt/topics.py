@@ -27,7 +27,7 @@ _NAMED: Final = re.compile(r"([^/]+)/([A-Za-z0-9:_$-]{1,64})")
 
 def spelling(device: str) -> str:
     """Percent-encodes a device's name for use as a topic level."""
-    return _SPECIAL.sub(lambda found: quote(found[0], safe=""), device)
+    return _SPECIAL.sub(lambda match: quote(match[0], safe=""), device)
 
 
 class Address(NamedTuple):

@@ -237,10 +237,14 @@ class Delivery:
 
     def _outdated(self, changes: Sequence[Change], reasons: Refusals) -> list[tuple[Change, str]]:
         """Returns the changes whose rows differ, each with the column. A refused write names none."""
-        found = self._table.differences
+        differing = self._table.differences
         for change in changes if self.differences else ():
             self.differences.pop(change.key, None)
-        stored = [(each, found.pop(each.key)) for each in changes if each.key in found] if found else []
+        stored = (
+            [(each, differing.pop(each.key)) for each in changes if each.key in differing]
+            if differing
+            else []
+        )
         return stored + [(each, "") for each in _refused(changes, reasons)]
 
     async def _invalidate(self, outdated: Sequence[tuple[Change, str]]) -> None:

@@ -150,8 +150,8 @@ class WriteBehind:
         ):
             unsafe = [*unsafe, f"{RISKS['old-level']}: run `holdfast cluster upgrade`"]
         differences = {bytes_text(key[:200]): name for key, name in self._delivery.differences.items()}
-        found = {"retried": self._delivery.retried, "differences": differences, "unsafe": unsafe}
-        details: dict[str, object] = {name: each for name, each in found.items() if each}
+        extras = {"retried": self._delivery.retried, "differences": differences, "unsafe": unsafe}
+        details: dict[str, object] = {name: each for name, each in extras.items() if each}
         self._figures |= figures | {"details": details | {"complete_ms": self._complete_ms}}
         has_begun = self._complete_ms and self._delivery.has_scanned.is_set()
         if has_begun or time.monotonic() >= self._works_at or (self._state.is_copying and self._run.items):

@@ -135,12 +135,12 @@ def _sources(text: str) -> list[Source]:
     sources: list[Source] = []
     at = 0
     while at < len(text) or not sources:
-        if not (found := _SOURCE.match(text, at)):
+        if not (match := _SOURCE.match(text, at)):
             raise ValueError(f"{text!r} is not COLUMN[:TYPE][=FIELD]; {_QUOTING}")
-        if found["type"] not in (None, *TYPES):
-            raise ValueError(f"the type {found['type']!r} is not one of {', '.join(TYPES)}")
-        sources.append(Source(_names(found["column"])[0], _names(found["path"] or ""), found["type"] or ""))
-        at = found.end()
+        if match["type"] not in (None, *TYPES):
+            raise ValueError(f"the type {match['type']!r} is not one of {', '.join(TYPES)}")
+        sources.append(Source(_names(match["column"])[0], _names(match["path"] or ""), match["type"] or ""))
+        at = match.end()
     return sources
 
 

@@ -37,8 +37,8 @@ def assumed_at(change: Change) -> int:
 
 def marks_of(changes: Iterable[Change]) -> set[Mark]:
     """Returns the marks of these changes, each both as applied and as refused."""
-    found = {Mark(each.key, at) for each in changes for at in (removed_at(each), assumed_at(each)) if at}
-    return found | {mark.refused() for mark in found}
+    marks = {Mark(each.key, at) for each in changes for at in (removed_at(each), assumed_at(each)) if at}
+    return marks | {mark.refused() for mark in marks}
 
 
 class Sweep:

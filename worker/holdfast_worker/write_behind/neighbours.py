@@ -72,8 +72,8 @@ class Neighbours:
         mapping = self._mapping
         accepts = "late-removals" in (mapping.accepts or ())
         fills_all = statements.fills_all and not mapping.only_updates
-        found = () if accepts else escapable(links, own, [it.name for it in others], fills_all=fills_all)
-        self.escapes, self.allows_escapes = frozenset(found), accepts or mapping.only_updates
+        escapes = () if accepts else escapable(links, own, [it.name for it in others], fills_all=fills_all)
+        self.escapes, self.allows_escapes = frozenset(escapes), accepts or mapping.only_updates
         must_count = traits.interferes or self._of_removal.events or self._of_write.events
         if must_count and not traits.can_count and self._mapping.accepts is not None:
             raise Unusable(_UNCOUNTED)
@@ -83,17 +83,17 @@ class Neighbours:
 
         The position is None if the table may have a job whose position the worker may not read.
         """
-        found: dict[Name, Position | None] = {}
+        claimed: dict[Name, Position | None] = {}
         for schema, is_readable in self._dialect.schemas_with(connection, POSITIONS):
             if is_readable:
                 positions = positions_in(connection, schema).items()
-                found |= {(schema, table): each for table, each in positions if each.term not in self.ended}
+                claimed |= {(schema, table): each for table, each in positions if each.term not in self.ended}
             else:
-                found |= {name: None for name in self._of_removal.tables if name[0] == schema}
-        self._claimed = found
+                claimed |= {name: None for name in self._of_removal.tables if name[0] == schema}
+        self._claimed = claimed
         return {
             **{name: each for name, each in self.unclaimed.items() if each.term not in self.ended},
-            **found,
+            **claimed,
         }
 
     def without_position(self, tables: Iterable[Name]) -> set[Name]:
@@ -114,17 +114,17 @@ class Neighbours:
 
         Each job's table maps to the parent and the child of that cascade.
         """
-        own, found = self.own, dict[Name, tuple[Name, Name]]()
+        own, cascades = self.own, dict[Name, tuple[Name, Name]]()
         if own in self.escapes and not self.allows_escapes:
-            found[own] = own, own
+            cascades[own] = own, own
         for name, each in others.items():
             if each.term in self.ended:
                 continue
             if name in self.escapes and not each.notes.allows_escapes:
-                found[name] = name, own
+                cascades[name] = name, own
             elif own in each.notes.escapes and not self.allows_escapes:
-                found[name] = own, name
-        return found
+                cascades[name] = own, name
+        return cascades
 
     def needs(self, verb: Verb) -> frozenset[Name]:
         """Returns the tables whose changes may let a row succeed that has violated a foreign key."""
@@ -137,8 +137,8 @@ class Neighbours:
         """
         tables = self._of_removal.tables
         fresh = [row for row in rows if row.verb == "remove" and row.stage is Stage.FRESH] if tables else []
-        found = self.jobs(connection) if fresh else {}
-        if not (jobs := [each.job for name, each in found.items() if each and name in tables]):
+        positions = self.jobs(connection) if fresh else {}
+        if not (jobs := [each.job for name, each in positions.items() if each and name in tables]):
             return {}
         refusal = Refusal(f"the removal waits for earlier changes of {', '.join(sorted(jobs))}", True, tables)
         return {row.key: refusal for row in self._statements.present(connection, fresh)}

@@ -223,8 +223,8 @@ def _revision(change: Change) -> int:
 
 
 def _closure(needs: Iterable[Name], others: Mapping[Name, Tries]) -> set[Name]:
-    found: set[Name] = set()
-    while new := {name for name in needs if name in others} - found:
-        found |= new
+    reached: set[Name] = set()
+    while new := {name for name in needs if name in others} - reached:
+        reached |= new
         needs = [name for each in new for name in others[each].needs]
-    return found
+    return reached

@@ -32,7 +32,7 @@ class Peers:
 
         Read the positions afterwards, because such a job may be claiming its table right now.
         """
-        neighbours, found = self._neighbours, dict[Name, Position]()
+        neighbours, unclaimed = self._neighbours, dict[Name, Position]()
         if not neighbours.without_position(tables):
             return
         jobs, wanted = Jobs(self._client), neighbours.without_position(neighbours.linked)
@@ -40,8 +40,8 @@ class Peers:
             if (job.kind, job.destination) == (KIND, self._destination):
                 names = [name for name in wanted if _is_for(job.settings.get("mapping"), name)]
                 if names and not await jobs.state(job):
-                    found |= dict.fromkeys(names, Position(job.path, str(job.settings.get("term")), 0))
-        neighbours.unclaimed = found
+                    unclaimed |= dict.fromkeys(names, Position(job.path, str(job.settings.get("term")), 0))
+        neighbours.unclaimed = unclaimed
 
     async def ended(self, positions: Mapping[Name, Position], tables: Iterable[Name]) -> bool:
         """Records which of these tables' jobs were deleted, and returns whether any was.
@@ -50,18 +50,18 @@ class Peers:
         """
         ended = False
         for name in positions.keys() & tables:
-            lives = await (found := positions[name]).lives(self._client)
+            lives = await (position := positions[name]).lives(self._client)
             self._advice.pop(name, None)
-            if lives is False or (lives is None and not found.notes.incarnation):
-                self._neighbours.ended.add(found.term)
+            if lives is False or (lives is None and not position.notes.incarnation):
+                self._neighbours.ended.add(position.term)
                 ended = True
             elif lives is None:
                 self._advice[name] = (
-                    f"if job {found.job} of cluster {found.notes.cluster} is idle, pause and resume it;"
+                    f"if job {position.job} of cluster {position.notes.cluster} is idle, pause and resume it;"
                     f" if it is gone, use --take-over or delete its row in {POSITIONS}"
                 )
-            elif not found.notes.incarnation:
-                self._advice[name] = f"job {found.job} must run, on a worker newer than 0.3.0"
+            elif not position.notes.incarnation:
+                self._advice[name] = f"job {position.job} must run, on a worker newer than 0.3.0"
         return ended
 
     def is_foreign(self, position: Position) -> bool:
@@ -76,19 +76,19 @@ class Peers:
         For an idle job of one of these tables, the report is derived from its empty queue. `now_ms` is the
         database's time before this call.
         """
-        found = {name: each.notes.tries for name, each in positions.items()}
+        reports = {name: each.notes.tries for name, each in positions.items()}
         for name in (name for name in tables if not self.is_foreign(positions[name])):
             try:
                 if idle_ms := await self._idle_ms(positions[name].job):
                     order = self._idle.setdefault(name, Order())
                     order.tried_ms = idle_ms
-                    found[name] = order.end_pass(now_ms)
+                    reports[name] = order.end_pass(now_ms)
             except HoldfastError as error:
                 if not may_pass(error.reason):
                     self._advice[name] = (
                         f"the worker must read the queue of job {positions[name].job}: {error}"
                     )
-        return found
+        return reports
 
     async def _idle_ms(self, path: str) -> int:
         """Returns the time before which an idle job has stored or refused all changes.

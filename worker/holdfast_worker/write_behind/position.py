@@ -89,9 +89,9 @@ class Position(NamedTuple):
         is_here = self.notes.incarnation == cluster_of(client).incarnation
         if self.notes.incarnation and not is_here:
             return None
-        found = await Jobs(client).get(namespace, name)
-        if found is not None and (
-            found.job.settings.get("term") == self.term or identity(found.job) == self.notes.job
+        entry = await Jobs(client).get(namespace, name)
+        if entry is not None and (
+            entry.job.settings.get("term") == self.term or identity(entry.job) == self.notes.job
         ):
             return True
         return False if is_here else None
@@ -134,8 +134,8 @@ class PositionRow:
     def read(self, connection: sql.Connection) -> Position | None:
         """Returns the table's position, or None if it has none. Creates POSITIONS if it is missing."""
         self._table.create(connection, checkfirst=True)
-        found = connection.execute(sql.select(self._table).where(self._is_ours)).first()
-        return None if found is None else _position_of(found)
+        row = connection.execute(sql.select(self._table).where(self._is_ours)).first()
+        return None if row is None else _position_of(row)
 
     def claim(self, connection: sql.Connection, seen: Position | None, job: str, term: str) -> None:
         """Makes this object the table's only writer, and stores its `notes` but keeps the stored reach.
@@ -150,12 +150,14 @@ class PositionRow:
             continues = table.c.term == seen.term, table.c.position >= seen.position
             if not connection.execute(update.where(*continues), owner).rowcount:
                 raise Unusable(_MOVED)
-        found = _position_of(connection.execute(sql.select(table).where(self._is_ours)).one())
+        current = _position_of(connection.execute(sql.select(table).where(self._is_ours)).one())
         # In the namespace of another job, also one of the same name, the revisions mean other changes.
-        is_same_job = found.notes.job.partition(" ")[0] == self.notes.job.partition(" ")[0]
-        self.position, self.marks = found.position, found.marks if is_same_job else ()
-        is_same = seen is not None and seen.term == term and found.notes.job == self.notes.job
-        self.notes = found.notes if is_same else msgspec.structs.replace(self.notes, reach=found.notes.reach)
+        is_same_job = current.notes.job.partition(" ")[0] == self.notes.job.partition(" ")[0]
+        self.position, self.marks = current.position, current.marks if is_same_job else ()
+        is_same = seen is not None and seen.term == term and current.notes.job == self.notes.job
+        self.notes = (
+            current.notes if is_same else msgspec.structs.replace(self.notes, reach=current.notes.reach)
+        )
         connection.execute(update, {"writer": self._text(self.marks)})
 
     def advance(self, connection: sql.Connection, *, has_rows: bool) -> None:

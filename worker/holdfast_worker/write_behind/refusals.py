@@ -20,12 +20,12 @@ RELEASE_S: Final = 30.0
 
 async def listed(tracker: Tracker, job: Job, limit: int) -> list[Change]:
     """Returns at most `limit` of the writes that are set aside. Needs no worker."""
-    found: list[Change] = []
+    changes: list[Change] = []
     async for page in pages_of(tracker.client_for(job), job.consumer, refused=True):
-        found += page.changes
-        if len(found) >= limit:
+        changes += page.changes
+        if len(changes) >= limit:
             break
-    return found[:limit]
+    return changes[:limit]
 
 
 async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:

@@ -72,8 +72,8 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
         takes_over=request.takes_over, past=Past(consumer_id=old.id) if old else None,
     )  # fmt: skip
     try:
-        found = [each async for each in client.scan(prefix=request.prefix, limit=1, keys_only=True)]
-        settings = msgspec.structs.replace(settings, begins_empty=not found)
+        existing = [each async for each in client.scan(prefix=request.prefix, limit=1, keys_only=True)]
+        settings = msgspec.structs.replace(settings, begins_empty=not existing)
         entry = await jobs.create(job, consumer=name, settings=_plain(settings), format=FORMAT)
     except HoldfastError as error:
         advice = f"Run the command again, or `holdfast consumer drop {name} -n {job.namespace}`"

@@ -344,8 +344,8 @@ def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:
 
 
 def _restore_keys(stamp_ms: int, payload: bytes) -> Entry:
-    found = stored.RestoreKeys.FromString(payload)
-    keys = RestoredKeys(list(found.places), list(found.records), found.stamp_ms, found.revision)
+    message = stored.RestoreKeys.FromString(payload)
+    keys = RestoredKeys(list(message.places), list(message.records), message.stamp_ms, message.revision)
     return Entry(RESTORE_KEYS, stamp_ms, restored=keys.checked())
 
 

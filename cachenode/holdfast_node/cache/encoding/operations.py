@@ -195,8 +195,8 @@ def _range(
     within, standing = _places(field, part.places), units.places_of(keys)
     if standing is None:
         return within, None if keys == EVERYWHERE else keys
-    found = within.intersect(standing)
-    return (KeyRange(found.start, found.start) if found.is_empty() else found), None
+    overlap = within.intersect(standing)
+    return (KeyRange(overlap.start, overlap.start) if overlap.is_empty() else overlap), None
 
 
 def _places(field: str, part: pb.Places) -> KeyRange:

@@ -80,10 +80,10 @@ class Inherited:
         """Filters up to `count` events. Returns the part of `count` that is left over."""
         look = min(count, len(self.rest))
         events = [self.rest.oldest().popleft() for _ in range(look)]
-        found = [event for event in events if event[1] in self._keys]
-        self.kept.newest += found
+        matching = [event for event in events if event[1] in self._keys]
+        self.kept.newest += matching
         self.kept.pack()
-        self.kept_bytes += sum([event[5] for event in found])
+        self.kept_bytes += sum([event[5] for event in matching])
         return count - look
 
     def pieces(self) -> list[Piece]:
@@ -516,5 +516,5 @@ def _after(line: ClosedLine | History, revision: int) -> Iterator[Event]:
 
 
 def _pieces(line: ClosedLine | History) -> list[Piece]:
-    found = [] if line.inherited is None else line.inherited.pieces()
-    return [*found, Piece(line.events.copy())]
+    inherited = [] if line.inherited is None else line.inherited.pieces()
+    return [*inherited, Piece(line.events.copy())]

@@ -52,7 +52,7 @@ assert VALUE_BYTES.stop <= OUTSIDE, "a form must hold the size of a compressed v
 Cell = tuple[bytes, int, bytes, bytes]
 """A key as its page stores it: the key, the form, the header, and the stored value."""
 
-Found = tuple[int, int, int, int, bytes]
+Location = tuple[int, int, int, int, bytes]
 """The location of a key in a page: its index, its body's start and end, its form and its header."""
 
 
@@ -102,7 +102,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         ]
         return page_of(cells, self.dictionary)
 
-    def find(self, key: bytes) -> Found | None:
+    def find(self, key: bytes) -> Location | None:
         data, count, tag = self.data, self.key_count, crc32(key) & 255
         index = data.find(tag, 0, count)
         while index >= 0:
@@ -113,8 +113,8 @@ class Page(Struct, frozen=True, gc=False, eq=False):
             index = data.find(tag, index + 1, count)
         return None
 
-    def record_at(self, key: bytes, found: Found) -> bytes:
-        _, start, end, form, header = found
+    def record_at(self, key: bytes, location: Location) -> bytes:
+        _, start, end, form, header = location
         stored = self.outside[key] if self.outside and form & OUTSIDE else self.data[start + len(key) : end]
         record = self.record_of((key, form, header, stored)) if form else header + stored
         return shifted(record, self.shift_ms) if self.shift_ms else record
@@ -128,25 +128,25 @@ class Page(Struct, frozen=True, gc=False, eq=False):
 
     def cells(self) -> list[Cell]:
         """Returns the cells of all keys in order, without decompressing their values."""
-        data, outside, found = self.data, self.outside or {}, []
+        data, outside, page_cells = self.data, self.outside or {}, []
         end = (1 + _WIDTH) * self.key_count
         for size, key_size, form, header in _SLOT.iter_unpack(data[self.key_count : end]):
             key = data[end : end + key_size]
-            found.append(
+            page_cells.append(
                 (key, form, header, outside[key] if form & OUTSIDE else data[end + key_size : end + size])
             )
             end += size
-        found.sort()
-        return [_shifted(cell, self.shift_ms) for cell in found] if self.shift_ms else found
+        page_cells.sort()
+        return [_shifted(cell, self.shift_ms) for cell in page_cells] if self.shift_ms else page_cells
 
     def items(self) -> list[tuple[bytes, bytes]]:
         """Returns all keys in order, with their records."""
         return [(cell[0], self.record_of(cell)) for cell in self.cells()]
 
-    def with_record(self, key: bytes, found: Found | None, record: bytes | None) -> Page:
+    def with_record(self, key: bytes, location: Location | None, record: bytes | None) -> Page:
         """Returns a copy of the page in which the key has this record, or is absent if the record is None.
 
-        `found` must be the result of `find` for the key.
+        `location` must be the result of `find` for the key.
         """
         if self.shift_ms:
             unshifted = page_of(self.cells(), self.dictionary)
@@ -156,12 +156,12 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         counted_bytes, deadline_count = self.counted_bytes, self.deadline_count
 
         # Subtract the old record from the counts.
-        if found is None:
+        if location is None:
             index = after = count
             start = end = len(data)
             was_first_due = False
         else:
-            index, start, end, form, header = found
+            index, start, end, form, header = location
             after = index + 1
             stored_bytes = end - start - len(key)
             if outside and form & OUTSIDE:

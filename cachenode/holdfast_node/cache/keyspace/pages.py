@@ -18,7 +18,7 @@ from itertools import accumulate, islice, pairwise
 
 from holdfast_node.cache.keyspace.dictionary import VALUE_BYTES, Dictionary
 from holdfast_node.cache.keyspace.expiry import Deadlines
-from holdfast_node.cache.keyspace.page import Cell, Found, Page, cell_of, page_of
+from holdfast_node.cache.keyspace.page import Cell, Location, Page, cell_of, page_of
 from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 
 PAGE_KEYS_MAX = 48
@@ -47,8 +47,18 @@ class Pages:
     """
 
     __slots__ = (
-        "_at", "_found", "_key", "_pages", "_starts", "byte_count", "compressed_count", "deadlines",
-        "key_count", "outside_count", "replaced_bytes", "stored_bytes",
+        "_at",
+        "_key",
+        "_location",
+        "_pages",
+        "_starts",
+        "byte_count",
+        "compressed_count",
+        "deadlines",
+        "key_count",
+        "outside_count",
+        "replaced_bytes",
+        "stored_bytes",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -60,7 +70,7 @@ class Pages:
         # key.
         self._key: bytes | None = None
         self._at = 0
-        self._found: Found | None = None
+        self._location: Location | None = None
 
     def __repr__(self) -> str:
         return f"<Pages keys={self.key_count} bytes={self.byte_count} pages={len(self._pages)}>"
@@ -81,8 +91,8 @@ class Pages:
         self._key = key
         self._at = at = bisect_right(self._starts, key) - 1
         page = self._pages[at]
-        self._found = found = page.find(key)
-        return None if found is None else page.record_at(key, found)
+        self._location = location = page.find(key)
+        return None if location is None else page.record_at(key, location)
 
     def get_all(self, keys: Iterable[bytes]) -> Iterator[bytes | None]:
         return map(self.get, keys)
@@ -108,8 +118,8 @@ class Pages:
 
     def first_items(self, start: bytes, end: bytes, count: int) -> tuple[list[bytes], list[bytes]]:
         """Returns the first `count` keys of [start, end), and their records."""
-        found = list(islice(self.items(start, end), count))
-        return [key for key, _ in found], [record for _, record in found]
+        items = list(islice(self.items(start, end), count))
+        return [key for key, _ in items], [record for _, record in items]
 
     def keys_from(self, start: bytes) -> list[bytes]:
         """Returns some of the keys from `start` on, in order. The list is empty only if there are none."""
@@ -165,11 +175,11 @@ class Pages:
 
     def set(self, key: bytes, record: bytes | None) -> None:
         """Writes a record. None removes the key."""
-        at, found = self._at, self._found
+        at, location = self._at, self._location
         if key is not self._key:
             at = bisect_right(self._starts, key) - 1
-            found = self._pages[at].find(key)
-        self._replace(at, self._pages[at].with_record(key, found, record))
+            location = self._pages[at].find(key)
+        self._replace(at, self._pages[at].with_record(key, location, record))
 
     def remove(self, key: bytes) -> bytes | None:
         """Removes a key, and returns its record."""

@@ -78,17 +78,17 @@ class MirrorState:
 
     def parts(self, span: KeyRange) -> list[tuple[KeyRange, Progress | None]]:
         """Splits a non-empty range into ordered parts, each with its progress, or None if not copied."""
-        found: list[tuple[KeyRange, Progress | None]] = []
+        segments: list[tuple[KeyRange, Progress | None]] = []
         at = span.start
         for whole, progress in self.ranges[self._overlapping(span)]:
             part = whole.intersect(span)
             if at < part.start:
-                found.append((KeyRange(at, part.start), None))
-            found.append((part, progress))
+                segments.append((KeyRange(at, part.start), None))
+            segments.append((part, progress))
             at = part.end
-        if not found or at != span.end:
-            found.append((KeyRange(at, span.end), None))
-        return found
+        if not segments or at != span.end:
+            segments.append((KeyRange(at, span.end), None))
+        return segments
 
     def least(self, span: KeyRange) -> Progress | None:
         """Returns the least progress within a range, or None if a part of it has not been copied.

@@ -118,17 +118,21 @@ def note_removals(space: MirroredKeyspace, op: Op) -> None:
 
 
 def _describe(space: MirroredKeyspace, span: KeyRange, result: pb.MirrorStepResult) -> None:
-    found, least = result.range, space.mirrored.least(span)
-    found.places.start, found.places.end = span
-    found.keys = space.pages.key_count
+    mirror_range, least = result.range, space.mirrored.least(span)
+    mirror_range.places.start, mirror_range.places.end = span
+    mirror_range.keys = space.pages.key_count
     if least is not None:
-        found.is_copied, found.complete_ms = True, least.complete_ms
-        found.age_ms = max(0, space.stamp_ms - least.asked_ms)
-    found.promoted_revision = space.mirrored.promoted_revision
-    found.has_unstored_removals = space.mirrored.has_unstored_removals
-    if least and found.promoted_revision and len(parts := space.mirrored.cut(span).ranges) <= PARTS_MAX:
+        mirror_range.is_copied, mirror_range.complete_ms = True, least.complete_ms
+        mirror_range.age_ms = max(0, space.stamp_ms - least.asked_ms)
+    mirror_range.promoted_revision = space.mirrored.promoted_revision
+    mirror_range.has_unstored_removals = space.mirrored.has_unstored_removals
+    if (
+        least
+        and mirror_range.promoted_revision
+        and len(parts := space.mirrored.cut(span).ranges) <= PARTS_MAX
+    ):
         for part, progress in parts:
-            found.parts.add(places=part._asdict(), revision=progress.revision)
+            mirror_range.parts.add(places=part._asdict(), revision=progress.revision)
     result.revision = max([space.revision, *(each.progress.revision for each in space.mirrored.ranges)])
 
 
@@ -206,7 +210,7 @@ def _differences(
     space: MirroredKeyspace, span: KeyRange, revision: int, changes: tuple[MirroredChange, ...]
 ) -> list[_Difference]:
     """Returns what the changes would do to the parts of the range that have had no later page."""
-    found: list[_Difference] = []
+    differences: list[_Difference] = []
     for part, progress in space.mirrored.parts(span):
         if progress is not None and progress.revision > revision:
             continue
@@ -216,8 +220,8 @@ def _differences(
             if kind == PUT:
                 new = HEADER.pack(RECENCY_NEW, space.revision + 1, ttl_ms and space.stamp_ms + ttl_ms) + value
             if _content(new) != _content(old):
-                found.append((kind, key, new, old))
-    return found
+                differences.append((kind, key, new, old))
+    return differences
 
 
 def _content(record: bytes | None) -> tuple[int, bytes] | None:

@@ -49,9 +49,9 @@ def inserts(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[Count]
     for key in _taken_for_absent(space, op, steps):
         own = [step for step in stored if step.key == key]
         for queue in space.storing(key):
-            if isinstance(found := _insert(queue, key, own), OpResult):
-                return found
-            marks += found
+            if isinstance(outcome := _insert(queue, key, own), OpResult):
+                return outcome
+            marks += outcome
     return marks
 
 

@@ -326,14 +326,14 @@ class ChangeQueue:
 
         The writes count as plain puts until `mark_count` is called.
         """
-        for key, record in _found(self.marks, keys):
+        for key, record in _existing(self.marks, keys):
             self._set_marks(key, Marks.of(record).without_count())
-        for key, record in _found(self.records, keys):
+        for key, record in _existing(self.records, keys):
             if record[0] & _GONE:
                 self._set_marks(
                     key, Marks.of(self.marks.get(key))._replace(removed_at=HEADER.unpack_from(record)[1])
                 )
-        for key, record in _found(self.refused, keys):
+        for key, record in _existing(self.refused, keys):
             change = _refused_change_of(key, record, 0)
             marks = Marks.of_change(change).without_count()
             removed_at = change.revision if change.kind == DELETED else marks.removed_at
@@ -403,7 +403,7 @@ class ChangeQueue:
         queued = dict(zip(*self.records.first_items(*span, visits + 1), strict=True))
         visited = sorted({*keys.first_keys(*span, visits + 1), *queued})
         places = list(filter(self.consumer.wants, visited[:visits]))
-        if marked := {key for key, _ in _found(self.refused, places) if self._has_lasting_marks(key)}:
+        if marked := {key for key, _ in _existing(self.refused, places) if self._has_lasting_marks(key)}:
             places = [place for place in places if place not in marked]  # their copies would lack the marks
         records, room = [], limit.size
         for place in places[: limit.changes]:  # a compressed value takes memory once it is read
@@ -618,7 +618,7 @@ def _visits_end(records: Pages, span: KeyRange) -> bytes:
     return keys[most] if len(keys) > most else b""
 
 
-def _found(records: Pages, keys: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
+def _existing(records: Pages, keys: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
     """Returns the keys that have a record, each with that record."""
     if not records.key_count:
         return ()
@@ -702,13 +702,13 @@ class QueuedKeyspace(Keyspace):
 
     def _recent_writes(self, consumer: Consumer) -> dict[bytes, int]:
         """Returns the consumer's recently written keys and their revisions, unless its copy stores them."""
-        found: dict[bytes, int] = {}
+        revisions: dict[bytes, int] = {}
         for kind, key, revision, *_ in islice(reversed(self.history.events), EARLY_EVENTS_MAX):
             if kind == PUT and consumer.wants(key):
                 record = self.pages.get(key)
                 if not (consumer.copies and record and not HEADER.unpack_from(record)[2]):
-                    found.setdefault(key, revision)
-        return found
+                    revisions.setdefault(key, revision)
+        return revisions
 
     def note_dropped(self, before: Mapping[int, ChangeQueue]) -> None:
         """Records the unstored writes of dropped queues as lost. `before` holds the earlier queues."""

@@ -269,13 +269,13 @@ def _queue_by_meaning(
 
 def _removals(queue: ChangeQueue, steps: tuple[Op, ...]) -> dict[bytes, bool]:
     """Maps each removed key to whether the removal hides a step or change that the consumer lacks."""
-    found, written = {}, set()
+    removals, written = {}, set()
     for step in steps:
         if step.meaning == REMOVAL:
-            found[step.key] = step.key in written or queue.change_of(step.key) is not None
+            removals[step.key] = step.key in written or queue.change_of(step.key) is not None
         elif step.kind in _STORING:
             written.add(step.key)
-    return found
+    return removals
 
 
 def confirm(space: QueuedKeyspace, op: Op) -> OpResult:

@@ -92,8 +92,8 @@ def may_settle(space: QueuedKeyspace, key: bytes, counted_at: int) -> bool:
     """Returns whether the key still lacks its row's number, so that the number is added only once."""
     if space.queues:
         space.queue_changes()
-    found = (Marks.of_change(queue.change_of(key)) for queue in space.storing(key))
-    return any((marks.counted_at, marks.premise) == (counted_at, ANY_NUMBER) for marks in found)
+    all_marks = (Marks.of_change(queue.change_of(key)) for queue in space.storing(key))
+    return any((marks.counted_at, marks.premise) == (counted_at, ANY_NUMBER) for marks in all_marks)
 
 
 def _is_bounded(step: Op) -> bool:

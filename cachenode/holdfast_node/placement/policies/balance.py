@@ -62,13 +62,13 @@ def balance_bytes(cluster: ProjectedCluster) -> None:
             detail = "no node takes replicas" if worst is None else f"at most {abs(worst.skew):.0%} off"
             cluster.explain_idle(policy, f"bytes are balanced: {detail}")
             return
-        found = _best_move(cluster, balances, limit)
-        if found is None:
+        move = _best_move(cluster, balances, limit)
+        if move is None:
             cluster.explain_idle(policy, f"{worst.text}, but no move helps now")
             return
         if cluster.is_full(policy):
             return
-        group, donor, taker = found
+        group, donor, taker = move
         replicas = tuple(taker if node == donor else node for node in cluster.shards[group].replicas)
         cluster.move(policy, group, replicas, f"{worst.text}: from node {donor} to node {taker}")
 
@@ -161,7 +161,7 @@ def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: 
         return 0
     apart = donor.skew - taker.skew
     slope = 1 / donor.share + 1 / taker.share
-    found: list[tuple[float, int, int, int]] = []
+    candidates: list[tuple[float, int, int, int]] = []
     for shard in cluster.ordered():
         size = shard.size
         # A move that overshoots by more than half of the difference would soon be reversed.
@@ -172,11 +172,11 @@ def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: 
             there = sum(node in below for node in shard.replicas)
             stays = [node for node in shard.replicas if node != donor.node]
             lost = cluster.ties.shared(donor.node, stays) - cluster.ties.shared(taker.node, stays)
-            found.append((gain, there, lost, shard.row.group))
-    if not found:
+            candidates.append((gain, there, lost, shard.row.group))
+    if not candidates:
         return 0
-    enough = max(found)[0] / 2
-    return min((there, lost, -gain, group) for gain, there, lost, group in found if gain >= enough)[-1]
+    enough = max(candidates)[0] / 2
+    return min((there, lost, -gain, group) for gain, there, lost, group in candidates if gain >= enough)[-1]
 
 
 def _may_swap(cluster: ProjectedCluster, shard: ProjectedShard, donor: int, taker: int) -> bool:
@@ -257,9 +257,9 @@ def _transfer_path(
         # A transfer helps only if it leaves the giving node above the receiving one, relative to their
         # shares.
         ends = {n for n in over if over[start] - over[n] > 1 and _is_off(over, allowed, start, n)}
-        found = _shortest(edges, start, ends)
-        if found:
-            return found
+        path = _shortest(edges, start, ends)
+        if path:
+            return path
     return []
 
 
@@ -385,13 +385,13 @@ def relieve_memory(cluster: ProjectedCluster) -> None:
         if node.id in giving or memory.keys_bytes <= NEARLY_FULL * memory.keys_bytes_max:
             continue
         why = f"the memory of node {node.id} is nearly full"
-        found = _relieving_move(cluster, node.id)
-        if found is None:
+        move = _relieving_move(cluster, node.id)
+        if move is None:
             cluster.explain_idle(
                 PlannerRule.BALANCE, f"{why}, and no other node has room for one of its replicas"
             )
         elif not cluster.is_full(PlannerRule.BALANCE):
-            cluster.move(PlannerRule.BALANCE, *found, why)
+            cluster.move(PlannerRule.BALANCE, *move, why)
 
 
 def _relieving_move(cluster: ProjectedCluster, donor: int) -> tuple[int, list[int]] | None:

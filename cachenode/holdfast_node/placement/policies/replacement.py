@@ -23,16 +23,16 @@ from holdfast_node.placement.policies.reported_loads import Loads
 
 def lost_nodes(cluster: ProjectedCluster) -> dict[int, str]:
     """Returns the lost nodes, each with the reason why it counts as lost."""
-    found = {}
+    lost = {}
     for node in cluster.content.nodes.values():
         down_ms = cluster.loads.node(node.id).down_ms
         if node.gone:
-            found[node.id] = "has lost its data directory"
+            lost[node.id] = "has lost its data directory"
         elif (
             down_ms and down_ms >= cluster.planning.replace_after_ms and not node.is_cordoned(cluster.now_ms)
         ):
-            found[node.id] = f"has been down for {down_ms // 1000} s"
-    return found
+            lost[node.id] = f"has been down for {down_ms // 1000} s"
+    return lost
 
 
 def replace(cluster: ProjectedCluster) -> None:

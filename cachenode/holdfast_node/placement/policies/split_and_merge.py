@@ -198,9 +198,9 @@ def _propose_merge(cluster: ProjectedCluster, left: ProjectedShard, right: Proje
     if set(left.replicas) == set(right.replicas):
         cluster.merge(PlannerRule.MERGE, left.row.group, right.row.group, why)
         return
-    found = _mover_and_stayer(cluster, left, right)
-    assert found is not None, "checked before"
-    mover, stayer = found
+    pair = _mover_and_stayer(cluster, left, right)
+    assert pair is not None, "checked before"
+    mover, stayer = pair
     cluster.move(
         PlannerRule.MERGE, mover.row.group, stayer.replicas, f"{why}; they must be on the same nodes first"
     )

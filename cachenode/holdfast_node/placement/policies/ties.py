@@ -50,8 +50,8 @@ class Ties:
 
         A node without a zone counts as its own zone.
         """
-        found = [self._places[node] for node in nodes]
-        return tuple(len({place[kind] for place in found}) for kind in range(3))
+        domains = [self._places[node] for node in nodes]
+        return tuple(len({place[kind] for place in domains}) for kind in range(3))
 
     def neighbours(self, nodes: Sequence[int]) -> Callable[[int], list[int]]:
         """Returns a function that counts how many of `nodes` share a node's zone, machine and host."""

@@ -126,7 +126,7 @@ class Tenants:
 
     def usage(self) -> tuple[Usage, ...]:
         """Returns the usage for a report, and marks namespaces without recent requests as inactive."""
-        now, found = self._now(), []
+        now, usages = self._now(), []
         light = self._light.here(now)
         for name, tenant in self._all.items():
             if name in self._used or tenant.queue.waiting_cost:
@@ -140,14 +140,14 @@ class Tenants:
                         bucket.set_rate(max(bucket.rate, bucket.limit / self._nodes), now)
                 operations = rates.operations.demand(now) if rates.operations and is_active else 0.0
                 size_bytes = rates.bytes.demand(now) if rates.bytes and is_active else 0.0
-                found.append(Usage(name, operations, size_bytes, watches, is_active, name in light))
+                usages.append(Usage(name, operations, size_bytes, watches, is_active, name in light))
         self._used = {}
-        active = {usage.namespace for usage in found if usage.is_active}
+        active = {usage.namespace for usage in usages if usage.is_active}
         active.update(self._elsewhere if now < self._answered_until else ())
         if active != self._active:
             self._active = active
             self._configure()
-        return tuple(found)
+        return tuple(usages)
 
     def take_slices(self, message: RateSlices) -> None:
         """Applies the placement leader's answer to a report."""

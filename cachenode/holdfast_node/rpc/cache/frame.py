@@ -300,8 +300,8 @@ class _FailedWrites:
         if op.level:
             return None
         keys = op.keys()
-        found = next((self._by_key[key] for key in keys if key in self._by_key), None)
-        return found or (self.latest if self._has_range or op.range is not None else None)
+        failure = next((self._by_key[key] for key in keys if key in self._by_key), None)
+        return failure or (self.latest if self._has_range or op.range is not None else None)
 
 
 def note_reply(context: NodeContext, reply: Reply, now: float) -> None:

@@ -62,7 +62,9 @@ class HistoryCalls:
             raise messages.invalid("limit", f"may be {CHANGES_MAX}, is {request.limit}")
         units = context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
-        if (found := context.routing.map.at(namespace, place)) and (alone := context.cut_off_refusal(found)):
+        if (map_entry := context.routing.map.at(namespace, place)) and (
+            alone := context.cut_off_refusal(map_entry)
+        ):
             raise alone
         shard = context.routing.locate(namespace, place)
         if not isinstance(shard, HoldfastError):

@@ -63,8 +63,8 @@ class Success(NamedTuple):
     result: bytes
 
 
-Found = Success | HoldfastError
-Answer = Callable[[list[Found]], bytes | Exception]
+ItemOutcome = Success | HoldfastError
+Answer = Callable[[list[ItemOutcome]], bytes | Exception]
 """Builds the response of a call, or its error."""
 
 _LEFT_OUT: Final = error(
@@ -109,12 +109,12 @@ class Runner:
                 del self._shared_pacers[deleted]
         return self._shared_pacers[tenant.name]
 
-    def fill(self, response: Any, found: Sequence[Found], first_sequence: int = 0) -> Any:
+    def fill(self, response: Any, outcomes: Sequence[ItemOutcome], first_sequence: int = 0) -> Any:
         """Fills a GetManyResponse or PutManyResponse.
 
         `first_sequence` is the sequence in the caller's request id, or 0 if there is none.
         """
-        for at, row in enumerate(found):
+        for at, row in enumerate(outcomes):
             result = response.results.add()
             if isinstance(row, Success):
                 result.MergeFromString(row.result)
@@ -124,7 +124,7 @@ class Runner:
                 response.failed += 1
                 self.context.traffic.failed(row.reason)
             result.sequence = first_sequence and first_sequence + at
-        self.merge({row.origin for row in found if isinstance(row, Success)}, response.header)
+        self.merge({row.origin for row in outcomes if isinstance(row, Success)}, response.header)
         return response
 
     def merge(self, origins: Collection[Origin], merged: pb.Header) -> None:
@@ -145,7 +145,7 @@ class Runner:
             merged.token.entries.add(**latest._asdict())
 
 
-def _size_of(row: Found) -> int:
+def _size_of(row: ItemOutcome) -> int:
     return sum(map(len, row.origin.span)) + len(row.result) if isinstance(row, Success) else 0
 
 
@@ -162,7 +162,7 @@ class _Run:
         self._call = call
         self._answer = answer
         self._done = done
-        self._found: list[Found] = [_NOT_STARTED] * rows.total
+        self._outcomes: list[ItemOutcome] = [_NOT_STARTED] * rows.total
         self._under_way: dict[int, Request] = {}
         self._next = 0  # the first item that has not been started
         self._end = rows.total  # the first item that is left out
@@ -188,7 +188,7 @@ class _Run:
         self._stop_timer()
         for request in self._under_way.values():
             self._runner.gateway.cancel(request)
-        self._under_way, self._found = {}, []
+        self._under_way, self._outcomes = {}, []
         self._hold(self._next - self._rows.total, -self._own_bytes - self._results_bytes)
 
     def _stop_timer(self) -> None:
@@ -214,7 +214,7 @@ class _Run:
                 return
             if self._under_way:
                 return
-            outcome = self._answer(self._found)
+            outcome = self._answer(self._outcomes)
         except Exception as defect:  # noqa: BLE001 - `done` logs it
             outcome = defect
         self._close()
@@ -235,7 +235,7 @@ class _Run:
                     asked, self._call, partial(self._end_row, at), key
                 )
             except HoldfastError as exc:
-                self._found[at] = exc.with_traceback(None)
+                self._outcomes[at] = exc.with_traceback(None)
         if self._next < stop or not self._under_way:
             self._wake()
         elif self._next < self._end:
@@ -248,21 +248,21 @@ class _Run:
         if isinstance(outcome, Answered):
             self._keep(at, Success(outcome.origin, outcome.encoded(0)))
         else:
-            self._found[at] = outcome
+            self._outcomes[at] = outcome
         if not self._under_way:
             self._wake()
 
     def _keep(self, at: int, row: Success) -> None:
         size_bytes, is_read = _size_of(row), bool(self._rows.keys)
         if is_read and (refusal := admission.refusal(self._runner.context, self._tenant, size_bytes, 1, 0)):
-            self._found[at] = refusal
+            self._outcomes[at] = refusal
             return
-        self._found[at] = row
+        self._outcomes[at] = row
         self._count(size_bytes)
         while is_read and self._results_bytes > limits.MANY_RESULTS_BYTES_MAX:
             self._end -= 1
-            self._count(-_size_of(self._found[self._end]))
-            self._found[self._end] = _LEFT_OUT
+            self._count(-_size_of(self._outcomes[self._end]))
+            self._outcomes[self._end] = _LEFT_OUT
             if request := self._under_way.pop(self._end, None):
                 self._runner.gateway.cancel(request)
 

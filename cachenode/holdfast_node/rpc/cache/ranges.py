@@ -68,18 +68,18 @@ class ScanWalk(_Walk):
     def start(self) -> None:
         self._submit(self._asked.operation, self._take)
 
-    def _take(self, found: Answered | HoldfastError) -> None:
-        if isinstance(found, HoldfastError):  # after progress, the next call meets the error
-            self._done(self._empty or found, self._earlier)
+    def _take(self, outcome: Answered | HoldfastError) -> None:
+        if isinstance(outcome, HoldfastError):  # after progress, the next call meets the error
+            self._done(self._empty or outcome, self._earlier)
             return
-        call, page = self._call, found.result.page
+        call, page = self._call, outcome.result.page
         is_late = self._context.now() - call.began > SCAN_TIME_SHARE * (call.deadline - call.began)
         is_search = self._asked.operation.scan.device_search  # its empty pages have counts
         if page.items or not page.next or is_search or is_late or len(self._earlier) + 1 >= SCAN_STEPS_MAX:
-            self._done(found, self._earlier)
+            self._done(outcome, self._earlier)
             return
-        self._empty = found
-        self._earlier.append(found.origin)
+        self._empty = outcome
+        self._earlier.append(outcome.origin)
         call.is_admitted = True
         setattr(self._asked.operation.scan, "from", page.next)
         self.start()
@@ -130,14 +130,14 @@ class DeleteWalk(_Walk):
                 keys.prefix, (keys.start, keys.end) = b"", part
         self._submit(operation, self._take)
 
-    def _take(self, found: Answered | HoldfastError) -> None:
-        if isinstance(found, HoldfastError):
-            self._failed(found)
+    def _take(self, outcome: Answered | HoldfastError) -> None:
+        if isinstance(outcome, HoldfastError):
+            self._failed(outcome)
             return
-        result, total = found.result, self._total
+        result, total = outcome.result, self._total
         total.deleted += result.deleted
         total.revision = result.revision or total.revision
-        self._earlier.append(found.origin)
+        self._earlier.append(outcome.origin)
         if result.more:
             names_start = self._resumes or len(self._earlier) > 1  # an empty one could widen the range
             self._finish(result.next or (self._part.start if names_start else b""))

@@ -425,25 +425,25 @@ class Relay:
             self._take(operation, Answered(origin, outcome))
 
     def _take(
-        self, operation: Operation, found: Answered | HoldfastError, earlier: Sequence[Origin] = ()
+        self, operation: Operation, outcome: Answered | HoldfastError, earlier: Sequence[Origin] = ()
     ) -> None:
         if operation.is_over:  # nothing cancels the walk of a range
             return
-        if isinstance(found, HoldfastError):
-            self._fail(operation, found)
+        if isinstance(outcome, HoldfastError):
+            self._fail(operation, outcome)
             return
         if operation.turn is not None and operation.turn.access not in _READS:
-            for origin in (*earlier, found.origin):
+            for origin in (*earlier, outcome.origin):
                 self._own_writes.add(origin.token_entry)
         if operation.of.wants_text:
-            result = found.result
+            result = outcome.result
             add_text(
                 result, keys_only=operation.parsed is not None and operation.parsed.operation.scan.keys_only
             )
-            found = Answered(found.origin, result)
+            outcome = Answered(outcome.origin, result)
         for origin in earlier:
             operation.passed += responses.answers_field(origin, (), operation.of.frame.tag)
-        self._succeed(operation, found.origin, found.encoded(operation.sequence))
+        self._succeed(operation, outcome.origin, outcome.encoded(operation.sequence))
 
     def _succeed(self, operation: Operation, origin: Origin, result: bytes) -> None:
         """Ends an operation with an encoded result."""

@@ -123,11 +123,15 @@ class CacheService:
         asked, wants_text, key = unary.get_of(request)
         self._gateway.submit(asked, call, partial(self._answer_get, key, wants_text, done), key)
 
-    def _answer_get(self, key: bytes, wants_text: bool, done: Done, found: Answered | HoldfastError) -> None:
-        if not isinstance(found, Answered):
-            done(found)
+    def _answer_get(
+        self, key: bytes, wants_text: bool, done: Done, outcome: Answered | HoldfastError
+    ) -> None:
+        if not isinstance(outcome, Answered):
+            done(outcome)
             return
-        response = responses.get_response(responses.header_field(self._context, found.origin), key, found.raw)
+        response = responses.get_response(
+            responses.header_field(self._context, outcome.origin), key, outcome.raw
+        )
         if wants_text:
             add_text(message := pb.GetResponse.FromString(response))
             response = message.SerializeToString()
@@ -167,32 +171,32 @@ class CacheService:
         asked: Asked,
         call: Call,
         done: Done,
-        found: Answered | HoldfastError,
+        outcome: Answered | HoldfastError,
         earlier: Sequence[Origin] = (),
     ) -> None:
         """Builds the response or error of a unary call, and passes it to `done`.
 
         `earlier` holds the origins of the shards that the call has already passed.
         """
-        if isinstance(found, HoldfastError):
-            failure = unary.as_given(found, request)
+        if isinstance(outcome, HoldfastError):
+            failure = unary.as_given(outcome, request)
             done(failure if shape is _scan else _status_of_write(request, call, failure))
             return
-        response = shape(found.raw)
+        response = shape(outcome.raw)
         if type(request) in _WITH_TEXT and request.text:
             add_text(response, keys_only=asked.operation.scan.keys_only)
         if earlier:
-            self._rows.merge((*earlier, found.origin), response.header)
-        header = b"" if earlier else responses.header_field(self._context, found.origin)
+            self._rows.merge((*earlier, outcome.origin), response.header)
+        header = b"" if earlier else responses.header_field(self._context, outcome.origin)
         done(header + response.SerializeToString())
 
     # ---- GetMany and PutMany ------------------------------------------------------------
 
     def _get_many(self, request: pb.GetManyRequest, call: Call, done: Done) -> None:
-        def answer(found: list[many.Found]) -> bytes | Exception:
-            if failure := _failure_of(found):
+        def answer(outcomes: list[many.ItemOutcome]) -> bytes | Exception:
+            if failure := _failure_of(outcomes):
                 return failure
-            response = self._rows.fill(pb.GetManyResponse(), found)
+            response = self._rows.fill(pb.GetManyResponse(), outcomes)
             if request.text:
                 add_text(response)
             return self._counted(response.SerializeToString(), call)
@@ -200,14 +204,16 @@ class CacheService:
         self._rows.start(unary.rows_of_get(request), call, answer, done)
 
     def _put_many(self, request: pb.PutManyRequest, call: Call, done: Done) -> None:
-        def answer(found: list[many.Found]) -> bytes | Exception:
-            for at, row in enumerate(found):
+        def answer(outcomes: list[many.ItemOutcome]) -> bytes | Exception:
+            for at, row in enumerate(outcomes):
                 if isinstance(row, HoldfastError):
-                    found[at] = unary.as_given(unary.as_given(row, request.rows[at]), request)
-            if failure := _failure_of(found):
+                    outcomes[at] = unary.as_given(unary.as_given(row, request.rows[at]), request)
+            if failure := _failure_of(outcomes):
                 return _status_of_write(request, call, failure)
-            found = [_of_all_attempts(row, call) if isinstance(row, HoldfastError) else row for row in found]
-            response = self._rows.fill(pb.PutManyResponse(), found, request.request_id.sequence)
+            outcomes = [
+                _of_all_attempts(row, call) if isinstance(row, HoldfastError) else row for row in outcomes
+            ]
+            response = self._rows.fill(pb.PutManyResponse(), outcomes, request.request_id.sequence)
             return self._counted(response.SerializeToString(), call)
 
         rows = unary.rows_of_put(request)
@@ -226,13 +232,15 @@ class CacheService:
         return response
 
 
-def _failure_of(found: list[many.Found]) -> HoldfastError | None:
+def _failure_of(outcomes: list[many.ItemOutcome]) -> HoldfastError | None:
     """Returns the error of a call in which no item has an answer, or else None.
 
     The item with the most doubtful outcome provides the error.
     """
-    rows = [row for row in found if isinstance(row, HoldfastError) and row.reason != Reason.CONDITION_FAILED]
-    if len(rows) < len(found):
+    rows = [
+        row for row in outcomes if isinstance(row, HoldfastError) and row.reason != Reason.CONDITION_FAILED
+    ]
+    if len(rows) < len(outcomes):
         return None
     worst = max(rows, key=lambda row: (row.outcome is Outcome.UNKNOWN, row.reason not in _SURE))
     is_of_all_rows = all(row.message == worst.message for row in rows)

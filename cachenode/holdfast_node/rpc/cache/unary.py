@@ -68,9 +68,9 @@ def check_request_id(
 ) -> None:
     """Validates a request id that stands for `rows` consecutive sequences, or raises INVALID."""
     if len(session) != limits.SESSION_ID_BYTES:
-        found = len(session)
+        size = len(session)
         raise messages.invalid(
-            "request_id.session", f"must have {limits.SESSION_ID_BYTES} bytes, but has {found}"
+            "request_id.session", f"must have {limits.SESSION_ID_BYTES} bytes, but has {size}"
         )
     if session.startswith(IDEMPOTENT):
         raise messages.invalid("request_id.session", "is reserved: use 16 random bytes")

@@ -211,8 +211,8 @@ async def _unless_own(handler: Handler, request: Any, call: Call) -> Any:
 
 
 async def _revocations(leading: Leading, _: Any) -> pb.ListRevocationsResponse:
-    found = leading.state.access.each(REVOKED)
-    return pb.ListRevocationsResponse(revocations=sorted(found, key=attrgetter("revoked_ms", "key")))
+    revocations = leading.state.access.each(REVOKED)
+    return pb.ListRevocationsResponse(revocations=sorted(revocations, key=attrgetter("revoked_ms", "key")))
 
 
 def _listed(leading: Leading, kind: str, name: str) -> list[Any]:

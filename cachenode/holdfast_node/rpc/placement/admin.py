@@ -459,15 +459,15 @@ class PlacementAdmin:
         return pb.SetPlanningResponse(planning=placement_convert.planning_message(planning))
 
     async def _explain(self, leading: Leading, _: Any) -> Any:
-        found = propose(leading.state, leading.loads, leading.now_ms, leading.controller.memory)
-        idle = list(found.idle)
+        result = propose(leading.state, leading.loads, leading.now_ms, leading.controller.memory)
+        idle = list(result.idle)
         if silent := sorted(leading.state.shards.keys() - leading.loads.current_shards().keys()):
             what = f"size and load of {count_text(len(silent), 'shard')}, such as {silent[0]}, are not known"
             idle.append(f"split_by_size: {what}, because no leader reports them")
         return pb.ExplainPlanningResponse(
             proposals=(
                 placement_convert.wish_message(leading.state, proposal, leading.now_ms)
-                for proposal in found.proposals
+                for proposal in result.proposals
             ),
             idle=idle,
         )

@@ -302,14 +302,14 @@ def budget_notes(namespace: pb.Namespace, asked_budget: int) -> list[str]:
 
 def known_namespaces(spaces: Mapping[str, Namespace], shards: ShardMap) -> list[pb.Namespace]:
     """Lists the namespaces from one node's copy of the metadata, which has no sizes."""
-    found = []
+    namespaces = []
     for name, space in sorted(spaces.items()):
         row = shards.overlapping(name, KeyRange(b"", b""))
         message = write(pb.Namespace, space, hashed=None, shards=len(row), uncounted_shards=len(row))
         if (units := shards.hashed_by(name)) is not None:
             message.unit_parts, message.unit_separator, message.hashed = units
-        found.append(message)
-    return found
+        namespaces.append(message)
+    return namespaces
 
 
 # ---- planning ------------------------------------------------------------------------------------------

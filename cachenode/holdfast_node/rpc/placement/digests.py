@@ -128,26 +128,26 @@ class PolledDigests:
         self._ready: dict[int, tuple[int, str]] = {}  # group -> index, digest
         self._task: asyncio.Task[None] | None = None
 
-    def add(self, found: Sequence[tuple[pb.ReplicaStatus, Callable[[], Image | PlacementImage]]]) -> None:
+    def add(self, replicas: Sequence[tuple[pb.ReplicaStatus, Callable[[], Image | PlacementImage]]]) -> None:
         """Adds the digests that are ready, and computes missing ones if the client is polling.
 
-        `found` pairs each replica's status with a function that freezes its state.
+        `replicas` pairs each replica's status with a function that freezes its state.
         """
         now = system.monotonic()
         is_polling = now - self._asked_at < POLL_S
         self._asked_at = now
         if not is_polling:
-            for ended in self._ready.keys() - {message.shard.group for message, _ in found}:
+            for ended in self._ready.keys() - {message.shard.group for message, _ in replicas}:
                 del self._ready[ended]
         if is_polling and (self._task is None or self._task.done()):
             outdated = [
                 (message.shard.group, message.applied_index, freeze())
-                for message, freeze in found
+                for message, freeze in replicas
                 if self._ready.get(message.shard.group, (0, ""))[0] != message.applied_index
             ]
             if outdated:
                 self._task = asyncio.create_task(self._compute(outdated))
-        for message, _ in found:
+        for message, _ in replicas:
             index, digest = self._ready.get(message.shard.group, (0, ""))
             if digest and message.applied_index - index <= POLLED_LAG_MAX:
                 set_digest(message, index, digest)

@@ -124,7 +124,7 @@ class PlacementService:
 
     def _hot_keys(self, call: Call) -> list[pb.HotKey]:
         """Returns this node's hot keys, busiest first, blanking keys that the caller may not read."""
-        context, now, found = self._context, self._context.now(), []
+        context, now, hot_keys = self._context, self._context.now(), []
         grants = call.caller.grants("Placement/ListHotKeys")
         for shard in context.routing.local_shards():
             namespace, group = shard.entry.namespace, shard.entry.group
@@ -132,9 +132,12 @@ class PlacementService:
             for place in reads | writes:
                 key = place[context.key_offset(namespace) :]
                 shown = key if key.startswith(grants.to_keys(namespace).read) else b""
-                found.append(pb.HotKey(namespace=namespace, group=group, key=shown))
-                found[-1].reads_per_s, found[-1].writes_per_s = reads.get(place, 0), writes.get(place, 0)
-        return sorted(found, key=lambda each: -each.reads_per_s - each.writes_per_s)
+                hot_keys.append(pb.HotKey(namespace=namespace, group=group, key=shown))
+                hot_keys[-1].reads_per_s, hot_keys[-1].writes_per_s = (
+                    reads.get(place, 0),
+                    writes.get(place, 0),
+                )
+        return sorted(hot_keys, key=lambda each: -each.reads_per_s - each.writes_per_s)
 
     async def watch_map(self, request: pb.WatchMapRequest, call: Call) -> None:
         """Sends the map now, and again whenever its epoch changes, or what the caller may see of it."""

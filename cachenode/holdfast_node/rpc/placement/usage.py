@@ -44,8 +44,12 @@ class UsageCalls:
 
     def served(self) -> pb.ListReplicasResponse.Figures:
         """Returns this node's stats for each namespace for which it has counted something."""
-        found = {name: self._own_figures(name) for name in self._context.traffic.namespaces.by_name}
-        used = {name: each for name, each in found.items() if _has_counts(each.total) or each.total.expiries}
+        by_namespace = {name: self._own_figures(name) for name in self._context.traffic.namespaces.by_name}
+        used = {
+            name: each
+            for name, each in by_namespace.items()
+            if _has_counts(each.total) or each.total.expiries
+        }
         return pb.ListReplicasResponse.Figures(namespaces=used)
 
     def _own_figures(self, name: str) -> pb.NodeFigures:

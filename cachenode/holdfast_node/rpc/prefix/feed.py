@@ -184,7 +184,7 @@ class Feed:
     def __init__(self, context: NodeContext, serve_at: ServeAt, topic: Topic, parts: Parts) -> None:
         self.topic, self.keys = topic, topic.subject.keys
         self.places = KeyRange(parts[0][0].start, parts[-1][0].end)
-        self.stands = [Stand(places, found, found[1] if found else 0) for places, found in parts]
+        self.stands = [Stand(places, position, position[1] if position else 0) for places, position in parts]
         self.heard_at = self.proven_at = -math.inf
         self.waiting: dict[Reader, None] = {}
         self.or_snapshot = self.is_partial = False
@@ -562,7 +562,7 @@ class Feed:
         return count
 
     def _by_keys(self, responses: Sequence[pb.WatchResponse]) -> dict[KeyRange, Events]:
-        found: dict[KeyRange, list[bytes]] = {}
+        by_range: dict[KeyRange, list[bytes]] = {}
         seen: dict[KeyRange, set[TokenEntry | None]] = {}
         with_token = self.topic.with_token
         for response in responses:
@@ -573,12 +573,12 @@ class Feed:
                         event.hash = hash_of(self._subject.units.unit_of(event.key))
                     encoded = event.SerializeToString()
                     for keys in wanted:
-                        found.setdefault(keys, []).append(encoded)
+                        by_range.setdefault(keys, []).append(encoded)
                         if with_token:
                             seen.setdefault(keys, set()).add(token)
         return {
             keys: Events(encoded, frozenset(seen[keys]) if with_token else NOTHING_SEEN)
-            for keys, encoded in found.items()
+            for keys, encoded in by_range.items()
         }
 
 

@@ -76,9 +76,9 @@ class Feeds:
     def find(self, topic: Topic) -> Feed | None:
         """Returns the shared feed that can serve the topic, or None."""
         feeds, places = self._shared.get(topic.subject.namespace, {}), topic.subject.places
-        found = feeds.get((topic, places))
-        if found is not None or len(feeds) < FEEDS_APART:
-            return found
+        exact = feeds.get((topic, places))
+        if exact is not None or len(feeds) < FEEDS_APART:
+            return exact
         keys = topic.subject.keys
         wider = [feed for feed in feeds.values() if feed.keys.covers(keys)]
         fitting = [feed for feed in self._alike(topic, wider) if feed.places.covers(places)]
@@ -90,8 +90,8 @@ class Feeds:
         The call must add itself as a reader. `parts` says where a new feed for exactly its prefix would
         begin.
         """
-        if (found := self.find(topic)) is not None:
-            return found
+        if (existing := self.find(topic)) is not None:
+            return existing
         feeds, prefix = self._shared.setdefault(topic.subject.namespace, {}), topic.subject.prefix
         if len(feeds) >= FEEDS_APART and (kin := self._alike(topic, list(feeds.values()))):
             lengths = sorted(len(commonprefix([prefix, feed.topic.subject.prefix])) for feed in kin)  # noqa: RUF071 - keys, not paths

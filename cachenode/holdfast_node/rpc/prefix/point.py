@@ -79,7 +79,7 @@ def body(parts: Parts) -> bytes:
 
     They are the same for all prefixes with these parts.
     """
-    groups, revisions = zip(*(found or _NOWHERE for _, found in parts), strict=True)
+    groups, revisions = zip(*(at or _NOWHERE for _, at in parts), strict=True)
     cuts = [places.start for places, _ in parts[1:]]
     return PrefixPoint(cuts=cuts, groups=groups, revisions=revisions).SerializeToString()
 
@@ -117,7 +117,7 @@ def decode(subject: Subject, data: bytes) -> Parts:
     if any(each.is_empty() for each in ranges):
         raise _damaged()
     positions = zip(point.groups, point.revisions, strict=True)
-    return [(each, found if found[0] else None) for each, found in zip(ranges, positions, strict=True)]
+    return [(each, at if at[0] else None) for each, at in zip(ranges, positions, strict=True)]
 
 
 def is_partial(data: bytes) -> bool:

@@ -109,11 +109,11 @@ def _joined(same: list[Seen]) -> Event:
 
 
 def _by_node(events: Iterable[Event], *wanted: str) -> defaultdict[int, list[Event]]:
-    found = defaultdict[int, list[Event]](list)
+    by_node = defaultdict[int, list[Event]](list)
     for event in events:
         if event.kind in wanted:
-            found[event.node].append(event)
-    return found
+            by_node[event.node].append(event)
+    return by_node
 
 
 def _unexplained(lost: Event, downs: list[Event], losses: list[_Loss]) -> list[Event]:

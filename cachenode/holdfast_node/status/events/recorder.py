@@ -256,24 +256,24 @@ class Recorder:
         while True:
             await asyncio.sleep(pause_s)
             is_watcher = self._core.node in sorted(self._connected_at)[:WATCHERS]
-            found = await look() if is_watcher and not stopping.is_set() else None
+            gathered = await look() if is_watcher and not stopping.is_set() else None
             if stopping.is_set():
                 return
-            if found is not None:
-                pause_s, seen_ms = self._take(found, seen_ms), self._diary.now_ms()
-                del found  # it is large
+            if gathered is not None:
+                pause_s, seen_ms = self._take(gathered, seen_ms), self._diary.now_ms()
+                del gathered  # it is large
             else:
                 self.finding_counts = Counter()
                 for subject in [each for each in self._events.ongoing if each[0] == kinds.FINDING]:
                     self._events.end(subject, seen_ms, is_known=False)
 
-    def _take(self, found: Gathered, seen_ms: int) -> float:
+    def _take(self, gathered: Gathered, seen_ms: int) -> float:
         """Records the findings of one check, and returns the pause until the next."""
-        self.finding_counts = Counter(problem.kind for problem in found.problems)
-        unanswered = {*found.picture.overview.unanswered}
-        homes = {space.name: space.home for space in found.namespaces}
-        note_findings(self._events, found.problems, unanswered, seen_ms, self._diary.now_ms(), homes)
-        return max(LOOK_S_MIN, LOOK_FACTOR * found.refresh_ms / 1000)
+        self.finding_counts = Counter(problem.kind for problem in gathered.problems)
+        unanswered = {*gathered.picture.overview.unanswered}
+        homes = {space.name: space.home for space in gathered.namespaces}
+        note_findings(self._events, gathered.problems, unanswered, seen_ms, self._diary.now_ms(), homes)
+        return max(LOOK_S_MIN, LOOK_FACTOR * gathered.refresh_ms / 1000)
 
 
 def note_findings(

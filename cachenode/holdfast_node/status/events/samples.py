@@ -80,12 +80,12 @@ class Ring:
                 continue
             own = pb.Sample.FromString(data)
             former = {name for name in wanted.intersection(own.homes) if own.homes[name] != homes.get(name)}
-            found = [name for name in own.counts if name in wanted and name not in former]
-            is_cut = own.is_cut and len(found) < len(wanted)
+            matching = [name for name in own.counts if name in wanted and name not in former]
+            is_cut = own.is_cut and len(matching) < len(wanted)
             sample = answer.samples.add(time_ms=time_ms, span_ms=own.span_ms, nodes=own.nodes, is_cut=is_cut)
-            if found:
-                counts = [own.counts[name] for name in found]
-                total = _message(_sum(map(_row_of_message, counts))) if len(found) > 1 else counts[0]
+            if matching:
+                counts = [own.counts[name] for name in matching]
+                total = _message(_sum(map(_row_of_message, counts))) if len(matching) > 1 else counts[0]
                 sample.counts[ALL].CopyFrom(total)
             if len(names) == 1 and names[0] in own.sizes and not former:
                 sample.sizes[ALL].CopyFrom(own.sizes[names[0]])

@@ -82,14 +82,16 @@ class EventsService:
             return self._own_events()
         if self._shared is None:
             self._shared = asyncio.create_task(self._merged())
-        found = await asyncio.shield(self._shared)  # others wait for it, too
+        cluster_events = await asyncio.shield(self._shared)  # others wait for it, too
         now_ms, wanted = self._diary.now_ms(), set(request.kinds)
-        answer = pb.ListEventsResponse(now_ms=now_ms, missing_nodes=_missing(found.missing, grants))
+        answer = pb.ListEventsResponse(now_ms=now_ms, missing_nodes=_missing(cluster_events.missing, grants))
         addresses = (
-            {event.address for event in found.events} if request.host and grants.may_monitor else set()
+            {event.address for event in cluster_events.events}
+            if request.host and grants.may_monitor
+            else set()
         )
         named = {address for address in addresses if is_named(request.host, address)}
-        for event in found.events:
+        for event in cluster_events.events:
             last_ms = max(now_ms, event.time_ms) if event.state == ONGOING else event.last_ms
             if (
                 request.node not in (0, event.node)
@@ -172,15 +174,15 @@ class EventsService:
         began, now_ms = system.thread_cpu(), self._diary.now_ms()
         own = self._diary.ring.answer(question.namespaces or [samples.ALL], now_ms, question.homes)
         ahead_ms = self._context.wall_ms() - now_ms
-        found = samples.summed([own, *answers.values()], is_partial=bool(missing))
-        for sample in found:
+        totals = samples.summed([own, *answers.values()], is_partial=bool(missing))
+        for sample in totals:
             sample.time_ms = max(0, sample.time_ms + (ahead_ms if abs(ahead_ms) > 1000 else 0))
             if not grants.may_monitor:
                 sample.ClearField("nodes")
         pause_s = TURN_FACTOR * (system.thread_cpu() - began)
         self._next_turn_at = max(self._next_turn_at, self._context.now()) + pause_s
         return pb.ListSamplesResponse(
-            samples=found, missing_nodes=_missing(missing, grants), step_ms=samples.STEP_MS
+            samples=totals, missing_nodes=_missing(missing, grants), step_ms=samples.STEP_MS
         )
 
     # ---- the other nodes -------------------------------------------------------------------------------

@@ -60,8 +60,8 @@ def changes(before: Sections, after: Sections) -> dict[str, str]:
 
     A patch contains only the changed fields, so rollouts keep the fields that they own.
     """
-    found = {name: patches.difference(before.get(name, {}), values) for name, values in after.items()}
-    return {name: patches.dumps(patch) for name, patch in found.items() if patch}
+    differences = {name: patches.difference(before.get(name, {}), values) for name, values in after.items()}
+    return {name: patches.dumps(patch) for name, patch in differences.items() if patch}
 
 
 def check(before: Sections, after: Sections, rules: str) -> None:

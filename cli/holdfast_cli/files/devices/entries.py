@@ -63,12 +63,12 @@ def shown(value: object) -> str:
 
 def object_at(parent: Json, name: str) -> Json:
     """Returns a nested object, or {} if it is null or missing. Raises RowError for other types."""
-    found = parent.get(name)
-    if found is None:
+    value = parent.get(name)
+    if value is None:
         return {}
-    if type(found) is not dict:
-        raise RowError(f"{patches.printable(name)} must be a JSON object", f"not {shown(found)}")
-    return found
+    if type(value) is not dict:
+        raise RowError(f"{patches.printable(name)} must be a JSON object", f"not {shown(value)}")
+    return value
 
 
 def labels_of(tags: Json) -> Json:

@@ -273,14 +273,14 @@ def no_name() -> NoReturn:
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> Json:
-    found = dict(pairs)
-    if len(found) < len(pairs):
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
         seen: set[str] = set()
         for name, _ in pairs:
             if name in seen:
                 raise RowError(f"an object has the field {shown(name)} twice")
             seen.add(name)
-    return found
+    return fields
 
 
 def _holds_something(value: Any) -> bool:

@@ -112,26 +112,26 @@ class Header:
     def columns(self) -> list[Column]:
         """Returns the meaning of each column. Raises FileError if the header is ambiguous."""
         name_at = self._device_at()
-        found = [
+        parsed = [
             Column(title, "device") if at == name_at else self._column(title)
             for at, title in enumerate(self._titles)
         ]
         seen: dict[object, str] = {}
-        for title, role, path, _ in found:
+        for title, role, path, _ in parsed:
             if role != "skip" and (role, path) in seen:
                 raise FileError(
                     f"the columns {shown([seen[role, path], title])} mean the same: "
                     + ("rename one" if seen[role, path] == title else f"use {option(title, 'skip')}")
                 )
             seen[role, path] = title
-        return found
+        return parsed
 
     def _device_at(self) -> int:
         if (said := self._options.device_column) is not None:
-            found = [title for title in self._free if title in matching(said, self._titles)]
-            if len(found) > 1:
-                raise FileError(f"--device-column fits the columns {shown(found)}: rename one")
-            title = next(iter(found), None)
+            matches = [title for title in self._free if title in matching(said, self._titles)]
+            if len(matches) > 1:
+                raise FileError(f"--device-column fits the columns {shown(matches)}: rename one")
+            title = next(iter(matches), None)
         else:
             advice = names.RENAME if self._options.is_list else "--device-column chooses another"
             title = names.best_title(self._free, "column", advice, self._remark)

@@ -129,9 +129,9 @@ class Sources:
             self.place,
             Spreadsheet(find_header(block, self._table), self._table, self._remark),
         )
-        for found in table.entries(_checked(lines)):
-            self.place = f"{shown_file}: line {found[0]}"
-            yield Mistake(found.message) if isinstance(found, BadRow) else found[1]
+        for row in table.entries(_checked(lines)):
+            self.place = f"{shown_file}: line {row[0]}"
+            yield Mistake(row.message) if isinstance(row, BadRow) else row[1]
         self._titles |= table.titles
         self.guessed |= table.guessed
 
@@ -144,18 +144,18 @@ class Sources:
         lines.read_in_pieces()
         self._formats.is_more_announced = False
         values = json_rows.across_lines(blocks(_checked(lines)), decoder=self._formats.decoder, page=PAGE)
-        for number, found in enumerate(values, 1):
-            self.place = f"{shown_file}: line {found[0]}" + f", entry {number}" * (found[0] == line_before)
-            line_before = found[0]
-            if isinstance(found, BadRow):
-                yield Mistake(found.message)
+        for number, item in enumerate(values, 1):
+            self.place = f"{shown_file}: line {item[0]}" + f", entry {number}" * (item[0] == line_before)
+            line_before = item[0]
+            if isinstance(item, BadRow):
+                yield Mistake(item.message)
                 return  # nothing after a syntax error can be trusted
             if shadow_name.is_taken:
                 yield Mistake("the first shadow does not name its thing, and is not alone in its file")
                 return
             try:
                 yield from self._formats.entries(
-                    found[1], no_name if has_many or number > 1 else shadow_name.take
+                    item[1], no_name if has_many or number > 1 else shadow_name.take
                 )
             except RowError as error:
                 yield Mistake(str(error))

@@ -23,15 +23,15 @@ from holdfast_cli.files.rows import BLANKS, BadRow, bad_row
 def find_header(block: Sequence[str], options: TableOptions) -> tuple[tables.Dialect, int]:
     """Finds the dialect and the line of the column names in the first lines. Raises FileError."""
     remedy = ": remove it, or add --device-column NAME if it has the column names"
-    found = layout.find_header(block, options.separator, lambda row: headers.is_header(row, options), remedy)
-    if found is None:
+    header = layout.find_header(block, options.separator, lambda row: headers.is_header(row, options), remedy)
+    if header is None:
         first = next(line.strip(BLANKS) for line in block if line.strip(BLANKS))
         raise FileError(
             f"it begins with {shown(first[:40])}, and is neither JSON nor a table with a column called"
             f" {patches.printable(options.device_column or 'device')} and others. Use --device-column"
             " NAME for the column that names the devices, or add a line of column names"
         )
-    return found
+    return header
 
 
 class Spreadsheet:
@@ -60,13 +60,13 @@ class Spreadsheet:
 
         Raises FileError if the table as a whole is invalid.
         """
-        for found in tables.cells(self._watched(lines), self._dialect):
-            if found[0] < self._header_line:
+        for item in tables.cells(self._watched(lines), self._dialect):
+            if item[0] < self._header_line:
                 continue
-            if isinstance(found, BadRow):
-                yield found
+            if isinstance(item, BadRow):
+                yield item
                 continue
-            line, row = found[0], [cell.strip(BLANKS) for cell in found[1]]
+            line, row = item[0], [cell.strip(BLANKS) for cell in item[1]]
             try:
                 if line == self._header_line or self._is_header_again(row):
                     self._read_header(line, row)

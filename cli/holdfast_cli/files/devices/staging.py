@@ -83,8 +83,8 @@ class Staging:
         """Returns the lowest and the highest device name."""
         # The query avoids the index so that a full disk shows now: SQLite writes its last pages when it reads
         # others.
-        found = self._database.execute("SELECT min(name), max(name) FROM devices NOT INDEXED").fetchone()
-        return set(filter(None, found))
+        row = self._database.execute("SELECT min(name), max(name) FROM devices NOT INDEXED").fetchone()
+        return set(filter(None, row))
 
     def __iter__(self) -> Iterator[tuple[str, pb.DevicesImportRequest]]:
         """Yields each request with its location, in file order."""

@@ -15,16 +15,16 @@ from holdfast_cli.files.problems import RowError
 def of_fields(values: Json, metadata: Any, time_of: Callable[[Any], int], above: str = "") -> dict[str, int]:
     """Returns each field's time by JSON Pointer, from metadata that mirrors the shape of the values."""
     _refuse_text(metadata)
-    found: dict[str, int] = {}
+    field_times: dict[str, int] = {}
     for name, value in values.items() if type(metadata) is dict else ():
         path = f"{above}/{name.replace('~', '~0').replace('/', '~1')}"
         if type(value) is dict and value:
-            found |= of_fields(value, metadata.get(name), time_of, path)
+            field_times |= of_fields(value, metadata.get(name), time_of, path)
         elif time_ms := time_of(metadata.get(name)):
-            found[path] = time_ms
+            field_times[path] = time_ms
         else:
             _refuse_text(metadata.get(name))
-    return found
+    return field_times
 
 
 def _refuse_text(metadata: Any) -> None:

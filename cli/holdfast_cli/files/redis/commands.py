@@ -98,8 +98,8 @@ def _of_text(data: bytes) -> Iterator[Command]:
         line += data.count(b"\n", start, at)
 
 
-def _escaped(found: re.Match[bytes]) -> bytes:
-    sign = found[1]
+def _escaped(match: re.Match[bytes]) -> bytes:
+    sign = match[1]
     return bytes([int(sign[1:], 16)]) if len(sign) > 1 else _ESCAPES.get(sign, sign)
 
 

@@ -23,12 +23,12 @@ _COMPRESSED: Final = 0xC3
 
 def names(path: Path) -> set[bytes]:
     """Returns the keys of all hashes with expiring fields, along with some false positives."""
-    found = set()
+    keys = set()
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         for place in _TYPE.finditer(data):
             with suppress(IndexError):
-                found.add(_key(data, place.end()))
-    return found - {b""}
+                keys.add(_key(data, place.end()))
+    return keys - {b""}
 
 
 def _length(data: mmap.mmap, at: int) -> tuple[int, int]:

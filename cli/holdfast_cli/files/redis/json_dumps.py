@@ -45,13 +45,13 @@ def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
     if any(isinstance(value, str) for value in fields.values()):
         if not _is_of_a_tool(fields):
             return None
-        found = json_rows.across_lines(lines)
+        items = json_rows.across_lines(lines)
     elif _NAMED.match(block) or any(map(_has_type_and_value, fields.values())):
-        found = _with_names(lines)
+        items = _with_names(lines)
     else:
         return None
     lines.read_in_pieces()
-    return map(_key, found)
+    return map(_key, items)
 
 
 def _is_of_a_tool(fields: dict[str, Any]) -> bool:
@@ -72,14 +72,14 @@ def _has_type_and_value(item: Any) -> bool:
     return isinstance(item, dict) and item.get("type") in _TYPES and "value" in item
 
 
-def _with_names(pieces: Iterator[str]) -> Iterator[json_rows.Found]:
+def _with_names(pieces: Iterator[str]) -> Iterator[json_rows.Parsed]:
     """Turns {"a": {...}, "b": {...}} into objects with a field `key`, without holding all of it."""
     start = ""
     while "{" not in start:
         start += next(pieces)
-    found = json_rows.across_lines(chain([start.replace("{", "[", 1)], pieces), in_object=True)
-    for name in found:
-        item = name if isinstance(name, BadRow) else next(found, None)
+    items = json_rows.across_lines(chain([start.replace("{", "[", 1)], pieces), in_object=True)
+    for name in items:
+        item = name if isinstance(name, BadRow) else next(items, None)
         if isinstance(item, BadRow):  # after an error, a hash field might be mistaken for a key
             yield item._replace(message=f"{item.message}; the rest of the file is not read")
             return
@@ -89,10 +89,10 @@ def _with_names(pieces: Iterator[str]) -> Iterator[json_rows.Found]:
         yield name[0], {**item[1], "key": name[1]}
 
 
-def _key(found: json_rows.Found) -> RedisKey | BadRow:
-    if isinstance(found, BadRow):
-        return found
-    line, fields = found
+def _key(item: json_rows.Parsed) -> RedisKey | BadRow:
+    if isinstance(item, BadRow):
+        return item
+    line, fields = item
     try:
         if isinstance(fields, RepeatedFields):
             raise fields.error()

@@ -51,8 +51,8 @@ class Server:
             raise
         self.elsewhere: dict[int, int] = {}
         for name, text in (field for node in self._nodes for field in node.info.items()):
-            if found := re.match(r"db(\d+) keys=(\d+)", f"{name} {text}"):
-                self.elsewhere[int(found[1])] = self.elsewhere.get(int(found[1]), 0) + int(found[2])
+            if match := re.match(r"db(\d+) keys=(\d+)", f"{name} {text}"):
+                self.elsewhere[int(match[1])] = self.elsewhere.get(int(match[1]), 0) + int(match[2])
         self.total = self.elsewhere.pop(address.db, 0)
         self.bytes_read = self.listed = 0
 

@@ -77,9 +77,9 @@ def parse(url: str, db: int | None) -> Address:
         raise FileError(f"the URL may have only the parameter db, and with rediss:// {known}")
     if scheme == "unix" and place.startswith("/"):
         host, port = unquote(place), None
-    elif scheme != "unix" and (found := _HOST.fullmatch(place)) and 0 < int(found[3] or 6379) < 1 << 16:
-        host, port = found[1] or found[2], int(found[3] or 6379)
-        numbers.append(found[4] or None)
+    elif scheme != "unix" and (match := _HOST.fullmatch(place)) and 0 < int(match[3] or 6379) < 1 << 16:
+        host, port = match[1] or match[2], int(match[3] or 6379)
+        numbers.append(match[4] or None)
     else:
         raise FileError(f"the URL cannot be read: {_FORM}")
     named = {number for number in numbers if number is not None}

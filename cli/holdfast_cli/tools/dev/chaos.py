@@ -191,5 +191,7 @@ def _reshapings(
 
 async def _final_phase(admin: Connection, plan: int) -> int:
     request = pb.GetPlanRequest(id=plan)
-    ended = await polling.poll(lambda: admin.get_plan(request), lambda found: found.plan.phase in _ENDED)
+    ended = await polling.poll(
+        lambda: admin.get_plan(request), lambda response: response.plan.phase in _ENDED
+    )
     return ended.plan.phase

@@ -262,13 +262,13 @@ def _quoted(text: str) -> str:
 
 def ports_in_use(shape: Shape) -> list[str]:
     """Returns the cluster's addresses on which another process listens, each with its purpose."""
-    found = []
+    in_use = []
     for node in shape.node_ids():
         ports = (("gRPC", shape.address(node)), ("HTTP", shape.http(node)), ("peers", shape.peer(node)))
         for purpose, address in ports:
             if _is_in_use(int(address.rpartition(":")[2])):
-                found.append(f"{address} ({purpose} of node {node})")
-    return found
+                in_use.append(f"{address} ({purpose} of node {node})")
+    return in_use
 
 
 def _is_in_use(port: int) -> bool:

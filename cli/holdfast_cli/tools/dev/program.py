@@ -60,8 +60,8 @@ class Program:
         self._pass_on_terminal_signals()
         try:
             while self.status is None:
-                found, how = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)  # noqa: ASYNC222
-                if not found:
+                pid, how = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)  # noqa: ASYNC222
+                if not pid:
                     await changed.wait()
                     changed.clear()
                 elif os.WIFSTOPPED(how):

@@ -175,8 +175,8 @@ async def start_bridge(folder: Path, shape: Shape, namespace: str, url: str) -> 
         # both respond.
         known = [entry.job for entry in await jobs.entries() if entry.job.kind == KIND]
         own = [job for job in known if (job.namespace, job.name) == (namespace, BRIDGE_JOB)]
-        if found := own or [job for job in known if job.destination == destination]:
-            job = (await jobs.change(found[0], destination=destination, paused=False)).job
+        if existing := own or [job for job in known if job.destination == destination]:
+            job = (await jobs.change(existing[0], destination=destination, paused=False)).job
         else:
             settings = {"prefix": DEFAULT_PREFIX}
             job = Job(

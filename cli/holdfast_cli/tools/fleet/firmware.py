@@ -61,7 +61,7 @@ class Firmware:
         """
         self.settled, self.unsettled_reason = asyncio.Event(), "it is not connected"
         self._broker, self._name, self._take, self._resumes = broker, name, take, resumes
-        level = re.sub("[%/+#]", lambda found: f"%{ord(found[0]):02X}", name)
+        level = re.sub("[%/+#]", lambda match: f"%{ord(match[0]):02X}", name)
         self._topic = f"$aws/things/{level}/shadow/"
         self._client: Client | None = None
         self._open: dict[str, _Request] = {}

@@ -147,15 +147,15 @@ class Fleet:
         await self._for_each(self._all, self._sync)
         self.phase, self.done = "checking", 0
         left = {device.name: device for device in self._all}
-        async for found in self._service.list(self._plan.prefix):
-            if (device := left.get(found.name)) is not None:
+        async for document in self._service.list(self._plan.prefix):
+            if (device := left.get(document.name)) is not None:
                 self.done += 1
-                latest: Device | None = found
-                if found.desired.point != device.point:  # somebody has just changed it
+                latest: Device | None = document
+                if document.desired.point != device.point:  # somebody has just changed it
                     await self._sync(device)
                     latest = await self._service.get(device.name)
                 if latest and latest.desired == device.settings and (not latest.delta or self._hangs(device)):
-                    del left[found.name]
+                    del left[document.name]
         return sorted(left)
 
     def _hangs(self, device: Simulated) -> bool:

@@ -64,10 +64,10 @@ def register(root: click.Group) -> None:
 
 
 def _share(_ctx: click.Context, _parameter: click.Parameter, text: str) -> float:
-    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?%|0", text)
-    if found is None or float(found[1] or 0) > 100:
+    match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?%|0", text)
+    if match is None or float(match[1] or 0) > 100:
         raise click.BadParameter(f"{text!r} is not a share from 0% to 100%")
-    return float(found[1] or 0) / 100
+    return float(match[1] or 0) / 100
 
 
 def _bad(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> dict[str, Any] | None:
@@ -200,9 +200,9 @@ async def simulate(
     """
     await create_namespace(options, namespace)
     async with open_client(options, namespace, follows=True) as client:
-        async for found in client.devices.list(plan.prefix):
-            if found.labels.get("simulated") != "yes" and found.name.removeprefix(plan.prefix).isdecimal():
-                raise CommandError(f"{found.name!r} is not a simulated device: choose another --prefix")
+        async for device in client.devices.list(plan.prefix):
+            if device.labels.get("simulated") != "yes" and device.name.removeprefix(plan.prefix).isdecimal():
+                raise CommandError(f"{device.name!r} is not a simulated device: choose another --prefix")
         devices = _fleet_of(client.devices, plan, broker)
         reporter = asyncio.create_task(_report(devices))
         try:

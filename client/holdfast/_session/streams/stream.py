@@ -279,12 +279,12 @@ class NodeStream(Link):
         """Encodes the frame's trace contexts. A packed call uses the sequence of its GetMany or PutMany."""
         if not self.takes_traces or self.traced.keys().isdisjoint(calls):
             return b""
-        found = {
+        contexts = {
             (sequence, self.traced[call])
             for sequence, sent in islice(reversed(self.outstanding.items()), frame.unanswered)
             for call in self.traced.keys() & (sent.calls if isinstance(sent, Rows) else (sent,))
         }
-        return wire.traces(sorted(found))
+        return wire.traces(sorted(contexts))
 
     # ---- life cycle ----
 

@@ -46,13 +46,13 @@ def check_request(request: Any) -> None:
 
 
 def check_revision(document: Document, names: list[str], expected: int | None) -> None:
-    if expected is not None and (found := document.revision(*names)) != expected:
+    if expected is not None and (actual := document.revision(*names)) != expected:
         message = (
-            f"{'+'.join(names)} of {document.device!r} has revision {found}, not {expected}: read it again"
+            f"{'+'.join(names)} of {document.device!r} has revision {actual}, not {expected}: read it again"
         )
         if len(names) > 1:
             message += ", and give the highest revision of these sections"
-        raise error(Reason.CONDITION_FAILED, message, field="if_revision", revision=found)
+        raise error(Reason.CONDITION_FAILED, message, field="if_revision", revision=actual)
 
 
 def expected_revision(request: Any) -> int | None:
@@ -60,11 +60,11 @@ def expected_revision(request: Any) -> int | None:
 
 
 def check_version(document: Document, request: Any) -> None:
-    found = document.key_revision and document.version
-    if request.HasField("if_version") and found != request.if_version:
-        has = f"has version {found}, not" if found else "has no document, so no version"
+    actual = document.key_revision and document.version
+    if request.HasField("if_version") and actual != request.if_version:
+        has = f"has version {actual}, not" if actual else "has no document, so no version"
         message = f"{document.device!r} {has} {request.if_version}: read it again"
-        raise error(Reason.CONDITION_FAILED, message, field="if_version", revision=found)
+        raise error(Reason.CONDITION_FAILED, message, field="if_version", revision=actual)
 
 
 def new_field(request: Any) -> str:

@@ -79,16 +79,16 @@ def _guess(text: str) -> str:
     return "/".join(["reported", *(names or ["firmware"])])
 
 
-def value_at(found: Any, names: patches.Path) -> Any:
+def value_at(value: Any, names: patches.Path) -> Any:
     """Returns the value at a path within a section, or None if there is none."""
     for name in names:
-        if isinstance(found, dict):
-            found = found.get(name)
-        elif type(found) is list and name.isascii() and name.isdigit() and int(name) < len(found):
-            found = found[int(name)]
+        if isinstance(value, dict):
+            value = value.get(name)
+        elif type(value) is list and name.isascii() and name.isdigit() and int(name) < len(value):
+            value = value[int(name)]
         else:
             return None
-    return found
+    return value
 
 
 def _json(text: str, field: str) -> Any:
@@ -110,12 +110,12 @@ def _version(text: str) -> tuple[Any, ...] | None:
 
     For example, 1.2-rc1 < 1.2 = 1.2.0 < 1.10.
     """
-    if not (found := _VERSION.fullmatch(text)):
+    if not (match := _VERSION.fullmatch(text)):
         return None
-    numbers = [int(part) for part in found[1].split(".")]
+    numbers = [int(part) for part in match[1].split(".")]
     while numbers and not numbers[-1]:
         numbers.pop()
-    return numbers, not found[2], _natural(found[2] or "")
+    return numbers, not match[2], _natural(match[2] or "")
 
 
 def _loose(text: str) -> str:
@@ -148,21 +148,21 @@ class Condition:
         if (size := len(checked_text(text, "where").encode())) > BYTES_MAX:
             raise invalid("where", f"a condition has {size} bytes, at most {BYTES_MAX} are allowed")
         self.text = text
-        if not (found := _CONDITION.fullmatch(text.strip())):
+        if not (match := _CONDITION.fullmatch(text.strip())):
             raise self._refusal(
                 "is not PATH, one of = != < <= > >= has in, and VALUE, such as reported/firmware<1.2."
                 " PATH=null finds the devices without a field"
             )
-        self.path = path_of(found[1], "where")
-        self._operator = "=" if found[2] == "==" else found[2] or found[3]
-        self._value, self._word = self._literal(found[4])
+        self.path = path_of(match[1], "where")
+        self._operator = "=" if match[2] == "==" else match[2] or match[3]
+        self._value, self._word = self._literal(match[4])
         if self._operator == "in" and type(self._value) is not list:
             raise self._refusal('needs a JSON array after `in`, such as ["eco","off"]')
         # A field matches either the parsed values or their source text, so 1.2 also finds "1.2".
-        written = [found[4] if self._word is None else self._word]
+        written = [match[4] if self._word is None else self._word]
         self._values = [self._value]
         if self._operator == "in":
-            written, self._values = json.loads(found[4], parse_int=str, parse_float=str), self._value
+            written, self._values = json.loads(match[4], parse_int=str, parse_float=str), self._value
         self._texts = {
             str(each).lower() if type(value) is bool else each
             for each, value in zip(written, self._values, strict=True)

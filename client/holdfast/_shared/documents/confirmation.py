@@ -64,8 +64,8 @@ class Confirmations:
     def reported_ms(self, paths: Iterable[Path]) -> int:
         """Returns when the report of these fields last changed, or 0 if it has none of them."""
         stamps = Section("reported", self._record.reported, 0).stamps()
-        found = (it.time_ms for path in paths for at, it in stamps.items() if at[: len(path)] == path)
-        return max(found, default=0)
+        times_ms = (it.time_ms for path in paths for at, it in stamps.items() if at[: len(path)] == path)
+        return max(times_ms, default=0)
 
     def unconfirmed(self, mark: Mark) -> list[Path]:
         """Returns the fields that this rollout or its undo has sent and the device has not confirmed."""
@@ -75,12 +75,12 @@ class Confirmations:
                 # `desired` also lacks a value that the device has acknowledged by clearing it.
                 actual = patches.at(self._reported, field.path)
                 sent[field.path] = None if patches.agrees(field.predecessor, actual) else actual
-        found = []
+        paths = []
         for path, value in sent.items():
             present = patches.at(self.desired, path)
             if self.objection(path, value if present is None else present):
-                found.append(path)
-        return found
+                paths.append(path)
+        return paths
 
 
 def untried(record: DeviceRecord) -> list[Path]:
@@ -98,7 +98,7 @@ def beyond_delta(record: DeviceRecord) -> list[Path]:
         return []
     confirmations, paths = Confirmations(record), set(marks.doubted(record))
     paths.update(path for mark in record.marks[:] for path in confirmations.unconfirmed(mark))
-    found = {path for path in paths if patches.at(confirmations.desired, path) is None}
+    out_of_sync = {path for path in paths if patches.at(confirmations.desired, path) is None}
     for mark in filter(marks.is_down, record.marks[:]):
-        found.update(path for path in marks.sent_paths(mark) if path not in paths)
-    return sorted(found)
+        out_of_sync.update(path for path in marks.sent_paths(mark) if path not in paths)
+    return sorted(out_of_sync)

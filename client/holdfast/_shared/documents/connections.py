@@ -36,15 +36,15 @@ def unfinished_upgrade(field: str) -> HoldfastError:
 def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
     """Returns the `DeviceConnection` fields that have a value. `run` is the result of `run_in`."""
     noted = record.connection
-    found: dict[str, Any] = {"state": UNKNOWN, "rejected": False}
+    fields: dict[str, Any] = {"state": UNKNOWN, "rejected": False}
     if run and noted.run == run:
-        found["state"], found["since_ms"] = CONNECTED if noted.connected else DISCONNECTED, noted.since_ms
+        fields["state"], fields["since_ms"] = CONNECTED if noted.connected else DISCONNECTED, noted.since_ms
     if noted.rejection:
         # A bridge that has restarted does not know which devices it has rejected before.
         was_heard = record.HasField("heard_ms") and record.created_ms + record.heard_ms > noted.rejection_ms
-        found["rejected"] = not (noted.accepted_since or was_heard)
-        found["rejection"], found["rejection_ms"] = noted.rejection, noted.rejection_ms
-    return found
+        fields["rejected"] = not (noted.accepted_since or was_heard)
+        fields["rejection"], fields["rejection_ms"] = noted.rejection, noted.rejection_ms
+    return fields
 
 
 def apply(record: DeviceRecord, note: pb.DeviceConnectionNote, now_ms: int, home: int) -> bool:

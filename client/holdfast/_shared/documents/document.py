@@ -310,8 +310,8 @@ class Document(StoredDocument):
     # ---- messages ----
 
     def message(self, *, with_fields: bool) -> pb.DeviceDocument:
-        self.copy_all(found := pb.DeviceDocument(), with_fields=with_fields)
-        return found
+        self.copy_all(document := pb.DeviceDocument(), with_fields=with_fields)
+        return document
 
     def _revision_of(self, name: str, _stored: DeviceRecord.Section, /) -> int:
         return self._revisions[name]
@@ -341,27 +341,27 @@ class Document(StoredDocument):
 
         `point` is the section's current point.
         """
-        if self._is_withheld or not (found := _POINT.fullmatch(since)):
+        if self._is_withheld or not (match := _POINT.fullmatch(since)):
             return -1
-        revision = int(found[1], 16)
+        revision = int(match[1], 16)
         expected = self._point_at(name, revision) if self._unsealed_until else point
-        return revision if found[2] == expected.partition(".")[2] else -1
+        return revision if match[2] == expected.partition(".")[2] else -1
 
     def changes(self, name: str, since: str) -> dict[str, Any]:
         """Returns the changes since a point, as the `patch`, `point`, `full` and `version` of a response."""
         if since == (point := self.point(name)):
             return {"point": point}
-        found: dict[str, Any] = {"point": point, "version": self.key_revision and self.version}
+        fields: dict[str, Any] = {"point": point, "version": self.key_revision and self.version}
         revision = self._revision_at(name, since, point)
         if revision < 0 and name == "desired" and self.record.is_partial and self._is_mixed(since):
             return self._overlay(since.removesuffix(MIXED), point)
         if text := flat.changes_since(self._stored[name], revision):
-            found["patch"] = text
+            fields["patch"] = text
         elif (patch := self.section(name).changes_since(revision)) is not None:
-            found["patch"] = patches.dumps(patch)
+            fields["patch"] = patches.dumps(patch)
         else:
-            found["patch"], found["full"] = self._stored[name].json or "{}", True
-        return found
+            fields["patch"], fields["full"] = self._stored[name].json or "{}", True
+        return fields
 
     def _is_mixed(self, since: str) -> bool:
         """Returns whether a device with this point has settings from another document."""

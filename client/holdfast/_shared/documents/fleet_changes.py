@@ -31,16 +31,16 @@ def change_of(key: bytes, before: bytes | None, after: bytes | None, revision: i
         if new is None:
             is_gone = old is not None or (before is None and after is None)
             return pb.FleetChange(device=device, revision=revision, deleted=True) if is_gone else None
-        found: dict[str, str] = {}
+        changed: dict[str, str] = {}
         for name in SECTIONS:
             if old is None or getattr(old.record, name).json != getattr(new.record, name).json:
                 patch = patches.difference(old.values(name) if old else {}, new.values(name))
-                found |= {name: patches.dumps(patch)} if patch else {}
+                changed |= {name: patches.dumps(patch)} if patch else {}
     except (HoldfastError, *DAMAGE):
         return None
-    if old is not None and not found:
+    if old is not None and not changed:
         return None
     change = pb.FleetChange(device=device, revision=revision, created=old is None)
-    for name, text in found.items():
+    for name, text in changed.items():
         setattr(change, name, text)
     return change

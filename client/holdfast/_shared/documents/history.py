@@ -72,13 +72,13 @@ def _rollouts(before: Document, after: Document) -> dict[patches.Path, Row]:
 
 def _of_stamps(current: Mapping[str, Stamped], before: int) -> list[Row]:
     """Returns the fields last set before a revision. Their authors and previous values are unknown."""
-    found = []
+    fields = []
     for name, (values, stamps) in current.items():
         for path, value in patches.fields(values).items():
             revision, time_ms = stamps[pointer := patches.pointer(path)]
             if revision < before:
-                found.append(_row(revision, time_ms, name, pointer, value))
-    return sorted(found, key=lambda row: -row["revision"])
+                fields.append(_row(revision, time_ms, name, pointer, value))
+    return sorted(fields, key=lambda row: -row["revision"])
 
 
 def _row(revision: int, time_ms: int | None, section: str, path: str, value: Any) -> Row:

@@ -54,10 +54,10 @@ async def _scan(
     if is_at_shard:
         tally.add(pb.DevicesCountResponse.FromString(page.device_tally))
         return items, page.next
-    found = search.run([(item.key, item.value) for item in items], store.now_ms, asked.limit)
-    tally.add(found.tally)
-    rest = items[found.examined :]
-    return [items[at] for at in found.matches], store.place_of(rest[0].key) if rest else page.next
+    result = search.run([(item.key, item.value) for item in items], store.now_ms, asked.limit)
+    tally.add(result.tally)
+    rest = items[result.examined :]
+    return [items[at] for at in result.matches], store.place_of(rest[0].key) if rest else page.next
 
 
 async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindResponse:
@@ -92,8 +92,8 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
         prefix=request.prefix, labels=request.labels, differs=request.differs, silent_ms=request.silent_ms
     )
     paging: Any = {"limit": request.limit, "page": request.page, "with_fields": request.with_fields}
-    found = await find(store, pb.DevicesFindRequest(selection=selection, **paging))
-    return pb.DevicesListResponse(documents=found.documents, next=found.next)
+    response = await find(store, pb.DevicesFindRequest(selection=selection, **paging))
+    return pb.DevicesListResponse(documents=response.documents, next=response.next)
 
 
 async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:

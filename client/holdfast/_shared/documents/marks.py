@@ -111,8 +111,10 @@ def restored_of(mark: Mark) -> list[Restored]:
 
 def has_fallback(document: Marked, path: Path, value: Any) -> bool:
     """Returns whether this desired value is only a fallback that an undo took from a report."""
-    found = (each for mark in document.record.marks[:] for each in restored_of(mark))
-    return any(it.is_fallback and it.path == path and patches.is_identical(it.value, value) for it in found)
+    restored = (each for mark in document.record.marks[:] for each in restored_of(mark))
+    return any(
+        it.is_fallback and it.path == path and patches.is_identical(it.value, value) for it in restored
+    )
 
 
 def paths_of(mark: Mark, holder: Holder = Holder.ROLLOUT) -> list[Path]:

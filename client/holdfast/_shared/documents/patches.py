@@ -83,12 +83,12 @@ class _Twice:
 
 
 def _object(pairs: list[tuple[str, Any]]) -> Json:
-    found = dict(pairs)
-    if len(found) < len(pairs):
-        found.clear()
+    members = dict(pairs)
+    if len(members) < len(pairs):
+        members.clear()
         for name, value in pairs:
-            found[name] = _Twice if name in found else value
-    return found
+            members[name] = _Twice if name in members else value
+    return members
 
 
 _decode: Final = json.JSONDecoder(object_pairs_hook=_object).decode
@@ -185,9 +185,9 @@ def patch_of(text: str, section: str) -> Json:
     may_be_long = 4 * len(text) > PATH_BYTES_MAX
     if not may_be_long and section != "labels":
         return patch  # such a short text cannot have too many fields either
-    found = fields(patch)
-    check_count(len(found), section)
-    for path, value in found.items():
+    leaves = fields(patch)
+    check_count(len(leaves), section)
+    for path, value in leaves.items():
         if 4 * len("/".join(path)) >= PATH_BYTES_MAX and len(pointer(path).encode()) > PATH_BYTES_MAX:
             raise invalid(where((section, *path)), f"its path has more than {PATH_BYTES_MAX} bytes")
         if section == "labels" and (len(path) > 1 or not isinstance(value, str | None)):
@@ -200,13 +200,13 @@ def patch_of(text: str, section: str) -> Json:
 
 def fields(document: Json, above: Path = ()) -> dict[Path, Any]:
     """Returns the leaves of a document by path, in order. An empty object is a leaf."""
-    found: dict[Path, Any] = {}
+    leaves: dict[Path, Any] = {}
     for name, value in document.items():
         if type(value) is dict and value:
-            found |= fields(value, (*above, name))
+            leaves |= fields(value, (*above, name))
         else:
-            found[(*above, name) if above else (name,)] = value
-    return found
+            leaves[(*above, name) if above else (name,)] = value
+    return leaves
 
 
 def merged(document: object, patch: Json) -> Json:
@@ -234,15 +234,15 @@ def is_identical(one: Any, other: Any) -> bool:
 
 def difference(before: Json, after: Json) -> Json:
     """Returns the patch that turns `before` into `after`."""
-    found: Json = {name: None for name in before if name not in after}
+    patch: Json = {name: None for name in before if name not in after}
     for name, new in after.items():
         old = before.get(name)
         if type(old) is type(new) is dict:
             if inner := difference(old, new):
-                found[name] = inner
+                patch[name] = inner
         elif old is not new and not is_identical(old, new):
-            found[name] = new
-    return found
+            patch[name] = new
+    return patch
 
 
 def at(document: Any, path: Path) -> Any:
@@ -285,7 +285,7 @@ def delta_text(desired: str, reported: str) -> str:
 
 def delta(desired: Json, reported: Json) -> Json:
     """Returns the desired fields that are not reported with the same value."""
-    found: Json = {}
+    differing: Json = {}
     for name, wanted in desired.items():
         actual = reported.get(name)
         if wanted == actual and type(wanted) is type(actual) and type(wanted) in _SCALARS:
@@ -294,10 +294,10 @@ def delta(desired: Json, reported: Json) -> Json:
             actual = reported.get(_composed(name), reported.get(unicodedata.normalize("NFD", name)))
         if wanted and type(wanted) is dict and (actual is None or type(actual) is dict):
             if inner := delta(wanted, actual or {}):
-                found[name] = inner
+                differing[name] = inner
         elif not agrees(wanted, actual):
-            found[name] = wanted
-    return found
+            differing[name] = wanted
+    return differing
 
 
 def agrees(wanted: Any, actual: Any) -> bool:

@@ -44,10 +44,10 @@ def _plain(value: Any) -> Any:
 
 def _group_text(value: Any) -> str:
     """Returns JSON that is identical for equal values, such as 1 and 1.0, or "" if it is too long."""
-    found = encode_basestring(value) if type(value) is str else patches.dumps(value)
-    if len(found) > VALUE_BYTES_MAX or (not found.isascii() and len(found.encode()) > VALUE_BYTES_MAX):
+    text = encode_basestring(value) if type(value) is str else patches.dumps(value)
+    if len(text) > VALUE_BYTES_MAX or (not text.isascii() and len(text.encode()) > VALUE_BYTES_MAX):
         return ""
-    return found if type(value) is str else patches.dumps(_plain(value))
+    return text if type(value) is str else patches.dumps(_plain(value))
 
 
 class Tally:
@@ -82,16 +82,16 @@ class Tally:
             self._doubted[each.about, each.kind] += each.count
 
     def message(self) -> pb.DevicesCountResponse:
-        found = pb.DevicesCountResponse(total=self.total)
+        response = pb.DevicesCountResponse(total=self.total)
         for values, count in sorted(self.groups.items(), key=lambda group: (-group[1], group[0])):
-            found.groups.add(values=values, count=count)
+            response.groups.add(values=values, count=count)
         for name in sorted(self._doubts):
-            found.doubts.append(self._doubts[name])
-            found.doubts[-1].count = self._doubted[name]
-        return found
+            response.doubts.append(self._doubts[name])
+            response.doubts[-1].count = self._doubted[name]
+        return response
 
 
-class Found(NamedTuple):
+class PageResult(NamedTuple):
     """The result of searching one page.
 
     Attributes:
@@ -130,7 +130,9 @@ class Search:
         deltas = message.selection.differs + sum(path[0] == "delta" for path in paths)
         self._weight = max(1, len(paths) // 2) + DELTA_WEIGHT * deltas
 
-    def run(self, items: Sequence[tuple[Any, ...]], now_ms: int, limit: int, key_offset: int = 0) -> Found:
+    def run(
+        self, items: Sequence[tuple[Any, ...]], now_ms: int, limit: int, key_offset: int = 0
+    ) -> PageResult:
         """Searches a page of items, skipping any that are not documents.
 
         Args:
@@ -165,7 +167,7 @@ class Search:
                 continue
             matches.append(examined - 1)
         tally.total, tally.groups = len(matches), Counter(groups)
-        return Found(matches if limit else [], tally.message(), examined, size * self._weight)
+        return PageResult(matches if limit else [], tally.message(), examined, size * self._weight)
 
     def _judge(self, record: DeviceRecord, now_ms: int, device: str, tally: Tally) -> bool:
         is_match, doubts = self.selection.judge(record, now_ms)

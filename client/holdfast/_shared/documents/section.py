@@ -49,25 +49,25 @@ def _tree(values: Json, indexes: Iterator[int]) -> Tree:
 
 
 def _indexes(tree: Tree) -> list[int]:
-    found = []
+    indexes = []
     for each in tree.values():
         if type(each) is dict:
-            found += _indexes(each)
+            indexes += _indexes(each)
         else:
-            found.append(each)
-    return found
+            indexes.append(each)
+    return indexes
 
 
 def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
     """Returns the fields whose stamp index is at least `first`."""
-    found: Json = {}
+    fields: Json = {}
     for name, each in tree.items():
         if type(each) is dict:
             if inner := _stamped_from(first, each, values[name]):
-                found[name] = inner
+                fields[name] = inner
         elif each >= first:
-            found[name] = {} if values[name] == {} else values[name]
-    return found
+            fields[name] = {} if values[name] == {} else values[name]
+    return fields
 
 
 def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, replace: bool) -> Tree:
@@ -91,15 +91,15 @@ def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, r
 
 def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
     """Returns the paths that are no longer fields, in order."""
-    found: list[Path] = []
+    paths: list[Path] = []
     for name, old in before.items():
         if (new := after.get(name)) is old:
             continue
         if type(old) is dict:
-            found += _lost(old, new if type(new) is dict else {}, (*above, name))
+            paths += _lost(old, new if type(new) is dict else {}, (*above, name))
         elif type(new) is not int:
-            found.append((*above, name))
-    return found
+            paths.append((*above, name))
+    return paths
 
 
 def store_stamps(

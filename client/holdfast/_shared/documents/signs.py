@@ -41,13 +41,13 @@ def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
     """Returns the fields after which the device crashed or restarted, unless it has stayed up since."""
-    found = []
+    paths = []
     age_ms = now_ms - record.created_ms
     for mark in record.marks[:]:
         trial = mark.trial
         if trial.grave and (trial.away or age_ms < soak_start(Confirmations(record), mark) + trial.soak_ms):
-            found += marks.sent_paths(mark)
-    return found
+            paths += marks.sent_paths(mark)
+    return paths
 
 
 def note_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> bool:

@@ -31,16 +31,16 @@ def copied(document: StoredDocument, view: int) -> pb.DevicesGetResponse | None:
 
     After None, call `response`. Raises WRONG_TYPE if the document is damaged.
     """
-    found = pb.DevicesGetResponse()
+    message = pb.DevicesGetResponse()
     if not document.key_revision:
-        return found
+        return message
     if document.is_sealed and view == DESIRED:
-        document.copy_desired(found.document)
+        document.copy_desired(message.document)
     elif document.is_sealed and view == VALUES and not document.record.marks:
-        document.copy_values(found.document)
+        document.copy_values(message.document)
     else:
         return None
-    return found
+    return message
 
 
 def response(document: Document, view: int, bridge_run: int | None = 0) -> pb.DevicesGetResponse:
@@ -48,15 +48,15 @@ def response(document: Document, view: int, bridge_run: int | None = 0) -> pb.De
 
     `bridge_run` is the result of `Store.bridge_run`, or None to leave out the connection.
     """
-    found = pb.DevicesGetResponse()
+    message = pb.DevicesGetResponse()
     if not document.key_revision:
-        return found
+        return message
     if view == DESIRED:
-        document.copy_desired(found.document)
-        return found
-    document.copy_all(found.document, with_fields=view == EVERYTHING)
+        document.copy_desired(message.document)
+        return message
+    document.copy_all(message.document, with_fields=view == EVERYTHING)
     if view == EVERYTHING and bridge_run is not None and document.record.HasField("connection"):
-        found.document.connection.CopyFrom(
+        message.document.connection.CopyFrom(
             pb.DeviceConnection(**connections.fields_of(document.record, bridge_run))
         )
-    return found
+    return message

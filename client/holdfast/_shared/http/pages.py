@@ -129,11 +129,11 @@ class PageServer:
 
         async def wait_for(read: Callable[[], _T | None]) -> _T:
             await asyncio.sleep(0)  # many requests or chunks in one packet must not hold up the loop
-            while (found := read()) is None:
+            while (parsed := read()) is None:
                 if not (data := await reader.read(INPUT_BYTES_MAX)):
                     raise EOFError
                 http1.unread += data
-            return found
+            return parsed
 
         async with asyncio.timeout(self._request_s):
             head = await wait_for(http1.read_head)

@@ -24,10 +24,10 @@ def check_deletion(namespace: str, entries: Sequence[Entry]) -> None:
     if namespace == JOBS_NAMESPACE:
         if entries:
             raise in_the_way(f"namespace {namespace} stores the job {entries[0].job.path}", entries)
-    elif found := [each for each in entries if not _has_ended(each)]:
-        job = found[0].job
+    elif unfinished := [each for each in entries if not _has_ended(each)]:
+        job = unfinished[0].job
         raise in_the_way(
-            f"namespace {namespace} has the {job.kind} job {job.name}, which has not ended", found
+            f"namespace {namespace} has the {job.kind} job {job.name}, which has not ended", unfinished
         )
 
 

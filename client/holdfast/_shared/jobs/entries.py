@@ -72,8 +72,8 @@ class Entry(NamedTuple):
     @property
     def risks(self) -> list[str]:
         """The risks that the job's worker has reported and that have not been accepted."""
-        found = self.latest.progress.details.get("unsafe") if self.latest else None
-        return list(map(str, found)) if isinstance(found, list) else []
+        unsafe = self.latest.progress.details.get("unsafe") if self.latest else None
+        return list(map(str, unsafe)) if isinstance(unsafe, list) else []
 
     def changed(self, **fields: Any) -> dict[str, Any]:
         """Returns the next definition with `fields` changed, as a dict that keeps newer releases' fields."""
@@ -87,13 +87,13 @@ def entries_in(items: Iterable[Any]) -> Iterator[Entry]:
     Each item needs a key, a value and a revision. Read the statuses after the leases, because a holder writes
     its last status before it releases the lease.
     """
-    found = {item.key.decode(errors="replace"): item for item in items}
-    for key, item in found.items():
+    by_key = {item.key.decode(errors="replace"): item for item in items}
+    for key, item in by_key.items():
         namespace, _, name = (path := key.removeprefix(DEFINITIONS)).partition("/")
         # A key with any other suffix is not a job, because no command could name it.
         if key.startswith(DEFINITIONS) and NAMESPACE.match(namespace) and NAMESPACE.match(name):
             status, lease, state = (
-                found[part + path].value if part + path in found else None
+                by_key[part + path].value if part + path in by_key else None
                 for part in (STATUSES, LEASES, STATES)
             )
             yield entry_of(path, item.revision, item.value or b"", status, lease)._replace(state=state or b"")

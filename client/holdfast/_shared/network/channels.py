@@ -88,8 +88,12 @@ class Channels(ChannelPool):
 
     def direct_tls(self, host: str) -> tuple[ssl.SSLContext | None, str | None]:
         """Returns the TLS context for a direct connection, and the name that the certificate must have."""
-        found = self._credentials() if self._credentials else None
-        return (found.client_context, found.server_name or host.rstrip(".")) if found else (None, None)
+        credentials = self._credentials() if self._credentials else None
+        return (
+            (credentials.client_context, credentials.server_name or host.rstrip("."))
+            if credentials
+            else (None, None)
+        )
 
     def open_watch(self, address: str) -> BytesStream:
         """Starts Watch.Watch on the node at `address`."""

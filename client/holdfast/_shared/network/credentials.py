@@ -156,8 +156,8 @@ class CredentialFiles:
                 f"every CA in {self.paths['ca']} has expired or is not valid yet: get the present one, or"
                 f" correct this machine's clock, which shows {clock}",
             )
-        found = Credentials(pem._replace(ca=ca), self.context(server=False), self._server_name)
-        found.client_context.set_alpn_protocols(["h2"])
+        credentials = Credentials(pem._replace(ca=ca), self.context(server=False), self._server_name)
+        credentials.client_context.set_alpn_protocols(["h2"])
         if pem.cert is not None:
             first = base64.b64decode(pem.cert.partition(_CERTIFICATE)[2].partition(b"-----")[0] + b"==")
             if not any(kind in first for kind in _KEY_KINDS):
@@ -169,9 +169,9 @@ class CredentialFiles:
         if self._read() != pem:  # `ssl` reads the files itself
             raise CredentialsError("cert", "the certificate files changed while they were read: try again")
         if self._check is not None:
-            self._check(self, found)
+            self._check(self, credentials)
         self._loaded, self._load_again_at = pem, load_again_at
-        return found
+        return credentials
 
 
 def _roots_of_grpc_variable() -> str | None:

@@ -80,8 +80,8 @@ def _ask(server: str, host: str) -> tuple[str, ...]:
 def _system_addresses(host: str) -> tuple[str, ...]:
     """Asks the system for the addresses of a host. Blocks. Raises OSError or UnicodeError."""
     with fork_locks.new_lock():
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    return tuple(dict.fromkeys(str(info[4][0]) for info in found))
+        results = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    return tuple(dict.fromkeys(str(info[4][0]) for info in results))
 
 
 class _Name:

@@ -58,8 +58,8 @@ class Revoked:
 
         `keys` is the certificate's result from `keys_of`.
         """
-        if found := self.keys.intersection(keys):
-            return min(found)
+        if matches := self.keys.intersection(keys):
+            return min(matches)
         for short_key, _, at_ms in (key.partition("/") for key in keys if "/" in key):
             if (earlier := self._by_short_key.get(short_key)) and earlier.revoked_ms < int(at_ms):
                 return earlier.key

@@ -40,8 +40,8 @@ class Tls(NamedTuple):
 
 def from_environment() -> Tls | None:
     """Returns the TLS settings from the environment variables, or None if none of them is set."""
-    found = Tls(*(os.environ.get(variable) or None for variable in VARIABLES.values()))
-    return found if any(found) else None
+    settings = Tls(*(os.environ.get(variable) or None for variable in VARIABLES.values()))
+    return settings if any(settings) else None
 
 
 def token_from_environment() -> str | Path:

@@ -92,11 +92,11 @@ def _time(value: _Value) -> float:
 
 
 def _inside(sequence: bytes) -> list[_Value]:
-    data, found = _first(sequence).content, []
+    data, values = _first(sequence).content, []
     while data:
-        found.append(_first(data))
-        data = data[len(found[-1].encoded) :]
-    return found
+        values.append(_first(data))
+        data = data[len(values[-1].encoded) :]
+    return values
 
 
 def _first(data: bytes) -> _Value:

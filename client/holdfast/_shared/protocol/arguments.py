@@ -72,10 +72,10 @@ def key_range(
         if start is not None or end is not None:
             raise invalid("range.prefix", "give a prefix, or start and end, not both")
         return KeyRange.of_prefix(_bound(prefix, "range.prefix"))
-    found = KeyRange(_bound(start, "range.start"), _bound(end, "range.end"))
-    if found.is_empty():
-        raise invalid("range.end", f"the end {found.end!r} must be after the start {found.start!r}")
-    return found
+    bounds = KeyRange(_bound(start, "range.start"), _bound(end, "range.end"))
+    if bounds.is_empty():
+        raise invalid("range.end", f"the end {bounds.end!r} must be after the start {bounds.start!r}")
+    return bounds
 
 
 def _bound(bound: str | bytes | None, field: str) -> bytes:
@@ -186,11 +186,11 @@ def watch_points(points: WatchPoint | Iterable[WatchPoint]) -> tuple[WatchPoint,
     """Validates one or several points from `Watch.points`, and returns them as a tuple."""
     if isinstance(points, WatchPoint):
         return (points,)
-    found = tuple(points) if isinstance(points, Iterable) else (points,)
-    for point in found:
+    given = tuple(points) if isinstance(points, Iterable) else (points,)
+    for point in given:
         if not isinstance(point, WatchPoint):
             raise wrong_type("watch.from_", "`points` of an earlier watch", point, "WatchPoint(...)")
-    return found
+    return given
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,10 +30,10 @@ def rpc_of(request: Message | type[Message]) -> Rpc:
 
 @cache
 def _rpc_of(request: Any) -> Rpc:
-    (found,) = (
+    (rpc,) = (
         Rpc(each.name, f"/{service.full_name}/{each.name}", message_factory.GetMessageClass(each.output_type))
         for service in request.file.services_by_name.values()
         for each in service.methods
         if each.input_type.full_name == request.full_name
     )
-    return found
+    return rpc

@@ -94,9 +94,9 @@ def trace_headers(parent: bytes) -> dict[str, bytes]:
     return dict(zip(("traceparent", "tracestate"), parent.split(maxsplit=1), strict=False))
 
 
-def traces(found: Iterable[tuple[int, bytes]]) -> bytes:
+def traces(parents: Iterable[tuple[int, bytes]]) -> bytes:
     """Encodes (sequence, traceparent) pairs as StreamRequest.traces, to be appended to a frame."""
-    listed = [pb.OperationTrace(sequence=sequence, **trace_headers(parent)) for sequence, parent in found]
+    listed = [pb.OperationTrace(sequence=sequence, **trace_headers(parent)) for sequence, parent in parents]
     return StreamRequest(traces=listed).SerializeToString()
 
 
@@ -404,8 +404,8 @@ def get_map_response(data: bytes) -> tuple[str, ShardMap]:
 
 def evictions(data: bytes) -> dict[str, bool]:
     """Decodes a ListNamespacesResponse, and returns whether each namespace evicts keys."""
-    found = placement_pb2.ListNamespacesResponse.FromString(data).namespaces
-    return {each.name: each.eviction != each.EVICTION_NOEVICT for each in found}
+    namespaces = placement_pb2.ListNamespacesResponse.FromString(data).namespaces
+    return {each.name: each.eviction != each.EVICTION_NOEVICT for each in namespaces}
 
 
 def failure(message: types_pb2.Error, revision: int = 0) -> HoldfastError:

@@ -128,10 +128,10 @@ def _rank(entry: NodeReplica) -> tuple[bool, int, int]:
 
 def by_group(replicas: Iterable[NodeReplica]) -> dict[int, list[NodeReplica]]:
     """Groups replicas by the id of their Raft group."""
-    found: dict[int, list[NodeReplica]] = {}
+    groups: dict[int, list[NodeReplica]] = {}
     for entry in replicas:
-        found.setdefault(entry.group, []).append(entry)
-    return found
+        groups.setdefault(entry.group, []).append(entry)
+    return groups
 
 
 def enum_word(field: Any, value: int) -> str:

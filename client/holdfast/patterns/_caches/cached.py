@@ -191,10 +191,10 @@ class Cached(Generic[K, V]):
         With `load_many`, missing keys are loaded in batches of up to 1000.
         """
         wanted, loader = [self._wanted(key) for key in listed(keys)], self._loader_of_many
-        unique, found = list({each.key: each for each in wanted}.values()), {}
+        unique, fetched = list({each.key: each for each in wanted}.values()), {}
         for first in range(0, len(unique), KEYS_AT_ONCE):
-            found.update(await self._fetch_many(unique[first : first + KEYS_AT_ONCE], loader))
-        return [found[each.key].value for each in wanted]
+            fetched.update(await self._fetch_many(unique[first : first + KEYS_AT_ONCE], loader))
+        return [fetched[each.key].value for each in wanted]
 
     async def warm(self, keys: Iterable[K], *, rate: float = 100) -> None:
         """Loads the keys that are not cached yet, at up to `rate` keys per second.
@@ -287,20 +287,20 @@ class Cached(Generic[K, V]):
         readings = await reader.read(caller, wanted, loader, is_first=True)
         if loader.kind != "key":
             return await reader.resolve(caller, readings, loader, began_ms)
-        found = await reader.hits(caller, readings, loader, began_ms)
-        missing = (each for each in wanted if each.key not in found)
+        fetched = await reader.hits(caller, readings, loader, began_ms)
+        missing = (each for each in wanted if each.key not in fetched)
 
         async def load_in_turn() -> None:
             for each in missing:
-                found[each.key] = await reader.fetch(caller, each, loader)
+                fetched[each.key] = await reader.fetch(caller, each, loader)
 
-        if self._blocks or len(found) == len(wanted) or transactions.shares_connection(loader.arguments):
+        if self._blocks or len(fetched) == len(wanted) or transactions.shares_connection(loader.arguments):
             await load_in_turn()
         else:  # use no more tasks than slots, or they would make each other time out
             await _all_or_none(
-                load_in_turn, min(len(wanted) - len(found), self._settings.concurrency or math.inf)
+                load_in_turn, min(len(wanted) - len(fetched), self._settings.concurrency or math.inf)
             )
-        return found
+        return fetched
 
     async def _uncached(self, wanted: list[Wanted], loader: Loader) -> dict[bytes, Fetched[V]]:
         batches = [wanted] if loader.kind == "keys" else [[each] for each in wanted]

@@ -39,7 +39,7 @@ CLIENTS_MAX: Final = 8  # how many different clients a client function may alter
 
 _NOTHING: Final[Fetched[Any]] = Fetched(None, "loader", 0.0, False)
 
-Found = dict[bytes, Fetched[Any]]
+FetchedByKey = dict[bytes, Fetched[Any]]
 Readings = dict[Wanted, Reading | None]
 
 
@@ -76,8 +76,8 @@ class Reader:
         Every read after the first of a call is linearizable, because it decides who loads.
         """
         asked = [each for each in wanted if not transactions.invalidated(each.key, loader.arguments)]
-        found = await self._read_keys(caller, [each.key for each in asked], is_first)
-        return dict.fromkeys(wanted) | dict(zip(asked, found, strict=True))
+        readings = await self._read_keys(caller, [each.key for each in asked], is_first)
+        return dict.fromkeys(wanted) | dict(zip(asked, readings, strict=True))
 
     async def _read_keys(self, caller: Caller, keys: list[bytes], is_first: bool) -> list[Reading | None]:
         bound_ms, limit_s = bound_here(self._settings.bound_ms) if is_first else None, self._settings.limit_s
@@ -85,15 +85,17 @@ class Reader:
             return [await caller.read(key, bound_ms, limit_s) for key in keys]
         return await caller.run(caller.cluster.read_many(keys, bound_ms, limit_s))
 
-    async def resolve(self, caller: Caller, readings: Readings, loader: Loader, began_ms: float) -> Found:
+    async def resolve(
+        self, caller: Caller, readings: Readings, loader: Loader, began_ms: float
+    ) -> FetchedByKey:
         """Returns the values for these readings, loading the missing ones or waiting for other loaders."""
-        found: Found = {}
+        fetched: FetchedByKey = {}
         limit_s, wait_s = self._settings.timeout_s, self._settings.wait_s
         for attempt in itertools.count():
-            found |= await self.hits(caller, readings, loader, began_ms, is_first=not attempt)
-            tickets = [Ticket(each, reading) for each, reading in readings.items() if each.key not in found]
+            fetched |= await self.hits(caller, readings, loader, began_ms, is_first=not attempt)
+            tickets = [Ticket(each, reading) for each, reading in readings.items() if each.key not in fetched]
             if loader.kind == "none":
-                found |= {each.wanted.key: self._counted(_NOTHING, began_ms) for each in tickets}
+                fetched |= {each.wanted.key: self._counted(_NOTHING, began_ms) for each in tickets}
             if not tickets or loader.kind == "none":
                 break
             left_s = wait_s - (elapsed_ms() - began_ms) / 1000
@@ -101,24 +103,24 @@ class Reader:
                 raise LoadTimeoutError(f"others have been loading {tickets[0].wanted.key!r} for too long")
             turn = self._turn(tickets, loader)
             turn.attempt, turn.is_overdue = attempt, left_s <= 0
-            found |= await self._take(caller, turn, loader, began_ms, left_s if left_s > 0 else wait_s)
-            if not (missing := [each for each in readings if each.key not in found]):
+            fetched |= await self._take(caller, turn, loader, began_ms, left_s if left_s > 0 else wait_s)
+            if not (missing := [each for each in readings if each.key not in fetched]):
                 break
             readings = await self.read(caller, missing, loader, is_first=False)
-        return found
+        return fetched
 
     # ---- hits ----
 
     async def hits(
         self, caller: Caller, readings: Readings, loader: Loader, began_ms: float, *, is_first: bool = True
-    ) -> Found:
+    ) -> FetchedByKey:
         """Returns the values that these readings can serve, and starts any refreshes that are due."""
         entries = {each: entry for each, reading in readings.items() if (entry := entry_of(reading))}
         names = list({tag for entry in entries.values() for tag in entry.tags})
         asked = [tag for tag in names if not transactions.invalidated(tags.key_of(tag), loader.arguments)]
         current = await self._read_keys(caller, [*map(tags.key_of, asked)], is_first)
         versions = dict(zip(asked, map(tags.version_of, current), strict=True))
-        found, due = {}, []
+        fetched, due = {}, []
         for wanted, entry in entries.items():
             reading = readings[wanted]
             if reading is None or any(versions.get(tag) != known for tag, known in entry.tags.items()):
@@ -132,11 +134,11 @@ class Reader:
                     self._limit_life(caller, wanted.key, reading, entry)
                 elif hit.stale:
                     continue
-            found[wanted.key] = self._counted(hit, began_ms)
+            fetched[wanted.key] = self._counted(hit, began_ms)
         if due := [ticket for ticket in due if self._may_refresh(caller, ticket)]:
             copied = loader.copied() if loader.copied else loader
             await caller.in_background(self._start_refresh(caller.background, due, copied))
-        return found
+        return fetched
 
     def _limit_life(self, caller: Caller, key: bytes, reading: Reading, entry: Entry) -> None:
         """Gives a time to live to a value that another program stored without one."""
@@ -181,7 +183,7 @@ class Reader:
 
     async def _take(
         self, caller: Caller, turn: Turn, loader: Loader, began_ms: float, wait_s: float
-    ) -> Found:
+    ) -> FetchedByKey:
         """Loads its own tickets before it waits for the others, so two batches never wait for each other."""
         loads = self.loads_of(caller.cluster)
         try:
@@ -278,11 +280,11 @@ def _shared_value(ticket: Ticket, loader: Loader, began_ms: float, settings: Set
         return {}
     if ticket.wanted.tags and shared.mark >= 0:  # its loader has not watched these tags
         return {}
-    if isinstance(shared.found, Exception):
-        is_for_all = isinstance(shared.found, (LoadTimeoutError, NotStoredError, *settings.passes))
+    if isinstance(shared.result, Exception):
+        is_for_all = isinstance(shared.result, (LoadTimeoutError, NotStoredError, *settings.passes))
         if loader.kind != "call" or is_for_all:
-            raise shared.found
-    elif shared.found.shape == ticket.wanted.shape:
+            raise shared.result
+    elif shared.result.shape == ticket.wanted.shape:
         with contextlib.suppress(Exception):  # as for a hit: this caller may expect another type
-            return {ticket.wanted.key: loader.codec.decode(shared.found.data)}
+            return {ticket.wanted.key: loader.codec.decode(shared.result.data)}
     return {}

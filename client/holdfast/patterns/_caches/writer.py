@@ -86,10 +86,10 @@ class Writer:
         with transactions.view() as view:
             may_store = not (view.has_written or switch.is_off())
         try:
-            found = (
+            tag_readings = (
                 await caller.run(tags.prepare(cluster, wanted.tags, settings.limit_s)) if wanted.tags else {}
             )
-            versions = {tag: tags.version_of(reading) or "" for tag, reading in found.items()}
+            versions = {tag: tags.version_of(reading) or "" for tag, reading in tag_readings.items()}
             _, entry, ttl_ms = self._filler.packer.prepare(wanted, value, codec, ttl, versions)
             if may_store and entry is not None and ttl_ms and len(versions) == len(wanted.tags):
                 put = partial(caching(cluster.client).put, wanted.key, entry.packed(), ttl_ms=ttl_ms)

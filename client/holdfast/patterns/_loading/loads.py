@@ -112,11 +112,11 @@ class Loads:
         if not tagged:
             return
         names = (tag for ticket in tagged for tag in ticket.wanted.tags)
-        found = await tags.prepare(self._cluster, names, self._settings.limit_s)
-        ages = {tag: self._ages.read(tags.key_of(tag), each, tags.TTL_MS) for tag, each in found.items()}
+        readings = await tags.prepare(self._cluster, names, self._settings.limit_s)
+        ages = {tag: self._ages.read(tags.key_of(tag), each, tags.TTL_MS) for tag, each in readings.items()}
         for ticket in tagged:
-            if all(tag in found for tag in ticket.wanted.tags):
-                ticket.tags = {tag: tags.version_of(found[tag]) or "" for tag in ticket.wanted.tags}
+            if all(tag in readings for tag in ticket.wanted.tags):
+                ticket.tags = {tag: tags.version_of(readings[tag]) or "" for tag in ticket.wanted.tags}
                 ticket.tags_ms = max(ages[tag] for tag in ticket.wanted.tags)
             else:
                 ticket.seen = None
@@ -315,16 +315,16 @@ class Loads:
             self.obstacle = f"the shard of {ticket.wanted.key!r} does not answer"
 
     def _share_result(self, turn: Turn, ticket: Ticket, _: object = None) -> None:
-        found = ticket.entry if turn.is_loaded else turn.answer
+        result = ticket.entry if turn.is_loaded else turn.answer
         may_concern_another_key = not turn.is_loaded and len(turn.tickets) > 1
-        if found is None or turn.is_private or may_concern_another_key:
+        if result is None or turn.is_private or may_concern_another_key:
             self._share(ticket, None)
             return
         read_ms = min(turn.began_ms, turn.since_ms)
         if ticket.mark and not ticket.tags and turn.since_ms >= ticket.unchanged_ms:
-            self._share(ticket, Shared(found, ticket.stored_ms or read_ms, ticket.mark))
+            self._share(ticket, Shared(result, ticket.stored_ms or read_ms, ticket.mark))
         else:
-            self._share(ticket, Shared(found, read_ms))
+            self._share(ticket, Shared(result, read_ms))
 
     async def _store(self, turn: Turn, ticket: Ticket) -> None:
         """Stores the value if it may. Otherwise it leaves neither a claim nor a value known to be old."""

@@ -55,8 +55,8 @@ async def prepare(cluster: Cluster, tags: Iterable[str], limit_s: float) -> dict
         task = cluster.shards.start(_renew(cluster, key_of(tag)))
         return task.result() if await cluster.shards.wait(key_of(tag), task, limit_s, is_write=True) else None
 
-    found = await asyncio.gather(*map(alive, names, readings))
-    return {tag: reading for tag, reading in zip(names, found, strict=True) if reading}
+    current = await asyncio.gather(*map(alive, names, readings))
+    return {tag: reading for tag, reading in zip(names, current, strict=True) if reading}
 
 
 async def _renew(cluster: Cluster, key: bytes) -> Reading | None:

@@ -21,7 +21,7 @@ class Shared(NamedTuple):
             both guarantees cover only the key, not its tags.
     """
 
-    found: Entry | Exception
+    result: Entry | Exception
     current_ms: float
     mark: int = -1
 

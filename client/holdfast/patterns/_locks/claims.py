@@ -84,21 +84,21 @@ class Claim:
             binding = Binding()
             try:
                 with binding.applied():
-                    found = await self._permits.read(client)
-                    if lease := await self._take_one(found, binding):
+                    readings = await self._permits.read(client)
+                    if lease := await self._take_one(readings, binding):
                         return lease
             except RefusedError:
                 if not (binding.is_broken and pause):  # otherwise the next attempt is in the new cluster
                     raise
             await asyncio.sleep(pause)
-        holder = (found[0].value or b"others").decode(errors="replace")[:100]
+        holder = (readings[0].value or b"others").decode(errors="replace")[:100]
         raise LockTimeoutError(
             f"{name!r} was not free within {seconds_text(wait_s)}; it is held by {holder!r}"
         )
 
-    async def _take_one(self, found: list[Reading], binding: Binding) -> Lease | None:
+    async def _take_one(self, readings: list[Reading], binding: Binding) -> Lease | None:
         client, (_, keys, ttl_ms, is_renewed) = self._client, self._permits
-        free = [pair for pair in zip(keys, found, strict=True) if pair[1].value in (None, self._owner)]
+        free = [pair for pair in zip(keys, readings, strict=True) if pair[1].value in (None, self._owner)]
         # An earlier attempt may have taken a permit and lost the answer. Try that permit first.
         for key, reading in sorted(free, key=lambda pair: (not pair[1], random.random())):
             sent_ms, was_in_doubt = client._backend.clock_ms(), key in self._in_doubt
@@ -154,6 +154,6 @@ class Claim:
         await asyncio.gather(*self._in_doubt.values(), return_exceptions=True)
         for key in self._in_doubt:
             with contextlib.suppress(HoldfastError), Binding().applied():
-                found = await client.get(key, level=Level.LINEARIZABLE)
-                if found.value == self._owner:
-                    await client.delete(key, if_revision=found.revision)
+                reading = await client.get(key, level=Level.LINEARIZABLE)
+                if reading.value == self._owner:
+                    await client.delete(key, if_revision=reading.revision)

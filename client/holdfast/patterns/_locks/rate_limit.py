@@ -124,9 +124,9 @@ class _RateLimit:
         """Returns a counter's initial window, which is either inherited from an earlier release or new."""
         if elapsed_ms() < self._inherits_until_ms:
             with contextlib.suppress(HoldfastError):  # the write that follows reports what matters
-                found = await client.get(name.removesuffix(self._suffix), level=Level.LINEARIZABLE)
-                if found.value and found.value.isdigit() and 0 < found.ttl_ms <= self._per_ms:
-                    return _Window(min(int(found.value), self._limit), max(found.ttl_ms, TTL_MS_MIN))
+                reading = await client.get(name.removesuffix(self._suffix), level=Level.LINEARIZABLE)
+                if reading.value and reading.value.isdigit() and 0 < reading.ttl_ms <= self._per_ms:
+                    return _Window(min(int(reading.value), self._limit), max(reading.ttl_ms, TTL_MS_MIN))
         return _Window(0, self._per_ms)
 
     async def _end(self, client: Client, name: bytes) -> None:
@@ -159,12 +159,12 @@ class _RateLimit:
         """Builds the decision for a refused request, assuming a full window if the counter is unreadable."""
         reading = cluster.client.get(name, level=Level.LINEARIZABLE)
         try:
-            found = await self._answer(cluster, name, reading, insists=not self._fails_open)
+            counter = await self._answer(cluster, name, reading, insists=not self._fails_open)
         except HoldfastError as exc:
             if not is_outage(exc):
                 raise
             return Decision(False, 0, self._per_ms / 1000)
-        window = first if first.used and not found else _Window(int(found.value or 0), found.ttl_ms)
+        window = first if first.used and not counter else _Window(int(counter.value or 0), counter.ttl_ms)
         return Decision(False, max(0, self._limit - window.used), max(1, window.left_ms) / 1000)
 
     async def _answer(

@@ -68,8 +68,8 @@ class Caller:
     async def read(self, key: bytes, bound_ms: int | None, limit_s: float) -> Reading | None:
         """Reads a key, or returns None if it is unavailable. `Cluster` explains `limit_s`."""
         cluster = self.cluster
-        if bound_ms and (found := cluster.from_memory(key, bound_ms)) is not None:
-            return found
+        if bound_ms and (cached := cluster.from_memory(key, bound_ms)) is not None:
+            return cached
         if (how := cluster.read_options(key, bound_ms)) is None:
             return None
         began_ms = elapsed_ms()

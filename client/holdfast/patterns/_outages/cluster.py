@@ -48,8 +48,8 @@ class Cluster:
     def of(client: Client) -> Cluster:
         """Returns the client's `Cluster`, creating it on first use. Any thread may call this."""
         known = vars(client)
-        found: Cluster = known.get("_cluster") or known.setdefault("_cluster", Cluster(client))
-        return found
+        cluster: Cluster = known.get("_cluster") or known.setdefault("_cluster", Cluster(client))
+        return cluster
 
     async def settled(self) -> None:
         """Waits for writes in the background and for the end of outages, each for the client's timeout."""
@@ -81,8 +81,10 @@ class Cluster:
     async def read_many(
         self, keys: Sequence[bytes], bound_ms: int | None, limit_s: float
     ) -> list[Reading | None]:
-        found: dict[bytes, Any] = {key: self.from_memory(key, bound_ms) for key in keys}
-        asked = {key: how for key in keys if found[key] is None and (how := self.read_options(key, bound_ms))}
+        readings: dict[bytes, Any] = {key: self.from_memory(key, bound_ms) for key in keys}
+        asked = {
+            key: how for key in keys if readings[key] is None and (how := self.read_options(key, bound_ms))
+        }
         if asked:
             how = min(asked.values(), key=len)  # linearizable, if one of them must be
             began_ms = elapsed_ms()
@@ -91,11 +93,11 @@ class Cluster:
                 outcomes = await self.client.get_many(asked, timeout_s=self.first_try_s(limit_s), **how)
             except SomeFailedError as some:
                 outcomes = some.outcomes
-            found.update(zip(asked, outcomes, strict=True))
-            failed = {key: each for key, each in found.items() if isinstance(each, HoldfastError)}
+            readings.update(zip(asked, outcomes, strict=True))
+            failed = {key: each for key, each in readings.items() if isinstance(each, HoldfastError)}
             again = [self.read_again(key, how, began_ms, limit_s, each) for key, each in failed.items()]
-            found.update(zip(failed, await asyncio.gather(*again), strict=True))
-        return [if_current(found[key]) for key in keys]
+            readings.update(zip(failed, await asyncio.gather(*again), strict=True))
+        return [if_current(readings[key]) for key in keys]
 
     async def read_again(
         self, key: bytes, how: dict[str, Any], began_ms: float, limit_s: float, error: HoldfastError

@@ -126,8 +126,8 @@ def repeat_at_commit(
     `covers` tells `invalidated` which keys are affected.
     """
     if _installed:
-        found = [each for each in _search(arguments)[0] if isinstance(each, Record)]
-        records.remember(Invalidation(covers, invalidate, elapsed_ms()), found)
+        reachable = [each for each in _search(arguments)[0] if isinstance(each, Record)]
+        records.remember(Invalidation(covers, invalidate, elapsed_ms()), reachable)
 
 
 def invalidated(key: bytes, arguments: Iterable[object] = ()) -> bool:

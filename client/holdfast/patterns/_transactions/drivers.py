@@ -58,7 +58,7 @@ class DriverConnection:
 
 
 def _of(is_open: Callable[[Any], object], attribute: str = "") -> Callable[[Any], tuple[Reader, ...]]:
-    return lambda found: (DriverConnection(getattr(found, attribute) if attribute else found, is_open),)
+    return lambda owner: (DriverConnection(getattr(owner, attribute) if attribute else owner, is_open),)
 
 
 def _sqlite(connection: Any) -> object:

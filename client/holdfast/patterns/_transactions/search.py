@@ -39,8 +39,8 @@ def recognize(name: str, finder: Finder) -> None:
     _finder_by_class.cache_clear()
 
 
-def _finder_of(found: object) -> Finder | None:
-    kind: type = type(found)
+def _finder_of(candidate: object) -> Finder | None:
+    kind: type = type(candidate)
     return _finder_by_class(kind)
 
 
@@ -52,15 +52,15 @@ def _finder_by_class(kind: type) -> Finder | None:
 
 def in_arguments(arguments: Sequence[object]) -> list[Reader] | None:
     """Returns the readers in the arguments and their attributes, or None without a session or connection."""
-    found: list[Reader] | None = None
+    readers: list[Reader] | None = None
     for argument in arguments:
         if type(argument) in _PLAIN:
             continue
         attributes = () if _finder_of(argument) else _attributes(argument).values()
         for each in (argument, *itertools.islice(attributes, ATTRIBUTES_MAX)):
             if finder := _finder_of(each):
-                found = [*(found or ()), *finder(each)]
-    return found
+                readers = [*(readers or ()), *finder(each)]
+    return readers
 
 
 def in_reach(arguments: Sequence[object]) -> Iterator[Reader]:
@@ -69,16 +69,16 @@ def in_reach(arguments: Sequence[object]) -> Iterator[Reader]:
     queue = deque((each, names) for each in (*arguments, *_flask_globals()) if type(each) not in _PLAIN)
     seen: dict[tuple[int, Names], object] = {}  # holds the objects, so that their ids stay theirs
     while queue and len(seen) < OBJECTS_MAX:
-        found, names = queue.popleft()
-        if type(found) is FunctionType:
-            names = _WRAPPERS | _names_of(found)
-        if type(found) in _PLAIN or (id(found), names) in seen:
+        candidate, names = queue.popleft()
+        if type(candidate) is FunctionType:
+            names = _WRAPPERS | _names_of(candidate)
+        if type(candidate) in _PLAIN or (id(candidate), names) in seen:
             continue
-        seen[id(found), names] = found
-        if finder := _finder_of(found):
-            yield from finder(found)
+        seen[id(candidate), names] = candidate
+        if finder := _finder_of(candidate):
+            yield from finder(candidate)
         else:
-            queue.extend(_next_to(found, names))
+            queue.extend(_next_to(candidate, names))
 
 
 def is_in_context(readers: Sequence[Reader]) -> bool:
@@ -100,23 +100,23 @@ def _flask_globals() -> list[object]:
     return list(vars(flask.g).values()) if flask and has_context and has_context() else []
 
 
-def _next_to(found: Any, names: Names) -> Iterator[tuple[object, Names]]:
-    kind = type(found)
+def _next_to(candidate: Any, names: Names) -> Iterator[tuple[object, Names]]:
+    kind = type(candidate)
     if kind is FunctionType:
-        yield from ((each, names) for each in _variables(found, names))
+        yield from ((each, names) for each in _variables(candidate, names))
     elif kind is MethodType:
-        yield from ((found.__func__, names), (found.__self__, names | _names_of(found)))
+        yield from ((candidate.__func__, names), (candidate.__self__, names | _names_of(candidate)))
     elif kind is functools.partial:
-        names |= _names_of(found)
-        yield from ((each, names) for each in (found.func, *found.args, *found.keywords.values()))
+        names |= _names_of(candidate)
+        yield from ((each, names) for each in (candidate.func, *candidate.args, *candidate.keywords.values()))
     elif kind is ContextVar:
-        yield found.get(None), names
+        yield candidate.get(None), names
     else:
-        attributes = _attributes(found)
+        attributes = _attributes(candidate)
         yield from ((attributes[name], names) for name in names & attributes.keys())
-        for base in (found if issubclass(kind, type) else kind).__mro__[:-1]:
+        for base in (candidate if issubclass(kind, type) else kind).__mro__[:-1]:
             for name in names & vars(base).keys():
-                yield from _through_member(found, vars(base)[name], names)
+                yield from _through_member(candidate, vars(base)[name], names)
 
 
 def _through_member(owner: object, member: Any, names: Names) -> Iterator[tuple[object, Names]]:
@@ -142,13 +142,13 @@ def _variables(function: FunctionType, names: Names) -> Iterator[object]:
     yield from (function.__globals__[name] for name in names & function.__globals__.keys())
 
 
-def _attributes(found: Any) -> Mapping[Any, object]:
-    kind: Any = type(found)
+def _attributes(candidate: Any) -> Mapping[Any, object]:
+    kind: Any = type(candidate)
     if kind is dict:
-        return found  # type: ignore[no-any-return]
+        return candidate  # type: ignore[no-any-return]
     if issubclass(kind, threading.local):
-        return threading.local.__getattribute__(found, "__dict__")  # type: ignore[no-any-return]
-    return object.__getattribute__(found, "__dict__") if _has_plain_dict(kind) else {}
+        return threading.local.__getattribute__(candidate, "__dict__")  # type: ignore[no-any-return]
+    return object.__getattribute__(candidate, "__dict__") if _has_plain_dict(kind) else {}
 
 
 @functools.lru_cache(maxsize=1024)

@@ -39,14 +39,14 @@ def has_equality(kind: Any) -> bool:
 
 def attributes(value: Any) -> dict[str, Any]:
     """Returns the contents of an object's `__dict__` and slots, by name."""
-    found = dict(getattr(value, "__dict__", {}))
+    fields = dict(getattr(value, "__dict__", {}))
     for name in slots_of(value.__class__):
         with contextlib.suppress(AttributeError):
-            found[name] = object.__getattribute__(value, name)
-    found.pop("__orig_class__", None)  # `Page[int](...)` leaves it, for type checkers
-    if "_attrs_cached_hash" in found:  # it holds only in this process
-        found["_attrs_cached_hash"] = None
-    return found
+            fields[name] = object.__getattribute__(value, name)
+    fields.pop("__orig_class__", None)  # `Page[int](...)` leaves it, for type checkers
+    if "_attrs_cached_hash" in fields:  # it holds only in this process
+        fields["_attrs_cached_hash"] = None
+    return fields
 
 
 def declared_fields(kind: type) -> list[tuple[type, str, Any]]:

@@ -160,13 +160,13 @@ class Codec:
         except Exception as error:
             message = f"{_named(value, key)} cannot be serialized ({error}): convert it"
             raise BadValueError(f"{message}, or pass another `serializer`") from error
-        found = None if serializer.loads in NOT_COMPARED else difference(value, copy)
-        if found and found.is_loss:
-            self._warn_once(f"{_named(value, key)} is not cached ({found.text})", "leave out `serializer`")
+        change = None if serializer.loads in NOT_COMPARED else difference(value, copy)
+        if change and change.is_loss:
+            self._warn_once(f"{_named(value, key)} is not cached ({change.text})", "leave out `serializer`")
             return Encoded(None, value)
-        if found:
+        if change:
             cure = "leave out `serializer`, or convert the value before you return it"
-            self._warn_once(f"its serializer changes {_named(value, key)} ({found.text})", cure)
+            self._warn_once(f"its serializer changes {_named(value, key)} ({change.text})", cure)
         return Encoded(ESCAPED + data if data.startswith(RESERVED) else data, copy)
 
     def _warn_once(self, what: str, cure: str) -> None:
@@ -257,5 +257,5 @@ def _of_objects(value: Any, copy: Any, path: str) -> Iterator[Difference]:
     if value is not copy and value != copy:
         fields = {name: field for name, field in attributes(value).items() if name not in GIVEN_FIELDS}
         others = {name: field for name, field in attributes(copy).items() if name in fields}
-        for found in _of_items(fields, others, path, ".{}"):
-            yield found._replace(is_loss=has_equality(type(value)))
+        for change in _of_items(fields, others, path, ".{}"):
+            yield change._replace(is_loss=has_equality(type(value)))

@@ -95,16 +95,16 @@ class ReturnType:
 
 def annotation_of(function: Callable[..., Any] | None) -> tuple[Any, dict[str, Any]]:
     """Returns the return annotation of any callable, and the namespace in which to resolve it."""
-    found: Any = function
-    while isinstance(found := inspect.unwrap(found), functools.partial):
-        found = found.func
-    if isinstance(found, type):
-        return found, _NO_NAMES
-    if callable(found) and not inspect.isroutine(found):
-        found = inspect.unwrap(type(found).__call__)
-    found = getattr(found, "__func__", found)
-    if inspect.isfunction(found) and "return" in (annotations := annotations_of(found)):
-        return annotations["return"], found.__globals__
+    target: Any = function
+    while isinstance(target := inspect.unwrap(target), functools.partial):
+        target = target.func
+    if isinstance(target, type):
+        return target, _NO_NAMES
+    if callable(target) and not inspect.isroutine(target):
+        target = inspect.unwrap(type(target).__call__)
+    target = getattr(target, "__func__", target)
+    if inspect.isfunction(target) and "return" in (annotations := annotations_of(target)):
+        return annotations["return"], target.__globals__
     return Any, _NO_NAMES
 
 

@@ -45,10 +45,10 @@ class _Unpickler(pickle.Unpickler):
         self.labels: set[str] = set()
 
     def find_class(self, module: str, name: str) -> Any:
-        found = super().find_class(module, name)
-        if isinstance(found, type):
-            self.labels.add(label_of(found))
-        return found
+        resolved = super().find_class(module, name)
+        if isinstance(resolved, type):
+            self.labels.add(label_of(resolved))
+        return resolved
 
 
 def _pickled(value: Any) -> bytes:

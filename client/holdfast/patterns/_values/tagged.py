@@ -170,8 +170,8 @@ class Tagged:
             self._builders = dict(BUILDERS)
         self._builders |= {_tag_of(*layout): _builder(*layout) for layout in layouts}
 
-    def _built(self, found: dict[str, Any]) -> Any:
-        return self._builders[found["$"]](found["v"]) if "$" in found else found
+    def _built(self, node: dict[str, Any]) -> Any:
+        return self._builders[node["$"]](node["v"]) if "$" in node else node
 
 
 @functools.lru_cache(maxsize=_LAYOUTS_MAX)

@@ -97,10 +97,10 @@ def _optional(value: Any, path: FieldPath = ()) -> Iterator[tuple[FieldPath, Any
 @functools.lru_cache(maxsize=1024)
 def _fields(kind: Any) -> list[tuple[str, str, Any]]:
     """Returns the name, JSON name and default of each field of a class."""
-    found: list[tuple[str, str, Any, Any]]  # the last is a factory
+    specs: list[tuple[str, str, Any, Any]]  # the last is a factory
     if declared := getattr(kind, "__pydantic_fields__", None) or _model_fields(kind):
         absent: Any = _REQUIRED
-        found = [
+        specs = [
             (
                 name,
                 it.serialization_alias or name,
@@ -113,7 +113,7 @@ def _fields(kind: Any) -> list[tuple[str, str, Any]]:
         absent = msgspec.NODEFAULT
         padded = (*[absent] * len(kind.__struct_fields__), *kind.__struct_defaults__)
         last = padded[len(kind.__struct_defaults__) :]
-        found = [
+        specs = [
             (name, written, it, getattr(it, "factory", None))
             for name, written, it in zip(
                 kind.__struct_fields__, kind.__struct_encode_fields__, last, strict=True
@@ -121,13 +121,13 @@ def _fields(kind: Any) -> list[tuple[str, str, Any]]:
         ]
     elif dataclasses.is_dataclass(kind):
         absent = dataclasses.MISSING
-        found = [
+        specs = [
             (it.name, it.name, it.default, None if it.default_factory is absent else it.default_factory)
             for it in dataclasses.fields(kind)
         ]
     elif hasattr(kind, "__attrs_attrs__"):
         absent = sys.modules["attr"].NOTHING
-        found = [
+        specs = [
             (
                 it.name,
                 it.name,
@@ -145,7 +145,7 @@ def _fields(kind: Any) -> list[tuple[str, str, Any]]:
             written,
             _REQUIRED if default is absent and not factory else _default(default, factory, has_hook),
         )
-        for name, written, default, factory in found
+        for name, written, default, factory in specs
     ]
 
 

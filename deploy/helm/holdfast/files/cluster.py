@@ -93,10 +93,10 @@ def find(kind: str, name: str) -> dict:
 
 def get(kind: str, name: str) -> dict:
     """Returns a Kubernetes object, or raises NotYetError if it does not exist."""
-    found = find(kind, name)
-    if not found:
+    resource = find(kind, name)
+    if not resource:
         raise NotYetError(f"{kind}/{name} does not exist")
-    return found
+    return resource
 
 
 def recorded(key: str) -> str:

@@ -221,10 +221,10 @@ class ReadRounds:
         return rounds
 
     def _round_for(self, number: int) -> ReadRound:
-        found = self._rounds.get(number)
-        if found is None:
-            found = self._rounds[number] = ReadRound(self._nonce, [], [])
-        return found
+        read_round = self._rounds.get(number)
+        if read_round is None:
+            read_round = self._rounds[number] = ReadRound(self._nonce, [], [])
+        return read_round
 
     def _start_round(self, number: int, peer: _Peer, now: float) -> None:
         nonce, led, followed = self._round_for(number)

@@ -46,10 +46,10 @@ def test_a_difference_outlasts_a_restart_and_a_split(directory):
     entries = shard(1, namespace=""), shard(3, b"m"), shard(4, b"", b"c"), shard(5, b"c", b"m")
     groups = {entry.group: entry for entry in entries}
     results.follow(groups)
-    assert set(results.found) == {4, 5}
+    assert set(results.by_group) == {4, 5}
     results.record(groups[4], 12, EQUAL, 0)
     results.follow(groups)
-    assert set(results.found) == {5}
+    assert set(results.by_group) == {5}
     results.record(groups[5], 12, EQUAL, 0)
     assert results.problems() == Differences(directory).problems() == []
 

@@ -72,14 +72,14 @@ class Ages:
             return Current.KEY
         if not self._has(key.key):
             return Current.NEITHER
-        found = Current.BOTH if self.is_own else self._of_range(place, low, high)
-        if found is Current.BOTH and not self.copies:  # the former job would have left it too
-            return found
+        current = Current.BOTH if self.is_own else self._of_range(place, low, high)
+        if current is Current.BOTH and not self.copies:  # the former job would have left it too
+            return current
         if not (self.is_whole or key.ttl_ms):
-            found &= ~Current.ROW
-        if found is Current.KEY and not (self.is_whole or self.copies):
+            current &= ~Current.ROW
+        if current is Current.KEY and not (self.is_whole or self.copies):
             return Current.NEITHER
-        return found
+        return current
 
     def may_be_stale(self, place: bytes, newer: Change) -> bool:
         """Returns whether a write may have been derived from a key that was older than its row."""

@@ -71,10 +71,10 @@ class Claim:
         """
         settings, job, client = self._settings, self._run.job, self._run.client
         self._first = await client.changes.take(self._consumer, limit=1)  # fails if the queue has a gap
-        found = await Side(client).describe()
+        namespace = await Side(client).describe()
         self._promoted_from = 0
-        if found and found.mirror.role == Mirror.ROLE_PROMOTED:
-            self._promoted_from = found.mirror.incarnation
+        if namespace and namespace.mirror.role == Mirror.ROLE_PROMOTED:
+            self._promoted_from = namespace.mirror.incarnation
         seen = await self._storing.call(self._table.open)
         if self.state.term == settings.term:
             self._check_continuity(seen)
@@ -156,10 +156,10 @@ class Claim:
 
     async def _mirror(self) -> side.Settings | None:
         """Returns the settings of the job that fences this promoted mirror's source, if it exists."""
-        found = await Jobs(self._run.client).get(self._run.job.namespace, side.KIND)
-        if found is None or found.job.kind != side.KIND:
+        entry = await Jobs(self._run.client).get(self._run.job.namespace, side.KIND)
+        if entry is None or entry.job.kind != side.KIND:
             return None
-        return msgspec.convert(found.job.settings, side.Settings)
+        return msgspec.convert(entry.job.settings, side.Settings)
 
     # ---- which side is newer ----
 
@@ -233,10 +233,10 @@ class Claim:
 
     async def _revisions(self) -> list[tuple[bytes, int | None]]:
         """Returns the start and the current revision of each shard."""
-        found: list[tuple[bytes, int | None]] = []
+        revisions: list[tuple[bytes, int | None]] = []
         async for page in pages_of(self._run.client, self._consumer, refused=True):
-            found += [(span.start, revision) for span, revision in _spans(page)]
-        return found
+            revisions += [(span.start, revision) for span, revision in _spans(page)]
+        return revisions
 
     async def _compare(self, before: Reach) -> None:
         run, state, settings = self._run, self.state, self._settings
@@ -246,17 +246,19 @@ class Claim:
         heir = before.heir or heir
         await self._copy_again()
         ages = await self._ages(before, heir.position)
-        found = Comparison(
+        comparison = Comparison(
             run.client, self._consumer, self._storing, settings, ages, is_repeated=state.is_clear
         )
-        await found.compare_keys(lambda done: run.report(doing=f"comparing with {self._label}", done=done))
+        await comparison.compare_keys(
+            lambda done: run.report(doing=f"comparing with {self._label}", done=done)
+        )
         if not state.is_clear:  # or it would find the keys that it has deleted
-            await found.find_removals()
-        if not (found.unclear or found.alike):
-            state.newer = len(found.newer)
-            state.older += await found.delete_older()
-        await self._check_is_clear([*sorted(found.unclear.items()), *sorted(found.alike.items())])
-        self._comparison = found
+            await comparison.find_removals()
+        if not (comparison.unclear or comparison.alike):
+            state.newer = len(comparison.newer)
+            state.older += await comparison.delete_older()
+        await self._check_is_clear([*sorted(comparison.unclear.items()), *sorted(comparison.alike.items())])
+        self._comparison = comparison
         self._publish(reach=replace(before, heir=heir))
 
     async def _check_is_clear(self, unclear: list[tuple[bytes, str]]) -> None:

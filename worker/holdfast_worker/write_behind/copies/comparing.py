@@ -112,10 +112,10 @@ class Comparison:
     async def _compare(self, changes: Sequence[Change]) -> None:
         if not (asked := self._to_look_up(changes)):
             return
-        found = await self._storing.call(
+        matches = await self._storing.call(
             partial(likenesses, self._storing.table, [each for each, _ in asked])
         )
-        for (change, current), likeness in zip(asked, found, strict=True):
+        for (change, current), likeness in zip(asked, matches, strict=True):
             verdict = self._verdict(change, current, likeness)
             if verdict == "store":
                 self.newer[change.key] = change.revision
@@ -190,9 +190,9 @@ class Comparison:
             self._deletions[change.key] = change.revision
         elif change.value is not None and not self._mapping.devices:
             # A recovery renumbers the key, but not its change.
-            found = await self._client.get(change.key)
-            if found.value == change.value:
-                self._deletions[change.key] = found.revision
+            entry = await self._client.get(change.key)
+            if entry.value == change.value:
+                self._deletions[change.key] = entry.revision
 
     async def find_removals(self) -> None:
         """Marks as unclear the rows whose keys may have been removed. Call it after `compare_keys`."""
@@ -204,8 +204,8 @@ class Comparison:
             keys, last = await self._storing.call(partial(keys_after, self._storing.table, last, STEP_KEYS))
             keys = [key for key in keys if key.startswith(self._consumer.prefix) and key not in self._queued]
             keys = [key for key in keys if self._ages.may_be_removed(self._units.placed(key), key)]
-            for key, found in zip(keys, await self._client.get_many(keys), strict=True):
-                if found.value is None or found.value.startswith(RESERVED):
+            for key, entry in zip(keys, await self._client.get_many(keys), strict=True):
+                if entry.value is None or entry.value.startswith(RESERVED):
                     self.unclear[key] = _REMOVED
 
     async def delete_older(self) -> int:

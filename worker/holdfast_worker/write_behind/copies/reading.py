@@ -30,22 +30,22 @@ def position_of(table: Table) -> Position | None:
 
 
 def likenesses(table: Table, changes: Sequence[Change]) -> list[Likeness]:
-    found: dict[bytes, Likeness] = {each.key: "impossible" for each in changes}
+    outcomes: dict[bytes, Likeness] = {each.key: "impossible" for each in changes}
     keys, by_key = [], {each.key: each for each in changes}
     for key, change in by_key.items():
         with contextlib.suppress(Misfit):
             keys.append(Row(key, "find", table.rows.key_cells(key)))
-            found[key] = "same" if change.value is None else "missing"
+            outcomes[key] = "same" if change.value is None else "missing"
     rows = []
     for key in _matching(table, keys):
-        found[key] = "other"
+        outcomes[key] = "other"
         if (value := by_key[key].value) is not None:
             with contextlib.suppress(Misfit):
                 device = table.rows.device(by_key[key]) if table.mapping.devices else None
                 cells = table.rows.key_cells(key) if device else table.rows.cells(key, value)
                 rows.append(Row(key, "write", cells, device=device))
-    found.update((key, "same") for key in _matching(table, rows))
-    return [found[each.key] for each in changes]
+    outcomes.update((key, "same") for key in _matching(table, rows))
+    return [outcomes[each.key] for each in changes]
 
 
 def _matching(table: Table, rows: Sequence[Row]) -> list[bytes]:
@@ -79,9 +79,9 @@ def keys_after(table: Table, last: Sequence[Any], limit: int) -> tuple[list[byte
     The cursor is empty at first, and None at the end.
     """
     with table.reading() as connection:
-        found = table.statements.keys_after(connection, last, limit)
+        rows = table.statements.keys_after(connection, last, limit)
     keys = []
-    for _, cells in found:
+    for _, cells in rows:
         with contextlib.suppress(HoldfastError):  # the key would be too long or empty
             keys.append(key_bytes(table.rows.key_of(cells)))
-    return keys, found[-1][0] if len(found) == limit else None
+    return keys, rows[-1][0] if len(rows) == limit else None

@@ -63,8 +63,8 @@ def _sources(mapping: Mapping, columns: Sequence[Column], *, may_be_none: bool) 
     if mapping.sources:
         return mapping.sources
     names = {column.name.lower() for column in columns}
-    if (found := [source for source in mapping.default_sources if source.column in names]) or may_be_none:
-        return found
+    if (sources := [source for source in mapping.default_sources if source.column in names]) or may_be_none:
+        return sources
     wanted = " or ".join(source.column for source in mapping.default_sources)
     raise Unusable(
         f"table {mapping.label} has no column {wanted}: name the columns to fill with --column or --value."
@@ -73,11 +73,11 @@ def _sources(mapping: Mapping, columns: Sequence[Column], *, may_be_none: bool) 
 
 
 def _named(mapping: Mapping, columns: Sequence[Column], name: str) -> Column:
-    found = [column for column in columns if column.name == name]
-    found = found or [column for column in columns if column.name.lower() == name.lower()]
-    if len(found) != 1:
+    matches = [column for column in columns if column.name == name]
+    matches = matches or [column for column in columns if column.name.lower() == name.lower()]
+    if len(matches) != 1:
         raise Unusable(f"table {mapping.label} has no column {name}; it has: {_listed(columns)}")
-    return found[0]
+    return matches[0]
 
 
 def _listed(columns: Sequence[Column]) -> str:

@@ -55,23 +55,23 @@ def escapable(links: Sequence[Link], table: Name, columns: Iterable[str], *, fil
     if fills_all and table not in tables:
         return set()
     written, in_cycle = frozenset(columns), is_in_cycle(links, table)
-    found = {
+    parents = {
         link.parent
         for link in links
         if link.child == table
         and ((link.deletes and written & set(link.columns)) or (in_cycle and (link.deletes or link.clears)))
     }
-    while more := {link.parent for link in links if link.deletes and link.child in found} - found:
-        found |= more
-    return found
+    while more := {link.parent for link in links if link.deletes and link.child in parents} - parents:
+        parents |= more
+    return parents
 
 
 def ancestors(links: Sequence[Link], table: Name) -> set[Name]:
     """Returns the tables that this one refers to, directly or indirectly."""
-    found: set[Name] = set()
-    while more := {link.parent for link in links if link.child == table or link.child in found} - found:
-        found |= more
-    return found
+    parents: set[Name] = set()
+    while more := {link.parent for link in links if link.child == table or link.child in parents} - parents:
+        parents |= more
+    return parents
 
 
 def is_in_cycle(links: Sequence[Link], table: Name) -> bool:

@@ -27,9 +27,9 @@ def merged(
     """
     devices = [(row, row.device) for row in rows if row.device]
     result, refusals = [row for row in rows if not row.device], Refused()
-    found = statements.texts(connection, [row for row, _ in devices], locks=locks)
+    stored_rows = statements.texts(connection, [row for row, _ in devices], locks=locks)
     for row, writes in devices:
-        stored = found.get(row.key)
+        stored = stored_rows.get(row.key)
         if (patch := writes.update if stored else writes.insert) is None:
             continue
         try:

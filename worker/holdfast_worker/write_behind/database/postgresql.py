@@ -173,8 +173,8 @@ class Postgresql(Dialect):
 
     def find(self, connection: sql.Connection) -> bool:
         for name in (self._name_as_value, self._name_as_value.lower()):  # as for a name without quotes
-            if found := connection.exec_driver_sql(_FIND, (name,)).first():
-                self.schema, self.table, self._oid, kind, persistence = found
+            if row := connection.exec_driver_sql(_FIND, (name,)).first():
+                self.schema, self.table, self._oid, kind, persistence = row
                 if kind not in "rp":
                     raise Unusable(f"{self.table} is not a table, but a view or similar: name a table")
                 if persistence != "p":
@@ -184,8 +184,8 @@ class Postgresql(Dialect):
 
     def version(self, connection: sql.Connection) -> Version:
         connection.exec_driver_sql(f"LOCK TABLE ONLY {self.name} IN ROW EXCLUSIVE MODE")
-        found = connection.exec_driver_sql(_VERSION, {"name": self._name_as_value, "table": self._oid}).one()
-        return Version(*found)
+        row = connection.exec_driver_sql(_VERSION, {"name": self._name_as_value, "table": self._oid}).one()
+        return Version(*row)
 
     def columns(self, connection: sql.Connection) -> list[Column]:
         columns = column_types.of_postgresql(connection, self._oid)

@@ -23,12 +23,12 @@ def check(mapping: Mapping, traits: Traits, endangered: Sequence[str]) -> list[s
         "cascades": is_old and removes and endangered and f"cascades into {', '.join(endangered)}",
         "spreading-triggers": is_old and traits.interferes and "has triggers, rules or policies",
     }
-    found = {
+    messages = {
         risk: f"table {mapping.label} {cause}, so {RISKS[risk]}" for risk, cause in causes.items() if cause
     }
-    if refused := [risk for risk in found if not mapping.allows(risk)]:
+    if refused := [risk for risk in messages if not mapping.allows(risk)]:
         options = " ".join(f"--accept {risk}" for risk in refused)
         raise Unusable(
-            f"{'; '.join(found[risk] for risk in refused)}. Change that, or give the job {options}"
+            f"{'; '.join(messages[risk] for risk in refused)}. Change that, or give the job {options}"
         )
-    return [f"{text} (risk {risk})" for risk, text in found.items()] if is_old else []
+    return [f"{text} (risk {risk})" for risk, text in messages.items()] if is_old else []

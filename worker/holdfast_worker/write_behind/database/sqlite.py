@@ -81,11 +81,11 @@ class Sqlite(Dialect):
         query = (
             "SELECT name, type FROM sqlite_master WHERE name = ? COLLATE NOCASE AND type IN ('table', 'view')"
         )
-        if found := connection.exec_driver_sql(query, (self.table,)).first():
-            self.table = found.name
-            if found.type == "view":
+        if row := connection.exec_driver_sql(query, (self.table,)).first():
+            self.table = row.name
+            if row.type == "view":
                 raise Unusable(f"{self.table} is a view: name a table")
-        return found is not None
+        return row is not None
 
     def version(self, connection: sql.Connection) -> Version:
         query = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
@@ -152,7 +152,7 @@ class Sqlite(Dialect):
         query = f"SELECT {', '.join((f'?{len(rows[0]) + 1}', *values))} WHERE {condition}"
         driver = connection.connection.cursor()  # SQLAlchemy would take longer than the query for each row
         try:
-            return [found for at, row in enumerate(rows) for found in driver.execute(query, (*row, at))]
+            return [match for at, row in enumerate(rows) for match in driver.execute(query, (*row, at))]
         except sqlite3.Error as error:
             raise sql.exc.DBAPIError(query, None, error) from None
 

@@ -154,18 +154,18 @@ class Statements:
         )
         queries = [f"(SELECT {value} FROM {self._table} WHERE {self._own} LIMIT 1)" for value in values]
         keys = [row.cells[:count] for row in rows]
-        found = self._dialect.select(connection, keys, self._exists(self._own), *queries)
-        return {rows[at].key: [None] * count + cells for at, *cells in found}
+        selected = self._dialect.select(connection, keys, self._exists(self._own), *queries)
+        return {rows[at].key: [None] * count + cells for at, *cells in selected}
 
     def differences(self, connection: sql.Connection, rows: Sequence[Row]) -> dict[bytes, str]:
         """Checks rows that were just written, and returns by key a column that differs from its field."""
-        found = {
+        column_by_key = {
             row.key: row.cells.rounded[0] for row in rows if type(row.cells) is Inexact and row.cells.rounded
         }
         if self._mapping.devices and any(map(_missing, rows)):  # what was not written is no difference
             for narrow, group in self.narrowed(rows):
-                found |= narrow.differences(connection, group)
-            return found
+                column_by_key |= narrow.differences(connection, group)
+            return column_by_key
         same = dict(self._same)
         for at in (at for at in same if self.columns[at].is_doubtful):  # `same` would convert the cell too
             is_interval = self.columns[at].kind == "interval"
@@ -178,8 +178,8 @@ class Statements:
             first = f"(SELECT CASE {cases} END FROM {self._table} WHERE {self._own} LIMIT 1)"
             cells = [row.cells for row in rows]
             for index, at in self._dialect.select(connection, cells, f"{first} IS NOT NULL", first):
-                found[rows[index].key] = self.columns[at].name
-        return found
+                column_by_key[rows[index].key] = self.columns[at].name
+        return column_by_key
 
     def has_written_only(self, connection: sql.Connection, rows: Sequence[Row]) -> bool:
         """Returns True if triggers provably updated only their own rows. This scans the whole table."""
@@ -205,8 +205,8 @@ class Statements:
         query = f"""
             SELECT {names}, {", ".join(cells)} FROM {self._table} WHERE {" AND ".join(conditions)}
             ORDER BY {names} LIMIT {mark}"""
-        found = connection.exec_driver_sql(query, (*last, limit))
-        return [(row[: len(stored)], row[len(stored) :]) for row in found]
+        rows = connection.exec_driver_sql(query, (*last, limit))
+        return [(row[: len(stored)], row[len(stored) :]) for row in rows]
 
     def locked(self, connection: sql.Connection, rows: Sequence[Row]) -> list[Row]:
         """Returns the rows that another transaction has locked, and locks the others."""
@@ -269,8 +269,8 @@ class Statements:
             return self._verify(connection, verb, rows, self._run(connection, verb, rows))
         # Each statement is safe by itself, despite other transactions in between.
         is_unused = self._exists(f"{self._unused} {self._dialect.LOCKING}")
-        found = self._dialect.select(connection, [row.before or () for row in counters], is_unused)
-        unused = {counters[at].key for (at,) in found}
+        selected = self._dialect.select(connection, [row.before or () for row in counters], is_unused)
+        unused = {counters[at].key for (at,) in selected}
         new = [row for row in counters if row.key not in unused]
         refusals = {
             row.key: _EXISTS if row.is_insert else _RESTARTED for row in self.present(connection, new)

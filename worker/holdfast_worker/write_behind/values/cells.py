@@ -304,11 +304,11 @@ def _range(value: Any, column: Column, job: Mapping) -> str:
     text = _text(value, column, job)
     at = 0
     while start := _OPENING.search(text, at):
-        if not (found := _RANGE.match(text, start.start())):
+        if not (match := _RANGE.match(text, start.start())):
             raise Misfit("is not a range like [1,5)")
-        for bound in found.groups():
+        for bound in match.groups():
             _check_part(bound, column.parts[0]._replace(may_round=column.may_round), job)
-        at = found.end()
+        at = match.end()
     return text
 
 
@@ -322,7 +322,7 @@ def _composite(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _check_part(literal: str, part: Column, job: Mapping) -> None:
-    text = _QUOTING.sub(lambda found: found[1] or _ESCAPE.sub(r"\1", found[2]), literal)
+    text = _QUOTING.sub(lambda match: match[1] or _ESCAPE.sub(r"\1", match[2]), literal)
     if part.kind not in ("text", "padded"):
         text = text.strip()
     if text.lower() not in ("", "infinity", "-infinity") and part.kind not in ("boolean", "bytes", "json"):

@@ -99,50 +99,56 @@ def _type(connection: sql.Connection, oid: int, modifier: int, is_nested: bool) 
 
     `is_nested` means that the type is parsed as part of another type's text, so no cast applies to it.
     """
-    found = connection.exec_driver_sql(_TYPE, (modifier, oid)).one()
-    own = Column("", found.shown, "other", cast=found.name.replace("%", "%%"), delimiter=found.typdelim)
-    if found.typtype == "d":
-        return _type(connection, found.typbasetype, found.typtypmod, is_nested)._replace(type=own.type)
-    if found.element:
-        item = _type(connection, found.element, modifier, is_nested)
+    type_row = connection.exec_driver_sql(_TYPE, (modifier, oid)).one()
+    own = Column(
+        "", type_row.shown, "other", cast=type_row.name.replace("%", "%%"), delimiter=type_row.typdelim
+    )
+    if type_row.typtype == "d":
+        return _type(connection, type_row.typbasetype, type_row.typtypmod, is_nested)._replace(type=own.type)
+    if type_row.element:
+        item = _type(connection, type_row.element, modifier, is_nested)
         if item.is_array or is_nested:  # given as text
             return own._replace(is_doubtful=True)
         return item._replace(type=own.type, cast=f"{item.cast}[]", is_array=True)
-    if found.bound:
-        kind, parts = "range", [_type(connection, found.bound, -1, True)]
-    elif found.typrelid:
-        kind, parts = "composite", of_postgresql(connection, found.typrelid, is_nested=True)
+    if type_row.bound:
+        kind, parts = "range", [_type(connection, type_row.bound, -1, True)]
+    elif type_row.typrelid:
+        kind, parts = "composite", of_postgresql(connection, type_row.typrelid, is_nested=True)
     else:
-        return own._replace(kind="exact") if found.typtype == "e" else _base(own, found, modifier, is_nested)
+        return (
+            own._replace(kind="exact")
+            if type_row.typtype == "e"
+            else _base(own, type_row, modifier, is_nested)
+        )
     return own._replace(kind=kind, parts=tuple(parts), is_doubtful=any(part.is_doubtful for part in parts))
 
 
-def _base(own: Column, found: Any, modifier: int, is_nested: bool) -> Column:
-    if found.known == "money" and not is_nested:  # in some locales, money reads "1.25" as 125
-        return own._replace(kind="money", size=found.cents, cast="pg_catalog.numeric")
-    kind, size = _KINDS.get(found.known, ("other", None))
+def _base(own: Column, type_row: Any, modifier: int, is_nested: bool) -> Column:
+    if type_row.known == "money" and not is_nested:  # in some locales, money reads "1.25" as 125
+        return own._replace(kind="money", size=type_row.cents, cast="pg_catalog.numeric")
+    kind, size = _KINDS.get(type_row.known, ("other", None))
     if modifier >= 0 and kind == "decimal":  # the scale, as 11 bits with a sign
         size = ((modifier - 4 & 0x7FF) ^ 0x400) - 0x400
     elif modifier >= 0 and kind not in ("other", "exact"):
         size = modifier - 4 if kind in ("text", "padded") else modifier
     # These encodings have one code for some pairs of characters.
-    is_recoded = kind in ("text", "padded", "json") and found.encoding.startswith("EUC")
+    is_recoded = kind in ("text", "padded", "json") and type_row.encoding.startswith("EUC")
     return own._replace(
         kind=kind,
         size=size,
-        counts_bytes=found.known in ("char", "name") or found.encoding == "SQL_ASCII",
+        counts_bytes=type_row.known in ("char", "name") or type_row.encoding == "SQL_ASCII",
         is_doubtful=kind == "other" or is_recoded or (kind == "interval" and modifier >= 0),
     )
 
 
 def of_sqlite(connection: sql.Connection, table: str) -> list[Column]:
     query = 'SELECT name, type, "notnull", pk, dflt_value FROM pragma_table_info(?)'
-    found = connection.exec_driver_sql(query, (table,)).all()
+    rows = connection.exec_driver_sql(query, (table,)).all()
     tables = connection.exec_driver_sql("PRAGMA main.table_list")  # versions without STRICT lack this too
     is_strict = tables.returns_rows and any(row.name == table and row.strict for row in tables.all())
-    has_one_key = sum(bool(row.pk) for row in found) == 1
+    has_one_key = sum(bool(row.pk) for row in rows) == 1
     columns = []
-    for name, declared, is_required, place, default in found:
+    for name, declared, is_required, place, default in rows:
         kind = next(kind for part, kind in _KINDS_OF_SQLITE if part in declared.upper())
         if not declared or (is_strict and declared.upper() == "ANY"):
             kind = "untyped"

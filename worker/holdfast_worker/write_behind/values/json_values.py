@@ -42,7 +42,7 @@ def json_text(value: Any) -> str:
 def python_json_text(value: Any) -> str:
     """Serializes a value with the spacing and escapes of `json.dumps`."""
     text = msgspec.json.format(json_text(value), indent=0)
-    return re.sub(r"[^ -~]+", lambda found: json.dumps(found[0])[1:-1], text)
+    return re.sub(r"[^ -~]+", lambda match: json.dumps(match[0])[1:-1], text)
 
 
 def json_value(data: bytes) -> Any:

@@ -145,10 +145,10 @@ class Rows:
         defaults = self._defaults(value, cells) if DEFAULT in value else []
         if not (missing or defaults or rounded):
             return cells
-        found = Inexact(cells)
-        found.missing, found.defaults, found.rounded = missing, defaults, rounded
-        found.is_loaded = UNLOADED in value
-        return found
+        inexact = Inexact(cells)
+        inexact.missing, inexact.defaults, inexact.rounded = missing, defaults, rounded
+        inexact.is_loaded = UNLOADED in value
+        return inexact
 
     def device(self, change: Change) -> DeviceWrites:
         """Returns what a device's change writes to its row, or raises Misfit."""
@@ -192,16 +192,16 @@ class Rows:
             marked = defaults_in(value)
         except (ValueError, RecursionError):  # not from `Cached`
             return []
-        found = [
+        defaults = [
             Default(at, field, field[len(path) :])
             for at, (path, _, _) in enumerate(self._targets, len(self._keys))
             for field in marked
             if field[: len(path)] == path[: len(field)] and cells[at] is not None
         ]
-        if found and self._mapping.accepts is None:
-            _, column, _ = self._targets[found[0].at - len(self._keys)]
+        if defaults and self._mapping.accepts is None:
+            _, column, _ = self._targets[defaults[0].at - len(self._keys)]
             self._note("unloaded-defaults", column)
-        return [] if self._mapping.allows("unloaded-defaults") else found
+        return [] if self._mapping.allows("unloaded-defaults") else defaults
 
     def _check_is_empty(self, value: bytes) -> None:
         with contextlib.suppress(Misfit):
@@ -339,7 +339,7 @@ def _object(value: bytes) -> dict[str, Any]:
 def _marked(value: bytes) -> Marked | None:
     if value.startswith((AS_TEXT, AS_BASE64)):
         with contextlib.suppress(ValueError):
-            return found if type(found := json_value(value)) is Marked else None
+            return parsed if type(parsed := json_value(value)) is Marked else None
     return None
 
 
@@ -352,7 +352,7 @@ def _risks(mapping: Mapping, keys: Sequence[Column], targets: Sequence[tuple[Sou
         "json-strings": [each for each in fields if each.kind.endswith("json")],
         "other-spellings": [each for each in (*keys, *(each for _, each in targets)) if each.orm_kind],
     }
-    return [_risk(risk, found[0]) for risk, found in columns.items() if found]
+    return [_risk(risk, affected[0]) for risk, affected in columns.items() if affected]
 
 
 def _risk(name: str, column: Column) -> str:

@@ -96,8 +96,8 @@ def subschemas(word: str, value: Any) -> Iterator[tuple[Location, Any]]:
 
 def draft_of(schema: Json) -> str:
     """Returns the draft that a schema names. Raises INVALID if it is not supported."""
-    if found := _DRAFT.fullmatch(str(schema.get("$schema", ""))):
-        return found[1] or found[2] or _LATEST
+    if match := _DRAFT.fullmatch(str(schema.get("$schema", ""))):
+        return match[1] or match[2] or _LATEST
     raise invalid(
         "schema/$schema",
         f"{str(schema['$schema'])[:80]!r} is not draft 4, 6, 7, 2019-09 or 2020-12: leave it out, or write"
@@ -154,8 +154,8 @@ def _misspelled(word: str, part: Json, draft: str) -> str:
 def _no_schema(word: str, value: Any) -> str:
     for step, inner in subschemas(word, value):
         if not isinstance(inner, dict | bool) and not (word == "dependencies" and isinstance(inner, list)):
-            found = "".join(f"{name!r} " for name in step) + f"is {patches.dumps(inner)[:40]}"
-            return f'{found}, but must be a schema such as {{"type": "string"}}, or true or false'
+            description = "".join(f"{name!r} " for name in step) + f"is {patches.dumps(inner)[:40]}"
+            return f'{description}, but must be a schema such as {{"type": "string"}}, or true or false'
     return ""
 
 
