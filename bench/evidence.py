@@ -60,25 +60,25 @@ class Latest:
 
 def environment_of(facts: Mapping[str, Any]) -> str:
     """Describes the machine, the versions and the schedule in one line."""
-    machine, versions, how = facts["machine"], facts["versions"], facts["how"]
+    machine, versions, schedule = facts["machine"], facts["versions"], facts["how"]
     peers = ", ".join(f"{name} {versions[name]}" for name in ("etcd", "redis") if versions[name])
     return (
         f"{facts['commit']}; {machine['cores']} cores ({machine['processor']}), {machine['filesystem']},"
         f" Linux {machine['kernel']}; Python {versions['python']}, grpcio {versions['grpcio']}; {peers};"
-        f" {how['rounds']} rounds of {how['turns']} turns of {how['seconds']:g} s"
+        f" {schedule['rounds']} rounds of {schedule['turns']} turns of {schedule['seconds']:g} s"
     )
 
 
 def page(facts: Mapping[str, Any], results: Sequence[RowResult]) -> str:
     """Renders the results as a Markdown page."""
-    how = facts["how"]
+    schedule = facts["how"]
     parts = [
         "# Bench: beside its peers",
         (
             f"Written by `make bench` at {environment_of(facts)}. System load before the run:"
-            f" {facts['machine']['load_before']}, after it: {how['load_after']}."
+            f" {facts['machine']['load_before']}, after it: {schedule['load_after']}."
         ),
-        METHOD + f" The rows of the Python SDK use {how['generators']} process(es).",
+        METHOD + f" The rows of the Python SDK use {schedule['generators']} process(es).",
         "![ratios and latencies](bench.svg)",
         table(results),
         "## CPU time",

@@ -49,8 +49,8 @@ async def repeat(kind: str, times: int) -> list[Run]:
                 if kind in {"leader", "leases"}:
                     run = await kill_leader(cluster, client, f"{number}/")
                 else:
-                    how = signal.SIGKILL if kind == "all" else signal.SIGUSR1
-                    run = await end_all(cluster, client, f"{number}/", how)
+                    kill_signal = signal.SIGKILL if kind == "all" else signal.SIGUSR1
+                    run = await end_all(cluster, client, f"{number}/", kill_signal)
                 runs.append(run)
                 say(
                     f"{kind:7}{number + 1:4}  back after {run.back_s:6.3f} s  acknowledged"

@@ -77,15 +77,15 @@ class Answered:
 class Stream:
     """The stream of one client: its frames and their answers."""
 
-    def __init__(self, asked: Asked, answered: Answered) -> None:
-        self.frames = FrameStream(asked.address, self._take)
-        self._asked = asked
+    def __init__(self, options: Asked, answered: Answered) -> None:
+        self.frames = FrameStream(options.address, self._take)
+        self._asked = options
         self._answered = answered
         self._due: list[float] = []  # when each frame was due
         self._left: list[int] = []  # for each frame: operations without an answer
         self._oldest = 0  # the first frame with operations left
-        self._kind = b"v" * asked.value_bytes, 0
-        self._as_columns = AS_COLUMNS and asked.value_bytes <= ROW_BYTES_MAX
+        self._kind = b"v" * options.value_bytes, 0
+        self._as_columns = AS_COLUMNS and options.value_bytes <= ROW_BYTES_MAX
         self._place = random.randrange(KEYS)
         self.in_flight = 0
         self.unsent = 0
@@ -131,10 +131,10 @@ class Stream:
         self.finished.set()
 
 
-async def run(asked: Asked) -> None:
+async def run(options: Asked) -> None:
     answered = Answered()
     async with asyncio.TaskGroup() as tasks:
-        streams = [Stream(asked, answered) for _ in range(STREAMS)]
+        streams = [Stream(options, answered) for _ in range(STREAMS)]
         working = []
         for stream in streams:
             assert (await stream.frames.begin(os.urandom(16), "flood")).node
@@ -143,7 +143,7 @@ async def run(asked: Asked) -> None:
         say({"event": "warm"})
         await wait_for_start()
         began = time.perf_counter()
-        await (open_loop(streams, asked) if asked.rate else closed_loop(streams, asked))
+        await (open_loop(streams, options) if options.rate else closed_loop(streams, options))
         seconds = time.perf_counter() - began
         good = answered.good
         say(
@@ -164,22 +164,22 @@ async def run(asked: Asked) -> None:
             await stream.frames.close()
 
 
-async def open_loop(streams: list[Stream], asked: Asked) -> None:
+async def open_loop(streams: list[Stream], options: Asked) -> None:
     """Sends frames at their due time, to each stream in turn."""
     clock = time.perf_counter
-    began, asked_for = clock(), 0
-    while (elapsed := clock() - began) < asked.seconds:
-        due = int(elapsed * asked.rate / FRAME_OPERATIONS_MAX)
-        for number in range(asked_for, due):
-            streams[number % len(streams)].ask(began + number * FRAME_OPERATIONS_MAX / asked.rate)
-        asked_for = max(asked_for, due)
+    began, sent_frames = clock(), 0
+    while (elapsed := clock() - began) < options.seconds:
+        due = int(elapsed * options.rate / FRAME_OPERATIONS_MAX)
+        for number in range(sent_frames, due):
+            streams[number % len(streams)].ask(began + number * FRAME_OPERATIONS_MAX / options.rate)
+        sent_frames = max(sent_frames, due)
         await asyncio.sleep(0.002)
 
 
-async def closed_loop(streams: list[Stream], asked: Asked) -> None:
+async def closed_loop(streams: list[Stream], options: Asked) -> None:
     """Sends the next frame when the last one was answered, on CLOSED_FRAMES streams."""
     clock = time.perf_counter
-    end = clock() + asked.seconds
+    end = clock() + options.seconds
 
     async def one(stream: Stream) -> None:
         while clock() < end:

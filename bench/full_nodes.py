@@ -68,14 +68,14 @@ class Run:
 
     def start(self, node: NodeProcess, *, init: bool = False) -> None:
         """Starts a node under its cap."""
-        cap, how = self.options.mib[node.number - 1] * MIB, self.options.cap
-        if init and how == "setting":
+        cap, cap_kind = self.options.mib[node.number - 1] * MIB, self.options.cap
+        if init and cap_kind == "setting":
             node.config.write_text(f"memory_limit_bytes = {cap}\n{node.config.read_text()}")
         node.start(init=init)
-        if how in RLIMITS:
-            resource.prlimit(node.pid, RLIMITS[how], (cap, cap))
-        elif how != "setting":
-            group = Path(how) / f"node-{node.number}"
+        if cap_kind in RLIMITS:
+            resource.prlimit(node.pid, RLIMITS[cap_kind], (cap, cap))
+        elif cap_kind != "setting":
+            group = Path(cap_kind) / f"node-{node.number}"
             group.mkdir(exist_ok=True)
             limit = group / "memory.max"
             (limit if limit.exists() else group / "memory.limit_in_bytes").write_text(str(cap))

@@ -95,8 +95,8 @@ def overload(bench: Bench, points: Sequence[float]) -> Points:
 
 def flood(side: Holdfast, rate: float, seconds: float, meanwhile: Callable[[], None] = lambda: None) -> Said:
     """Runs flood.py once, and returns its report."""
-    asked = Asked(side.cluster.leader().address, rate, seconds, int(PATIENCE_S * 1000))
-    generator = Generator([sys.executable, "-m", "bench.flood", asked.text()], os.environ)
+    options = Asked(side.cluster.leader().address, rate, seconds, int(PATIENCE_S * 1000))
+    generator = Generator([sys.executable, "-m", "bench.flood", options.text()], os.environ)
     try:
         generator.expect("warm")
         generator.go()

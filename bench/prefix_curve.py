@@ -121,9 +121,9 @@ async def _large(stack: ExitStack, node: NodeProcess, count: int) -> Figures:
         while any(
             each.count(VALUE_BYTES) + len(each.ended()) < len(each.responses) for each in _open(readers)
         ):
-            asked = time.monotonic()
+            sent_at = time.monotonic()
             await client.get("large/one")  # a failure ends the run
-            gets_ms.append(1000 * (time.monotonic() - asked))
+            gets_ms.append(1000 * (time.monotonic() - sent_at))
             await asyncio.sleep(0.05)
         figures = {
             "large_reached": sum(each.count(VALUE_BYTES) for each in readers),

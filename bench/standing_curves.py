@@ -45,10 +45,10 @@ def phase(bench: Bench, side: Holdfast, node: NodeProcess, count: int, name: str
     """Measures the watchers in one of PHASES."""
     one_key = name == "all"
     rate = STAMPED_TO_ALL_A_SECOND if one_key else STAMPED_A_SECOND
-    asked = Asked(side.endpoints, node.address, count, one_key, rate)
+    options = Asked(side.endpoints, node.address, count, one_key, rate)
     empty = rss_bytes(node.pid)
     figures: Figures = {}
-    watching = Generator([sys.executable, "-m", "bench.watchers", asked.text()], os.environ)
+    watching = Generator([sys.executable, "-m", "bench.watchers", options.text()], os.environ)
 
     meter = CpuMeter({"node": node.pid, "watchers": watching.pid})
 

@@ -54,17 +54,17 @@ TRIAL_S = 3.0
 """The duration of the run that finds out how much a flooded cluster admits."""
 
 
-async def neighbour(kind: str, asked: Asked) -> None:
+async def neighbour(kind: str, options: Asked) -> None:
     """Runs a neighbour's closed loop in this process, with the protocol of generator.py."""
-    value, good = b"v" * asked.value_bytes, 0
+    value, good = b"v" * options.value_bytes, 0
 
     async def caller(key: bytes, end: float) -> None:
         nonlocal good
-        request = pb.PutRequest(key=pb.Key(namespace=asked.namespace, key=key), put=pb.Put(value=value))
+        request = pb.PutRequest(key=pb.Key(namespace=options.namespace, key=key), put=pb.Put(value=value))
         due = time.perf_counter()
         while time.perf_counter() < end:
-            if asked.rate:
-                due += random.expovariate(asked.rate / CALLERS[kind])
+            if options.rate:
+                due += random.expovariate(options.rate / CALLERS[kind])
                 await asyncio.sleep(due - time.perf_counter())
             try:
                 await (client.put(key, value) if kind == "sdk" else stub.Put(request, timeout=5))
@@ -73,19 +73,19 @@ async def neighbour(kind: str, asked: Asked) -> None:
                 await asyncio.sleep(0)
 
     async with (
-        holdfast.connect(asked.address, namespace=asked.namespace) as client,
-        grpc.aio.insecure_channel(asked.address) as channel,
+        holdfast.connect(options.address, namespace=options.namespace) as client,
+        grpc.aio.insecure_channel(options.address) as channel,
     ):
         stub: Any = CacheStub(channel)
         settle()
         say({"event": "warm"})
         await wait_for_start()
-        end = time.perf_counter() + asked.seconds
+        end = time.perf_counter() + options.seconds
         callers = [asyncio.create_task(caller(b"%d" % (n % KEYS), end)) for n in range(CALLERS[kind])]
-        await asyncio.wait(callers, timeout=asked.seconds)
+        await asyncio.wait(callers, timeout=options.seconds)
         for task in callers:
             task.cancel()
-        say({"event": "measured", "good": good, "seconds": asked.seconds})
+        say({"event": "measured", "good": good, "seconds": options.seconds})
 
 
 async def victim(
@@ -124,14 +124,14 @@ async def victim(
 
 
 def flood(
-    kind: str, asked: list[Asked], meanwhile: Callable[[Callable[[], object]], Any]
+    kind: str, floods: list[Asked], meanwhile: Callable[[Callable[[], object]], Any]
 ) -> tuple[list[float], Any]:
     """Runs the neighbours, and returns their admitted rates and the result of `meanwhile`.
 
     That callback receives the function that starts the flood.
     """
     program = ["bench.flood"] if kind == "frames" else ["bench.tenants", "--as-neighbour", kind]
-    generators = [Generator([sys.executable, "-m", *program, each.text()], os.environ) for each in asked]
+    generators = [Generator([sys.executable, "-m", *program, each.text()], os.environ) for each in floods]
     try:
         for generator in generators:
             generator.expect("warm")
@@ -209,11 +209,11 @@ def compare(trials: list[Trial], kind: str, size: int, is_limited: bool, options
     errors, admitted = 0, [0.0, 0.0]
 
     def run(rates: dict[int, float], seconds: float) -> tuple[list[float], Any]:
-        asked = [
+        floods = [
             Asked(trials[side].leader(namespace), each, seconds, 5000, namespace, size, KEYS)
             for side, each in rates.items()
         ]
-        return flood(kind, asked, lambda go: uvloop.run(victim(sides, seconds, go)))
+        return flood(kind, floods, lambda go: uvloop.run(victim(sides, seconds, go)))
 
     modest = 0.0 if options.idle else run({0: rate, 1: rate}, TRIAL_S)[0][0]
     modest = min(modest, LIMITS[size]) if is_limited else modest

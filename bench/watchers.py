@@ -80,13 +80,13 @@ class Seen:
                 self.took.append(time.monotonic() - STAMP.unpack(event.value)[1])
 
 
-async def follow(channel: aio.Channel, asked: Asked, watchers: range, seen: Seen) -> None:
+async def follow(channel: aio.Channel, options: Asked, watchers: range, seen: Seen) -> None:
     """Runs one stream with its watches until it is cancelled."""
     call = channel.stream_stream(wire.WATCH)()
 
     async def start() -> None:
         for watcher in watchers:
-            key = asked.key(watcher)
+            key = options.key(watcher)
             keys = KeyRange(key, prefix_end(key))
             await call.write(
                 wire.watch_start(
@@ -98,36 +98,36 @@ async def follow(channel: aio.Channel, asked: Asked, watchers: range, seen: Seen
     starting = asyncio.create_task(start())
     while (data := await call.read()) is not EOF:
         for response in wire.watch_responses(data):
-            seen.take(response, asked.count)
+            seen.take(response, options.count)
     await starting
 
 
-async def put_stamped(client: holdfast.Client, asked: Asked) -> None:
+async def put_stamped(client: holdfast.Client, options: Asked) -> None:
     """Writes values with the time of the call until it is cancelled."""
-    rng = random.Random(asked.count)
+    rng = random.Random(options.count)
     while True:
-        key = asked.key(rng.randrange(asked.count))
+        key = options.key(rng.randrange(options.count))
         await client.put(key, STAMP.pack(MAGIC, time.monotonic()))
-        await asyncio.sleep(1 / asked.puts_a_second)
+        await asyncio.sleep(1 / options.puts_a_second)
 
 
-async def run(asked: Asked) -> None:
+async def run(options: Asked) -> None:
     seen = Seen()
-    async with holdfast.connect(asked.endpoints) as client, asyncio.TaskGroup() as tasks:
+    async with holdfast.connect(options.endpoints) as client, asyncio.TaskGroup() as tasks:
         followers = []
         channels = []
-        for low in range(0, asked.count, WATCHES_A_STREAM):
-            channel = aio.insecure_channel(asked.address, list(options_of(PATIENCE).items()))
+        for low in range(0, options.count, WATCHES_A_STREAM):
+            channel = aio.insecure_channel(options.address, list(options_of(PATIENCE).items()))
             channels.append(channel)
-            watchers = range(low, min(asked.count, low + WATCHES_A_STREAM))
-            followers.append(tasks.create_task(follow(channel, asked, watchers, seen)))
+            watchers = range(low, min(options.count, low + WATCHES_A_STREAM))
+            followers.append(tasks.create_task(follow(channel, options, watchers, seen)))
         await seen.all_started.wait()
         settle()
         say({"event": "warm", "cancelled": seen.cancelled[:3]})
         await wait_for_start()
         before = seen.events
         began = time.monotonic()
-        putting = tasks.create_task(put_stamped(client, asked))
+        putting = tasks.create_task(put_stamped(client, options))
         await wait_for_start()
         seconds = time.monotonic() - began
         say(

@@ -27,19 +27,19 @@ def back(cache: Cache, nodes: Sequence[Node]) -> float:
 def _outage(
     cache: Cache,
     victims: Sequence[Node],
-    how: signal.Signals,
+    stop_signal: signal.Signals,
     seconds: float,
     halfway: Callable[[], object] = lambda: None,
 ) -> float:
     others, end = [node for node in cache.nodes if node not in victims], time.monotonic() + seconds
     for node in victims:
-        node.signal(how)
+        node.signal(stop_signal)
     taken_over = back(cache, others) if others else None
     wait(max(0, end - time.monotonic()) / 2)
     halfway()
     wait(max(0, end - time.monotonic()))
     for node in victims:
-        if how is signal.SIGSTOP:
+        if stop_signal is signal.SIGSTOP:
             node.signal(signal.SIGCONT)
         else:
             node.reap()

@@ -184,8 +184,8 @@ class Root(Noun):
         return [*(CompletionItem(name, help=COMMANDS[name][1]) for name in names), *options]
 
 
-def _print_version(ctx: click.Context, _option: click.Parameter, asked: bool) -> None:
-    if asked and not ctx.resilient_parsing:
+def _print_version(ctx: click.Context, _option: click.Parameter, requested: bool) -> None:
+    if requested and not ctx.resilient_parsing:
         click.echo(f"holdfast, version {holdfast.__version__}")
         if warning := conflict():
             note(f"warning: {warning}")

@@ -1,6 +1,6 @@
 """Helpers that commands use to call the admin client.
 
-A typical call is `ask(options, lambda admin: admin.get_map(pb.GetMapRequest()))`.
+A typical call is `call_admin(options, lambda admin: admin.get_map(pb.GetMapRequest()))`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def sendable() -> Iterator[None]:
         raise click.UsageError(f"an argument cannot be sent: {error}") from None
 
 
-def ask(
+def call_admin(
     options: Options, work: Work[Answer], *, writes: bool = False, next_step: str = "", if_unknown: str = "",
     continues: str = "",
 ) -> Answer:  # fmt: skip

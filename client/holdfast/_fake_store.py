@@ -218,9 +218,9 @@ def _check_bounds(increment: Any, field: str) -> None:
         raise _invalid(f"{field}.minimum", "is above maximum")
 
 
-def _check(asked: Any, old: Record | None) -> None:
-    if asked.HasField("if_revision"):
-        _check_revision(asked.if_revision, old)
+def _check(request: Any, old: Record | None) -> None:
+    if request.HasField("if_revision"):
+        _check_revision(request.if_revision, old)
 
 
 def _check_revision(wanted: int, old: Record | None) -> None:
@@ -237,55 +237,55 @@ def _get(_: Any, old: Record | None, result: wire.Result, __: int, now_ms: int) 
     return False, None
 
 
-def _put(asked: Any, old: Record | None, result: wire.Result, revision: int, now_ms: int) -> Change:
-    _check(asked, old)
-    if asked.if_absent and old is not None:
+def _put(request: Any, old: Record | None, result: wire.Result, revision: int, now_ms: int) -> Change:
+    _check(request, old)
+    if request.if_absent and old is not None:
         raise Refused(Reason.CONDITION_FAILED, "the key exists", old.revision)
-    if asked.if_present and old is None:
+    if request.if_present and old is None:
         raise Refused(Reason.CONDITION_FAILED, "the key does not exist")
-    if asked.return_previous and old is not None:
+    if request.return_previous and old is not None:
         result.value = old.value
-    return True, Record(asked.value, revision, now_ms + asked.ttl_ms if asked.ttl_ms else 0)
+    return True, Record(request.value, revision, now_ms + request.ttl_ms if request.ttl_ms else 0)
 
 
-def _delete(asked: Any, old: Record | None, result: wire.Result, _: int, __: int) -> Change:
-    _check(asked, old)
+def _delete(request: Any, old: Record | None, result: wire.Result, _: int, __: int) -> Change:
+    _check(request, old)
     if old is None:
         return False, None
     result.deleted = 1
-    if asked.return_previous:
+    if request.return_previous:
         result.value = old.value
     return True, None
 
 
-def _cas(asked: Any, old: Record | None, _: wire.Result, revision: int, now_ms: int) -> Change:
-    _check_revision(asked.revision, old)
-    value = ending_with(asked.value, revision) if asked.ends_with_revision else asked.value
-    return True, Record(value, revision, now_ms + asked.ttl_ms if asked.ttl_ms else 0)
+def _cas(request: Any, old: Record | None, _: wire.Result, revision: int, now_ms: int) -> Change:
+    _check_revision(request.revision, old)
+    value = ending_with(request.value, revision) if request.ends_with_revision else request.value
+    return True, Record(value, revision, now_ms + request.ttl_ms if request.ttl_ms else 0)
 
 
-def _increment(asked: Any, old: Record | None, result: wire.Result, revision: int, now_ms: int) -> Change:
-    present, base = old.revision if old else 0, asked.initial
+def _increment(request: Any, old: Record | None, result: wire.Result, revision: int, now_ms: int) -> Change:
+    present, base = old.revision if old else 0, request.initial
     if old is not None:
         if not (_INTEGER.match(old.value) and INT64_MIN <= int(old.value) <= INT64_MAX):
             raise Refused(Reason.WRONG_TYPE, "the value is not the decimal text of an int64", present)
         base = int(old.value)
-    total = base + asked.by
-    lowest = asked.minimum if asked.HasField("minimum") else INT64_MIN
-    highest = asked.maximum if asked.HasField("maximum") else INT64_MAX
+    total = base + request.by
+    lowest = request.minimum if request.HasField("minimum") else INT64_MIN
+    highest = request.maximum if request.HasField("maximum") else INT64_MAX
     if not lowest <= total <= highest:
         message = f"the sum {total} is outside {lowest}..{highest}"
         raise Refused(Reason.CONDITION_FAILED, message, present)
     result.number = total
-    fresh = now_ms + asked.ttl_ms if asked.ttl_ms else 0
+    fresh = now_ms + request.ttl_ms if request.ttl_ms else 0
     return True, Record(b"%d" % total, revision, old.deadline_ms if old else fresh)
 
 
-def _touch(asked: Any, old: Record | None, _: wire.Result, __: int, now_ms: int) -> Change:
+def _touch(request: Any, old: Record | None, _: wire.Result, __: int, now_ms: int) -> Change:
     if old is None:
         return False, None
     # The key keeps the revision that wrote its value.
-    return True, old._replace(deadline_ms=now_ms + asked.ttl_ms if asked.ttl_ms else 0)
+    return True, old._replace(deadline_ms=now_ms + request.ttl_ms if request.ttl_ms else 0)
 
 
 _STEPS: dict[str, Callable[[Any, Record | None, wire.Result, int, int], Change]] = {

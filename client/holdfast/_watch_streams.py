@@ -416,7 +416,7 @@ class WatchStream:
         self._numbers: dict[WatchPart, int] = {}
         self._last_number = 0
         self.can_prove = False
-        self._first_asked_ms: dict[WatchPart, float] = {}
+        self._first_probed_ms: dict[WatchPart, float] = {}
         self._heard_at = 0.0
         self._probe_timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
@@ -459,9 +459,11 @@ class WatchStream:
         if not (self.can_prove and self._parts and self._requests.empty()):
             return []
         self._requests.put_nowait(wire.watch_probe(int(now_ms)))
-        asked = self._first_asked_ms
+        first_probed = self._first_probed_ms
         return [
-            p for p in self._numbers if now_ms - max(p.proven_ms, asked.setdefault(p, now_ms)) > patience_ms
+            p
+            for p in self._numbers
+            if now_ms - max(p.proven_ms, first_probed.setdefault(p, now_ms)) > patience_ms
         ]
 
     def end_if_token_changed(self) -> bool:
@@ -475,7 +477,7 @@ class WatchStream:
         """Removes a part and returns its subscription number, or 0 if it was not on this stream."""
         number = self._numbers.pop(part, 0)
         self._parts.pop(number, None)
-        self._first_asked_ms.pop(part, None)
+        self._first_probed_ms.pop(part, None)
         return number
 
     async def run(self) -> None:

@@ -538,9 +538,11 @@ class Client:
         if not 1 <= whole(limit, "scan.limit") <= SCAN_LIMIT_MAX:
             raise invalid("scan.limit", f"must be 1 to {SCAN_LIMIT_MAX}, not {limit}")
         chosen, bound = self._level(level, bound_ms, or_linearizable)
-        ask = ranges.ScanRequest(keys, limit, keys_only, chosen, bound, or_linearizable)
+        request = ranges.ScanRequest(keys, limit, keys_only, chosen, bound, or_linearizable)
         cursor = octets(from_, "scan.from_")
-        return await ranges.read_page(self._backend, self.namespace, ask, cursor, self._timeout(timeout_s))
+        return await ranges.read_page(
+            self._backend, self.namespace, request, cursor, self._timeout(timeout_s)
+        )
 
     def scan(
         self,

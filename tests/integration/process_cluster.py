@@ -131,7 +131,7 @@ class NodeProcess:
 
     def ask(self, path: str, token: str = "") -> tuple[int, str]:
         """Sends a GET to the node's HTTP port. Returns status and body."""
-        return self._over_http().ask(path, token=token)
+        return self._over_http().http_get(path, token=token)
 
     def _over_http(self) -> node_process.NodeProcess:
         """The harness's node, with the current HTTP address and CA."""

@@ -17,7 +17,7 @@ BATCH_BUGS = (
             Edit(
                 GATEWAY,
                 RETRY,
-                RETRY + "        request.asked = replace(request.asked, session=random.randbytes(16))\n",
+                RETRY + "        request.spec = replace(request.spec, session=random.randbytes(16))\n",
             ),
         ),
     ),

@@ -5,7 +5,10 @@ from __future__ import annotations
 from tests.planted.planting import Bug, Edit
 from tests.planted.round_bugs import AT_ONCE, BARRIERS, LATE_REQUEST, READS
 
-RULES, CLOCKS = "docs/internals/replication.md#read-leases", "docs/internals/replication.md#what-leases-assume-of-clocks"
+RULES, CLOCKS = (
+    "docs/internals/replication.md#read-leases",
+    "docs/internals/replication.md#what-leases-assume-of-clocks",
+)
 LEASES = "holdfast_raft.consensus.reads.leases"
 GROUP, CANDIDACY = "holdfast_raft.consensus.group", "holdfast_raft.consensus.candidacy"
 HEARTBEATS, TRANSFER = "holdfast_raft.node.heartbeats", "holdfast_raft.consensus.leader_transfer"
@@ -50,7 +53,7 @@ LEASE_BUGS = (
         "A group whose leases were just switched on uses the promises that other groups have asked for.",
         RULES,
         "A leader of two groups is cut off while one has no leases, which are then switched on.",
-        (Edit(LEASES, "asked.groups.intersection(accepted),", "frozenset(accepted),  # asked or not"),),
+        (Edit(LEASES, "request.groups.intersection(accepted),", "frozenset(accepted),  # request or not"),),
     ),
     Bug(
         "lease-renewed-by-rounds",
@@ -72,8 +75,8 @@ LEASE_BUGS = (
         RULES,
         "Replies are slow, and the leader is cut off.",
         (
-            Edit(LEASES, "asked.elapsed + lease_ms / 1000", "self._clock.elapsed() + lease_ms / 1000"),
-            Edit(LEASES, "asked.wall_ms + lease_ms", "self._clock.wall_ms() + lease_ms"),
+            Edit(LEASES, "request.elapsed + lease_ms / 1000", "self._clock.elapsed() + lease_ms / 1000"),
+            Edit(LEASES, "request.wall_ms + lease_ms", "self._clock.wall_ms() + lease_ms"),
         ),
     ),
     Bug(
@@ -121,7 +124,7 @@ LEASE_BUGS = (
             Edit(
                 LEASES,
                 "        for peer in others:\n",
-                "        for asked in self._asked.values():\n"
+                "        for asked in self._requests.values():\n"
                 "            elapsed, wall_ms = asked.elapsed, asked.wall_ms\n"
                 "        for peer in others:\n",
             ),
@@ -161,7 +164,7 @@ LEASE_BUGS = (
             Edit(
                 BARRIERS,
                 AT_ONCE,
-                "            for sent_at_ns in list(self._node.leases._asked)[-1:]:\n"
+                "            for sent_at_ns in list(self._node.leases._requests)[-1:]:\n"
                 "                self._node.leases.take_reply(follower, sent_at_ns, [group.id], 300)\n"
                 f"{AT_ONCE}",
             ),

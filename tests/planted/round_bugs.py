@@ -39,7 +39,7 @@ ROUND_BUGS = (
         "A read that arrives during a round joins it, and uses the commit index from its start.",
         READS,
         "A follower is read just after a write that its running round does not cover.",
-        (Edit(ROUNDS, "member.waiting.append(", "(member.asking or member.waiting).append("),),
+        (Edit(ROUNDS, "member.waiting.append(", "(member.in_flight or member.waiting).append("),),
     ),
     Bug(
         "confirmation-of-any-round",

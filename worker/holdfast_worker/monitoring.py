@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 from typing import Final, NamedTuple
 
 from holdfast._shared.distribution import installed_version
-from holdfast._shared.http.pages import METRICS_TYPE, Asked, Page, PageServer, text
+from holdfast._shared.http.pages import METRICS_TYPE, Page, PageRequest, PageServer, text
 from prometheus_client import CollectorRegistry, Info, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
@@ -96,12 +96,12 @@ async def serve(worker: WorkerProcess, host: str, port: int, stack: AsyncExitSta
     ProcessCollector(registry=registry)
     Info("holdfast_build", "The Holdfast version.", registry=registry).info({"version": installed_version()})
 
-    def page_of(asked: Asked) -> Page:
-        if asked.path == "/metrics":
+    def page_of(request: PageRequest) -> Page:
+        if request.path == "/metrics":
             return Page(200, METRICS_TYPE, generate_latest(registry))
-        if asked.path not in {"/healthz", "/readyz"}:
+        if request.path not in {"/healthz", "/readyz"}:
             return text(404, "a worker serves /healthz, /readyz and /metrics")
-        problems = [worker.problem] if worker.problem and asked.path == "/readyz" else []
+        problems = [worker.problem] if worker.problem and request.path == "/readyz" else []
         return Page(503 if problems else 200, "application/json", json.dumps({"problems": problems}).encode())
 
     pages = PageServer(page_of, CONNECTIONS_MAX, IDLE_S)

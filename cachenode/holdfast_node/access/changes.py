@@ -351,9 +351,9 @@ class Change:
     def revoke_certificate(self, request: pb.RevokeCertificateRequest) -> dict[str, Any]:
         if len(request.name.encode()) > DESCRIPTION_BYTES_MAX or not request.name.isprintable():
             raise _invalid("name", f"may have {DESCRIPTION_BYTES_MAX} bytes of printable text")
-        asked = revocation_of(request)
-        earlier_than = asked.earlier_than if request.earlier_than else None
-        return {"revocation": self._revoke(asked.key, request.name, earlier_than)}
+        revocation = revocation_of(request)
+        earlier_than = revocation.earlier_than if request.earlier_than else None
+        return {"revocation": self._revoke(revocation.key, request.name, earlier_than)}
 
     def unrevoke_certificate(self, request: pb.UnrevokeCertificateRequest) -> dict[str, Any]:
         revocation = self._table.get(REVOKED, _checked_key(request.key))

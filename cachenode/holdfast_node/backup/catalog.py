@@ -190,7 +190,7 @@ class CatalogCalls:
         return pb.BeginRestoreResponse(restore=restore)
 
     async def _stage(self, leading: Leading, request: pb.StageNamespaceRequest) -> pb.StageNamespaceResponse:
-        namespace = convert.namespace_asked(request.namespace, leading.state.level)
+        namespace = convert.requested_namespace(request.namespace, leading.state.level)
         if leading.state.level >= MIRRORS_LEVEL:
             mirror = Mirror.of(request.namespace.mirror).after_loss()
             namespace = namespace._replace(mirror=mirror, home=request.namespace.home)
@@ -300,7 +300,7 @@ class CatalogCalls:
             self._writer.check_nodes(need_tls=True)
         if is_new:
             paused = convert.policies(catalog.planning.paused, "catalog.planning")
-            command = SetPlanning(paused, (), convert.limits_asked(catalog.planning))
+            command = SetPlanning(paused, (), convert.requested_limits(catalog.planning))
             await self._writer.leader.propose(leading, command, dry_run=False)
         # This order lets `admin` retry after an interruption, and commits revocations before any user.
         last = {key: change.rows.pop(key) for key in t.FIRST_RIGHTS if key in change.rows}

@@ -19,10 +19,10 @@ from holdfast_node.cache.policy import Mirror
 from holdfast_node.devices.store import ClusterStore
 from holdfast_node.requests import messages
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.request import Asked, for_gets
+from holdfast_node.requests.request import RequestSpec, for_gets
 
 
-def options_of(request: pb.DevicesGetRequest, context: NodeContext) -> Asked:
+def options_of(request: pb.DevicesGetRequest, context: NodeContext) -> RequestSpec:
     """Returns the read options that say how fresh the document must be. Raises INVALID or BAD_TOKEN."""
     try:
         level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
@@ -39,14 +39,14 @@ def options_of(request: pb.DevicesGetRequest, context: NodeContext) -> Asked:
 
 
 async def get(
-    store: ClusterStore, request: pb.DevicesGetRequest, asked: Asked, mirror: Mirror
+    store: ClusterStore, request: pb.DevicesGetRequest, options: RequestSpec, mirror: Mirror
 ) -> pb.DevicesGetResponse:
     """Reads a device's document at the requested level.
 
     `mirror` is the namespace's mirror setting, as far as this node knows it.
     """
-    if asked.operation.get.level != types_pb2.LEVEL_LINEARIZABLE and not request.fetch:
-        value, revision = await store.read_at(request.device.encode(), asked, mirror)
+    if options.operation.get.level != types_pb2.LEVEL_LINEARIZABLE and not request.fetch:
+        value, revision = await store.read_at(request.device.encode(), options, mirror)
         document = Document(request.device, value, revision, store.now_ms, store.home)
         if not document.has_leapt:
             return await methods.response_to_get(store, request, document)

@@ -255,8 +255,8 @@ class DevicesService:
             if method in methods.WRITES:
                 response = await self._run_alone(queue, ticket, store, method, request)
             elif method == "Get" and (request.level or request.bound_ms):
-                asked = levels.options_of(request, self._context)
-                response = await levels.get(store, request, asked, self.mirror_of(namespace))
+                options = levels.options_of(request, self._context)
+                response = await levels.get(store, request, options, self.mirror_of(namespace))
             else:
                 response = await _run(store, method, request)
             if store.age_ms:

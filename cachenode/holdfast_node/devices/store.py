@@ -35,7 +35,7 @@ from holdfast_node.feature_levels import (
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Asked, for_gets
+from holdfast_node.requests.request import RequestSpec, for_gets
 from holdfast_node.shard.origin import Origin
 
 RUN_VALID_S, RUN_PATIENCE_S, RUN_RETRY_S = 0.5, 1.0, 5.0
@@ -181,18 +181,18 @@ class ClusterStore:
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return await self.read_at(key, for_gets(self._namespace, _LINEARIZABLE), NO_MIRROR)
 
-    async def read_at(self, key: bytes, asked: Asked, mirror: Mirror) -> tuple[bytes, int]:
+    async def read_at(self, key: bytes, options: RequestSpec, mirror: Mirror) -> tuple[bytes, int]:
         """Reads a key's value and revision at the requested level.
 
         `mirror` is the namespace's mirror setting, as far as this node knows it.
         """
         step = self._step()
         try:
-            answer = await self._gateway.ask(asked, step, key)
+            answer = await self._gateway.ask(options, step, key)
         finally:
             step.end()
         origin, result = answer.origin, answer.raw
-        self._answered(key, origin, is_primary=is_from_primary(origin, asked.operation.get.level, mirror))
+        self._answered(key, origin, is_primary=is_from_primary(origin, options.operation.get.level, mirror))
         value, self.found_tombstone = result.value or b"", bool(result.deleted)
         await self.make_way(len(value))
         return value, result.revision
@@ -214,7 +214,7 @@ class ClusterStore:
         await asyncio.sleep(0)
         step = self._step()
         try:
-            answer = await self._gateway.ask(Asked(self._namespace, operation), step)
+            answer = await self._gateway.ask(RequestSpec(self._namespace, operation), step)
         except ConditionFailedError:
             await asyncio.sleep(CONFLICT_PAUSE_S * random.random())
             raise
@@ -263,7 +263,7 @@ class ClusterStore:
         return key if units is None else units.placed(key)
 
 
-def is_from_primary(origin: Origin, asked: int, mirror: Mirror) -> bool:
+def is_from_primary(origin: Origin, requested_level: int, mirror: Mirror) -> bool:
     """Returns whether a read was served by the primary of its namespace.
 
     A cluster that is not the primary lowers the level to BOUNDED, or to ANY without an age. If the read
@@ -272,6 +272,6 @@ def is_from_primary(origin: Origin, asked: int, mirror: Mirror) -> bool:
     """
     if origin.level <= Level.SESSION:
         return True
-    if origin.level > asked or mirror.is_copy:
+    if origin.level > requested_level or mirror.is_copy:
         return False
     return origin.age_ms is not None or not mirror.role

@@ -274,7 +274,7 @@ def _unreadable(risk: str, exc: HoldfastError) -> HoldfastError:
     return error(Reason.CONDITION_FAILED, message, field="jobs")
 
 
-def _creation(asked: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespaceRequest:
+def _creation(request: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespaceRequest:
     """Builds the request that creates the jobs namespace.
 
     The settings are fixed, because the administrator of any namespace may create it.
@@ -285,7 +285,7 @@ def _creation(asked: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespac
     settings = pb.Namespace(
         name=JOBS_NAMESPACE, budget_bytes=BUDGET_BYTES, eviction=pb.Namespace.EVICTION_NOEVICT, unit_parts=1
     )
-    return pb.CreateNamespaceRequest(namespace=settings, dry_run=asked.dry_run)
+    return pb.CreateNamespaceRequest(namespace=settings, dry_run=request.dry_run)
 
 
 def _check_change(request: pb.SetNamespaceRequest) -> None:

@@ -13,7 +13,7 @@ from holdfast_node.loading.tickets import Ticket
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, Asked, for_gets
+from holdfast_node.requests.request import Answered, RequestSpec, for_gets
 
 _LINEARIZABLE: Final = pb.Get(level=LEVEL_LINEARIZABLE)
 
@@ -69,20 +69,20 @@ class CachedKey:
             compares=[pb.Compare(key=self.key, revision=revision)],
             then=[pb.TxnOperation(key=self.key, touch=pb.Touch(ttl_ms=ttl_ms))],
         )
-        return (await self._ask(Asked(self.namespace, pb.Operation(txn=txn)))).result.txn.succeeded
+        return (await self._ask(RequestSpec(self.namespace, pb.Operation(txn=txn)))).result.txn.succeeded
 
     async def _write(self, operation: pb.Operation) -> Answered | None:
         try:
-            return await self._ask(Asked(self.namespace, operation))
+            return await self._ask(RequestSpec(self.namespace, operation))
         except ConditionFailedError:
             return None
 
-    async def _ask(self, asked: Asked, key: bytes = b"") -> Answered:
+    async def _ask(self, request: RequestSpec, key: bytes = b"") -> Answered:
         step = Step(self.call, self.call.caller, self._context.now())
         if step.deadline <= step.began:
             raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")
         step.is_admitted, self.call.is_admitted = self.call.is_admitted, True
         try:
-            return await self._gateway.ask(asked, step, key)
+            return await self._gateway.ask(request, step, key)
         finally:
             step.end()

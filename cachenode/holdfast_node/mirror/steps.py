@@ -19,8 +19,8 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Asked
-from holdfast_node.rpc.cache.shard_calls import ask_patiently
+from holdfast_node.requests.request import RequestSpec
+from holdfast_node.rpc.cache.shard_calls import request_with_retries
 
 SHARDS_AT_ONCE: Final = 32
 CHANGE_OVERHEAD_BYTES: Final = 48
@@ -109,8 +109,10 @@ class Steps:
             operation.mirror_step.mirror.CopyFrom(self._mirror().message() or types_pb2.Mirror())
 
         await add_mirror()
-        asked = Asked(self._namespace, operation)
-        return (await ask_patiently(self._context, self._gateway, asked, self._call, add_mirror)).result
+        request = RequestSpec(self._namespace, operation)
+        return (
+            await request_with_retries(self._context, self._gateway, request, self._call, add_mirror)
+        ).result
 
 
 def _fitting(changes: Sequence[pb.Change]) -> int:

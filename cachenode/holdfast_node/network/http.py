@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Mapping
 
-from holdfast._shared.http.pages import Asked, Page, PageServer, text
+from holdfast._shared.http.pages import Page, PageRequest, PageServer, text
 
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import Listener, bind
@@ -61,12 +61,12 @@ class HttpServer:
                 connection.recv(HEAD_BYTES_MAX)  # unread bytes would reset the connection
                 connection.send(_NO_TLS)
 
-    def _page(self, asked: Asked) -> Page:
-        if sum(len(f"{name}: {value}\n") for name, value in asked.headers.items()) > HEAD_BYTES_MAX:
+    def _page(self, request: PageRequest) -> Page:
+        if sum(len(f"{name}: {value}\n") for name, value in request.headers.items()) > HEAD_BYTES_MAX:
             return text(431, f"a request head is at most {HEAD_BYTES_MAX} bytes")
-        if not asked.is_tls and self._tls is not None and not self._tls.accepts_plaintext:
+        if not request.is_tls and self._tls is not None and not self._tls.accepts_plaintext:
             return text(400, "this port requires TLS: use https://")
-        make = self._pages.get(asked.path)
+        make = self._pages.get(request.path)
         if make is None:
             return text(404, "no such page. Available: " + " ".join(sorted(self._pages)))
-        return self.refusal(asked.path, asked.headers.get("authorization", ""), asked.peer) or make()
+        return self.refusal(request.path, request.headers.get("authorization", ""), request.peer) or make()

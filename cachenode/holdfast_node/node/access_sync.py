@@ -139,7 +139,7 @@ class AccessSync:
         self._doubted_at = math.inf
         self._gate.trust_until(system.monotonic() + SPREAD_S if can_miss else math.inf)
 
-    def _review_doubt(self, asked_s: float) -> None:
+    def _review_doubt(self, interval_s: float) -> None:
         """Starts, ends or times out the doubt in the copy after a polling interval.
 
         The timeout counts polls rather than elapsed time, because a pause of this process proves nothing
@@ -147,7 +147,7 @@ class AccessSync:
         """
         gate = self._gate
         if gate.awaits_leader:
-            self._patience_s -= asked_s
+            self._patience_s -= interval_s
             if self._patience_s <= 0:
                 log.warning(
                     "access.unconfirmed: no answer from the placement leader for %g s; serving with"

@@ -97,7 +97,7 @@ async def settle(
     if known is None:
         check_new(config.data_dir)
     ids = () if known else check(config)
-    answer = await _ask(config, connect(), incarnation, ids, open_port, is_known=known is not None)
+    answer = await _request_join(config, connect(), incarnation, ids, open_port, is_known=known is not None)
     if known is not None and (known.cluster_id, known.node) != (answer.cluster_id, answer.node):
         raise DirectoryRefusedError(
             f"data directory {config.data_dir} belongs to node {known.node} of cluster {known.cluster_id!r};"
@@ -148,7 +148,7 @@ def has_news(path: Path) -> bool:
         return False
 
 
-async def _ask(
+async def _request_join(
     config: Config,
     channels: Forwarder,
     incarnation: int,

@@ -188,12 +188,12 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     if changed == current:
         return Answer(content.epoch, "no change", changed=False, namespace=current)
     content.namespaces[c.name] = changed
-    is_eviction_asked = wanted.keys() & {"eviction", "eviction_policy"}
-    changes = [f"eviction: {current.eviction_name} -> {changed.eviction_name}"] if is_eviction_asked else []
+    eviction_fields = wanted.keys() & {"eviction", "eviction_policy"}
+    changes = [f"eviction: {current.eviction_name} -> {changed.eviction_name}"] if eviction_fields else []
     changes += [
         f"{name}: {getattr(current, name)} -> {value}"
         for name, value in wanted.items()
-        if name not in is_eviction_asked
+        if name not in eviction_fields
     ]
     changes += [
         f"limit on {name}: {getattr(current.limits, name) or 'none'} -> {value or 'none'}"
@@ -223,28 +223,28 @@ def _mirror_refusal(current: Namespace, changed: Namespace) -> Refusal | None:
 
 
 def _changed_consumers(
-    namespace: Namespace, asked: Consumer | None, dropped: str, new_id: int
+    namespace: Namespace, requested: Consumer | None, dropped: str, new_id: int
 ) -> tuple[Consumer, ...] | Refusal:
-    """Returns the namespace's consumers with `asked` added or updated, and `dropped` removed."""
+    """Returns the namespace's consumers with `requested` added or updated, and `dropped` removed."""
     kept = {each.name: each for each in namespace.consumers if each.name != dropped}
-    if asked is None:
+    if requested is None:
         return tuple(kept.values())
-    old = kept.get(asked.name)
-    copy_number = max(asked.copy_number, old.copy_number if old else 0)
+    old = kept.get(requested.name)
+    copy_number = max(requested.copy_number, old.copy_number if old else 0)
     if old is not None and copy_number:
         old = old._replace(copies=True, copy_number=copy_number)
-    asked = asked._replace(
-        copies=asked.copies or copy_number > 0,
+    requested = requested._replace(
+        copies=requested.copies or copy_number > 0,
         copy_number=copy_number,
         id=old.id if old else new_id,
         hash_bytes=HASH_BYTES * namespace.hashed,
-        bytes_max=asked.bytes_max or (old.bytes_max if old else QUEUE_BYTES_DEFAULT),
+        bytes_max=requested.bytes_max or (old.bytes_max if old else QUEUE_BYTES_DEFAULT),
     )
-    kept[asked.name] = asked
-    if error := settings_error(asked):
+    kept[requested.name] = requested
+    if error := settings_error(requested):
         field, message = error
         return Refusal(Reason.INVALID, message, field)
-    if old is not None and old._replace(bytes_max=asked.bytes_max) != asked:
+    if old is not None and old._replace(bytes_max=requested.bytes_max) != requested:
         message = f"consumer {old.name} has other settings, and only bytes_max can change: drop it first"
         return Refusal(Reason.INVALID, message, "set_consumer")
     if len(kept) > CONSUMERS_MAX:

@@ -108,24 +108,26 @@ async def run(
     """
     if not __debug__:
         raise StartRefusedError("python -O removes checks that this program relies on; start it without -O")
-    asked, loop = stop or asyncio.Event(), asyncio.get_running_loop()
+    stop_requested, loop = stop or asyncio.Event(), asyncio.get_running_loop()
     machine = machine or Machine()
     with contextlib.ExitStack() as handlers:
 
         def obey_signals() -> None:
             for number in (signal.SIGTERM, signal.SIGINT) if stop is None else ():
-                loop.add_signal_handler(number, asked.set)
+                loop.add_signal_handler(number, stop_requested.set)
                 handlers.callback(loop.remove_signal_handler, number)
 
         try:
-            await _run_member(config, disk, fatal or _end_process, ready, asked, obey_signals, machine)
+            await _run_member(
+                config, disk, fatal or _end_process, ready, stop_requested, obey_signals, machine
+            )
         except StartRefusedError as refusal:
             if not isinstance(refusal.__cause__, RemovedError):
                 raise
             why = str(refusal)
         else:
             return
-        await _stay_removed(config, why, asked, machine)  # the exception would pin the data
+        await _stay_removed(config, why, stop_requested, machine)  # the exception would pin the data
 
 
 async def _run_member(
@@ -133,7 +135,7 @@ async def _run_member(
     disk: Disk | None,
     fatal: Callable[[BaseException], None],
     ready: Callable[[], None] | None,
-    asked: asyncio.Event,
+    stop_requested: asyncio.Event,
     started: Callable[[], None],
     machine: Machine,
 ) -> None:
@@ -147,7 +149,7 @@ async def _run_member(
         started()
         if machine.reporter.is_heard:
             keep_running(stack, server.report_start())
-        stack.callback((obeying := asyncio.create_task(asked.wait())).cancel)
+        stack.callback((obeying := asyncio.create_task(stop_requested.wait())).cancel)
         obeying.add_done_callback(lambda _: stopping.set())
         if await _is_first(server.caught_up(progress), stopping):
             with _refusing(config):
@@ -158,7 +160,7 @@ async def _run_member(
             if ready is not None:
                 ready()
         await stopping.wait()
-        if asked.is_set():  # not after a removal, when systemd must not kill the process
+        if stop_requested.is_set():  # not after a removal, when systemd must not kill the process
             machine.reporter.stopping()
         if server.may_retire:
             log.info("node.closing node=%d", config.node)
@@ -170,7 +172,7 @@ async def _run_member(
         raise StartRefusedError(server.restart_reason)
 
 
-async def _stay_removed(config: Config, why: str, asked: asyncio.Event, machine: Machine) -> None:
+async def _stay_removed(config: Config, why: str, stop_requested: asyncio.Event, machine: Machine) -> None:
     """Keeps a removed node running with only its probe port open, until it is told to stop.
 
     Clients move to other nodes when they find the ports closed, whereas a bare stub would stay after a
@@ -185,7 +187,7 @@ async def _stay_removed(config: Config, why: str, asked: asyncio.Event, machine:
             stack.push_async_callback(http.close)
             await http.start(*split_address("http_address", config.http_address))
         machine.reporter.report(Stage.SIDELINED, f"removed from its cluster: {why}")
-        await asked.wait()
+        await stop_requested.wait()
 
 
 @contextlib.contextmanager

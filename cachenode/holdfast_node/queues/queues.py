@@ -25,8 +25,8 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Handler
-from holdfast_node.requests.request import Answered, Asked
-from holdfast_node.rpc.cache.shard_calls import PAUSE_S, ask_patiently
+from holdfast_node.requests.request import Answered, RequestSpec
+from holdfast_node.rpc.cache.shard_calls import PAUSE_S, request_with_retries
 from holdfast_node.rpc.guards import Guards
 
 NEWS_S: Final = 1.0
@@ -177,8 +177,8 @@ class Queues:
 
     async def _ask(self, namespace: str, operation: pb.Operation, consumer: int, call: Call) -> Answered:
         still_exists = partial(self.consumer, namespace, call, number=consumer)
-        return await ask_patiently(
-            self._context, self._gateway, Asked(namespace, operation), call, still_exists
+        return await request_with_retries(
+            self._context, self._gateway, RequestSpec(namespace, operation), call, still_exists
         )
 
     # ---- creating and dropping ----

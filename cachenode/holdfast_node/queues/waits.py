@@ -101,15 +101,15 @@ class QueueWaits:
                     addresses.add(self._other_node(entry))
             if "" in addresses or any(map(has_page, shards)):
                 return
-            asks = [
+            forwarded = [
                 asyncio.create_task(self._forward(address, request, 2 * REVIEW_S, call))
                 for address in addresses
             ]
             try:
-                if await self._until(shards, has_page, left_s, asks):
+                if await self._until(shards, has_page, left_s, forwarded):
                     return
             finally:
-                abandon(asks)
+                abandon(forwarded)
 
     async def gather(self, request: pb.ChangesTakeRequest, consumer: int, timeout_s: float) -> None:
         """Lets changes accumulate, unless there are enough for a page or a call here waits for a write."""

@@ -52,11 +52,11 @@ class Surveyed(NamedTuple):
     """The outcome of a survey of the nodes.
 
     Attributes:
-        asked_ms: The wall clock time just before the surveys were requested, from which their ages count.
+        requested_ms: The wall clock time just before the surveys were requested, from which their ages count.
     """
 
     outcome: Outcome
-    asked_ms: int
+    requested_ms: int
     addresses: Mapping[int, str]
 
 
@@ -86,14 +86,14 @@ class Coordinator:
         This changes nothing. Raises HoldfastError.
         """
         me = self._core.node
-        answers, asked = {me: self._survivor.survey()}, {me}
+        answers, queried = {me: self._survivor.survey()}, {me}
         addresses = _named_nodes(answers) | self._core.addresses.peers_of(me)
-        while unasked := sorted(addresses.keys() - asked):
+        while unasked := sorted(addresses.keys() - queried):
             surveys = await gather_all(self._first_answer(node, addresses[node]) for node in unasked)
             answers |= {
                 node: survey for node, survey in zip(unasked, surveys, strict=True) if survey is not None
             }
-            asked.update(unasked)
+            queried.update(unasked)
             addresses = _named_nodes(answers) | addresses
         # The survey is repeated because unresponsive nodes have taken seconds, which would count as lost
         # time.
@@ -201,9 +201,9 @@ class Coordinator:
     async def _survey(
         self, step: Step, nodes: Iterable[int], addresses: Mapping[int, str], running: Container[int] = ()
     ) -> Surveyed:
-        asked_ms, numbers = self._wall_ms(), list(nodes)
+        requested_ms, numbers = self._wall_ms(), list(nodes)
         surveys = await gather_all(self._take(node, addresses, step) for node in numbers)
-        return Surveyed(decide(dict(zip(numbers, surveys, strict=True)), running), asked_ms, addresses)
+        return Surveyed(decide(dict(zip(numbers, surveys, strict=True)), running), requested_ms, addresses)
 
     async def _take(self, node: int, addresses: Mapping[int, str], step: Step) -> pb.RecoverySurvey:
         if node == self._core.node:

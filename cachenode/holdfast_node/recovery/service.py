@@ -76,7 +76,7 @@ class RecoveryService:
 
 
 def _plan_message(surveyed: Surveyed) -> pb.RecoveryPlan:
-    outcome, asked_ms, addresses = surveyed
+    outcome, requested_ms, addresses = surveyed
     survivors = {node: Replica(node, survey.node.address) for node, survey in sorted(outcome.surveys.items())}
     rights = newest_rights(outcome)
     plan = pb.RecoveryPlan(
@@ -96,6 +96,6 @@ def _plan_message(surveyed: Surveyed) -> pb.RecoveryPlan:
         if source is not None:
             shard = shard._replace(group=source.entry.group, replicas=(survivors[source.node],))
             if source.facts.HasField("age_ms"):
-                added.complete_until_ms = max(0, asked_ms - source.facts.age_ms)
+                added.complete_until_ms = max(0, requested_ms - source.facts.age_ms)
         added.source.CopyFrom(shard_message(shard))
     return plan

@@ -64,9 +64,9 @@ class Arrivals:
 
     def add(self, request: Request) -> None:
         """Adds a decoded request, which is started or refused after this returns. May raise HoldfastError."""
-        asked, call, op = request.asked, request.call, request.op
+        spec, call, op = request.spec, request.call, request.op
         # Only similar deadlines share a batch, because its deadline decides how long it may wait.
-        if asked.session and request.is_write:
+        if spec.session and request.is_write:
             deadline_class = int(call.deadline / DEADLINE_STEP_S)
         else:
             deadline_class = int(1000 * (call.deadline - self._context.now())).bit_length()
@@ -75,9 +75,9 @@ class Arrivals:
         # write with them.
         kind = None
         if op.kind != GET:
-            kind = request.is_write, answers_values(op), asked.is_row, op.feature and op.consumer
+            kind = request.is_write, answers_values(op), spec.is_row, op.feature and op.consumer
         alike = (
-            asked.namespace, asked.session, asked.token, kind, deadline_class, call.caller.batch_key,
+            spec.namespace, spec.session, spec.token, kind, deadline_class, call.caller.batch_key,
             call.is_admitted, call.is_forwarded,
         )  # fmt: skip
         if (cohort := self._cohorts.get(alike)) is None:
@@ -104,7 +104,7 @@ class Arrivals:
         """Refuses the forbidden requests of a cohort. Returns the others."""
         context = self._context
         if context.gate.is_active and requests:
-            namespace = requests[0].asked.namespace
+            namespace = requests[0].spec.namespace
             rights = requests[0].call.caller.usable(namespace)
             ops = [request.op for request in requests]
             if not (any(rights) and rights.permit_all(ops, context.key_offset(namespace))):
@@ -121,7 +121,7 @@ class Arrivals:
             return
         first = requests[0]
         call, tenants = first.call, context.tenants
-        tenant = tenants.consumers if first.op.kind in QUEUE_KINDS else tenants.of(first.asked.namespace)
+        tenant = tenants.consumers if first.op.kind in QUEUE_KINDS else tenants.of(first.spec.namespace)
         size_bytes = sum([request.size_bytes for request in requests])
         if self._reserve(tenant, call, len(requests), size_bytes) is not None:
             requests = self._reserve_each(tenant, requests)

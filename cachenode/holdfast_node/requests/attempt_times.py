@@ -56,8 +56,10 @@ class AttemptTimes:
         if is_listed:
             earlier = [(slow.RETRY, batch.began)] if request.is_retried and not reason else []
             nodes = (replica.node for replica in request.entry.replicas)
-            asked = next((node for node in nodes if context.address_of(node) == batch.address), 0)
-            context.slow.add(timed._replace(parts=earlier + timed.parts, forwarded_to=0 if reply else asked))
+            target_node = next((node for node in nodes if context.address_of(node) == batch.address), 0)
+            context.slow.add(
+                timed._replace(parts=earlier + timed.parts, forwarded_to=0 if reply else target_node)
+            )
 
     def note_failure(self, request: Request, failure: HoldfastError) -> None:
         """Lists a slow request that failed after no attempt or several.
@@ -67,6 +69,6 @@ class AttemptTimes:
         began, now = request.call.waits_since, self._context.now()
         if request.attempt_count == 1:
             return
-        if self._context.slow.admits(request.asked.namespace, began, now):
+        if self._context.slow.admits(request.spec.namespace, began, now):
             parts = [(slow.RETRY if request.attempt_count else slow.QUEUE, now)]
             self._context.slow.add(request.timed(failure.reason.name, began, parts))

@@ -51,7 +51,7 @@ from holdfast_node.requests.executor import Executor
 from holdfast_node.requests.peer_links import PeerLinks
 from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.requests.replica_choice import LOCAL, ReplicaChoice
-from holdfast_node.requests.request import Answered, Asked, Done, Request, RequestBatch
+from holdfast_node.requests.request import Answered, Done, Request, RequestBatch, RequestSpec
 from holdfast_node.requests.responses import VALUE_KINDS
 from holdfast_node.requests.stages import ANSWER, COLLECT, START
 from holdfast_node.requests.write_run import VERDICTS, WriteRun
@@ -97,14 +97,14 @@ class Gateway:
         """Ends the links to other nodes."""
         await self.links.close()
 
-    async def ask(self, asked: Asked, call: Call, key: bytes = b"") -> Answered:
+    async def ask(self, spec: RequestSpec, call: Call, key: bytes = b"") -> Answered:
         """Runs an operation, with retries, and returns its result.
 
         Raises a HoldfastError whose outcome covers all attempts.
         """
         future: asyncio.Future[Answered | HoldfastError] = self._loop.create_future()
         request = self.submit(
-            asked, call, lambda result: None if future.done() else future.set_result(result), key
+            spec, call, lambda result: None if future.done() else future.set_result(result), key
         )
         try:
             outcome = await future
@@ -115,50 +115,50 @@ class Gateway:
             self.cancel(request)
             future = outcome = request = None  # type: ignore[assignment]  # the error refers to this frame
 
-    def submit(self, asked: Asked, call: Call, done: Done, key: bytes = b"") -> Request:
+    def submit(self, spec: RequestSpec, call: Call, done: Done, key: bytes = b"") -> Request:
         """Starts an operation, or raises HoldfastError if it is invalid.
 
-        `key` is needed if `asked` comes from `for_gets`. `done` is called once, after this method has
+        `key` is needed if `spec` comes from `for_gets`. `done` is called once, after this method has
         returned, unless the call ends first.
         """
-        request = self._decoded(Request(asked, call, done, key))
+        request = self._decoded(Request(spec, call, done, key))
         self._arrivals.add(request)
-        if request.is_write and not asked.session:
+        if request.is_write and not spec.session:
             self.session.keep(request.op.sequence)
-        if asked.run is not None:
-            asked.run.add(request)
+        if spec.run is not None:
+            spec.run.add(request)
         return request
 
-    def checked(self, asked: Asked, call: Call) -> Op:
+    def checked(self, spec: RequestSpec, call: Call) -> Op:
         """Decodes and authorizes a write that will be submitted in parts.
 
         Raises HoldfastError if either fails.
         """
-        whole = replace(asked, operation=copy.copy(asked.operation))
+        whole = replace(spec, operation=copy.copy(spec.operation))
         op = self._decoded(Request(whole, call, lambda _: None)).op
-        if denial := self._context.denial(call.caller, asked.namespace, op):
-            self._context.count_refusal(asked.namespace, denial)
+        if denial := self._context.denial(call.caller, spec.namespace, op):
+            self._context.count_refusal(spec.namespace, denial)
             raise denial
         return op
 
     def _decoded(self, request: Request) -> Request:
         """Gives a new request its identity, and decodes it. Raises HoldfastError if it is invalid."""
-        context, asked = self._context, request.asked
-        is_stamped_here = not asked.session or asked.session.startswith(IDEMPOTENT)
-        if is_stamped_here and not asked.template and asked.operation.WhichOneof("kind") not in _READS:
+        context, spec = self._context, request.spec
+        is_stamped_here = not spec.session or spec.session.startswith(IDEMPOTENT)
+        if is_stamped_here and not spec.template and spec.operation.WhichOneof("kind") not in _READS:
             # This is a placeholder until the shard is known. No later value has a longer encoding.
-            asked.operation.not_after_ms = INT64_MAX
-        sequence = asked.operation.sequence if asked.session else next(self.session.sequences)
+            spec.operation.not_after_ms = INT64_MAX
+        sequence = spec.operation.sequence if spec.session else next(self.session.sequences)
         try:
-            request.decode(sequence, context.routing.map.hashed_by(asked.namespace))
-            if asked.token and request.op.level != Level.SESSION:  # the executor would not look at it
-                messages.token_of(asked.token, context.cluster_id, context.incarnation)
+            request.decode(sequence, context.routing.map.hashed_by(spec.namespace))
+            if spec.token and request.op.level != Level.SESSION:  # the executor would not look at it
+                messages.token_of(spec.token, context.cluster_id, context.incarnation)
         except HoldfastError as refusal:
             if context.gate.is_active:  # the refusal could tell a stranger something about the namespace
-                request.call.caller.enter(asked.namespace)
-            context.count_refusal(asked.namespace, refusal)
+                request.call.caller.enter(spec.namespace)
+            context.count_refusal(spec.namespace, refusal)
             raise
-        request.size_bytes = len(request.data or request.key) + len(asked.token)
+        request.size_bytes = len(request.data or request.key) + len(spec.token)
         return request
 
     def cancel(self, request: Request) -> None:
@@ -169,9 +169,9 @@ class Gateway:
         request.batch = None
         self._arrivals.release(request)
         if request.is_write:
-            if not request.asked.session:
+            if not request.spec.session:
                 self.session.release(request.op.sequence)
-            if (run := request.asked.run) is not None:
+            if (run := request.spec.run) is not None:
                 run.remove(request)
                 self._advance_soon(run)
 
@@ -190,7 +190,7 @@ class Gateway:
         due = []
         runs: dict[WriteRun[Request, RequestBatch], None] = {}
         for request in requests:
-            if (run := request.asked.run) is None:
+            if (run := request.spec.run) is None:
                 due.append(request)
             elif not request.is_over:
                 run.mark_due(request)
@@ -221,7 +221,7 @@ class Gateway:
 
     def _attempt(self, requests: list[Request]) -> None:
         """Adds each request of a cohort to the batch for the node that should answer it, or ends it."""
-        context, namespace = self._context, requests[0].asked.namespace
+        context, namespace = self._context, requests[0].spec.namespace
         units = context.routing.hashed_by(namespace)
         for request in requests:
             try:
@@ -267,9 +267,9 @@ class Gateway:
         if request.is_write and self._may_stamp(request):
             left_ms = request.left_ms(context.now())
             not_after_ms = self._stamp_ms(request, shard, address) + left_ms
-            request.data, request.op = restamped(request.asked.operation, request.op, not_after_ms)
+            request.data, request.op = restamped(request.spec.operation, request.op, not_after_ms)
             # Check after reading the clock, because a pause can begin at any moment.
-            if request.asked.session:
+            if request.spec.session:
                 identities.check_recent(request.call, context.now())
         return address
 
@@ -289,8 +289,8 @@ class Gateway:
         It may if the write has an idempotency key, or if it is in this node's session and no attempt has had
         an unknown outcome.
         """
-        if request.asked.session:
-            return request.asked.session.startswith(IDEMPOTENT)
+        if request.spec.session:
+            return request.spec.session.startswith(IDEMPOTENT)
         return request.is_write and not (request.attempts and request.attempts.in_doubt)
 
     def _stamp_ms(self, request: Request, shard: Shard | None, address: str) -> int:
@@ -308,7 +308,7 @@ class Gateway:
         """Adds requests of one cohort to an open batch for this address, or to new ones."""
         first = requests[0]
         key = first.cohort.key, first.left_ms(self._context.now()).bit_length(), address, first.units
-        batch = (first.asked.run and first.asked.run.batch) or self._open.get(key)
+        batch = (first.spec.run and first.spec.run.batch) or self._open.get(key)
         may_be_audited = first.is_write and self._context.gate.is_active
         for request in requests:
             if request.is_over:  # it was refused, or the end of another one has cancelled it
@@ -323,8 +323,8 @@ class Gateway:
                 batch = self._open[key] = self._new_batch(request, address)
             batch.requests[sequence] = request
             batch.size_bytes += len(request.data)
-            if request.asked.answered_below:
-                batch.answered_below = max(batch.answered_below, request.asked.answered_below)
+            if request.spec.answered_below:
+                batch.answered_below = max(batch.answered_below, request.spec.answered_below)
             request.batch = batch
             request.attempt_count += 1
             if request.call.spans:
@@ -333,7 +333,7 @@ class Gateway:
     def _new_batch(self, first: Request, address: str) -> RequestBatch:
         if not self._collected:
             self._context.stages.soon(START, self._flush)
-        session = first.asked.session or self.session.id
+        session = first.spec.session or self.session.id
         batch = RequestBatch(self, address, first, session, self._answers.add, self._context.now())
         self._collected.append(batch)
         return batch
@@ -423,7 +423,7 @@ class Gateway:
             self._times.note_answer(request, batch, reply, failure)
         if request.is_over:
             return
-        if (run := request.asked.run) is not None and (failure is None or failure.reason in VERDICTS):
+        if (run := request.spec.run) is not None and (failure is None or failure.reason in VERDICTS):
             run.mark_decided(request)
         if failure is not None:
             request.refused_by = answer.origin
@@ -466,7 +466,7 @@ class Gateway:
             return None
         if batch.address != LOCAL and not request.is_write and not unsent.has_room:
             return unsent.refusal()
-        if not request.asked.is_row:
+        if not request.spec.is_row:
             holder = object()
             unsent.hold(holder, size_bytes, self._context.now())
             request.call.on_end(lambda: unsent.release(holder))
@@ -493,7 +493,7 @@ class Gateway:
     def _failed(self, request: Request, batch: RequestBatch, failure: HoldfastError) -> None:
         """Learns from a failed attempt, then retries the request or ends it."""
         request.batch, attempts = None, self._attempts_of(request)
-        if (run := request.asked.run) is not None:
+        if (run := request.spec.run) is not None:
             run.mark_failed(request, failure)
             self._advance_soon(run)
         if retry.has_wrong_time(failure) and self._may_stamp(request) and request.restamps < RESTAMPS_MAX:
@@ -545,9 +545,9 @@ class Gateway:
 
     def _give_up(self, request: Request) -> None:
         failure = self._attempts_of(request).error()
-        if not request.asked.encoded:
-            failure = identities.explained(failure, request.asked.session)
+        if not request.spec.encoded:
+            failure = identities.explained(failure, request.spec.session)
         self._times.note_failure(request, failure)
         request.attempts = None
-        self._context.count_refusal(request.asked.namespace, failure)
+        self._context.count_refusal(request.spec.namespace, failure)
         self._end(request, failure)

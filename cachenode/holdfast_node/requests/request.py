@@ -36,7 +36,7 @@ _NOT_YET: Any = None
 """The default of a field that is always set before it is read."""
 
 
-class Asked(Struct, eq=False):
+class RequestSpec(Struct, eq=False):
     """The operation and options that a unary call, or an operation of a forwarded frame, requests.
 
     Attributes:
@@ -61,23 +61,23 @@ class Asked(Struct, eq=False):
     template: Op | DecodeError | None = None
 
 
-def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_row: bool = False) -> Asked:
-    """Returns an `Asked` that all gets with these options can share, because it has no key."""
+def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_row: bool = False) -> RequestSpec:
+    """Returns an `RequestSpec` that all gets with these options can share, because it has no key."""
     options = get.SerializeToString()
     if len(options) + len(namespace) > _CACHED_BYTES_MAX:
-        asked = _for_gets(namespace, options, is_row)
+        spec = _for_gets(namespace, options, is_row)
     else:
-        asked = _for_frequent_gets(namespace, options, is_row)
-    return replace(asked, token=token) if token else asked
+        spec = _for_frequent_gets(namespace, options, is_row)
+    return replace(spec, token=token) if token else spec
 
 
-def _for_gets(namespace: str, options: bytes, is_row: bool) -> Asked:
+def _for_gets(namespace: str, options: bytes, is_row: bool) -> RequestSpec:
     get = pb.Get.FromString(options)
     try:
         template: Op | DecodeError = get_template(get)
     except DecodeError as error:  # the gateway reports it, after it has checked the caller
         template = error.with_traceback(None)
-    return Asked(namespace, pb.Operation(get=get), is_row=is_row, template=template)
+    return RequestSpec(namespace, pb.Operation(get=get), is_row=is_row, template=template)
 
 
 _for_frequent_gets = lru_cache(maxsize=256)(_for_gets)
@@ -137,7 +137,7 @@ class Request(Struct, eq=False):
     `attempts`, `tried`, `hint` and `moved_to` record what its failed attempts have revealed.
 
     Attributes:
-        key: The key of a get whose `asked` is shared, and therefore has no key.
+        key: The key of a get whose `spec` is shared, and therefore has no key.
         data: The operation as it is sent. It is empty for such a get, which is encoded only for another node.
         op: The decoded operation.
         units: The units with which the operation was decoded.
@@ -147,7 +147,7 @@ class Request(Struct, eq=False):
         refused_by: The replica that refused the latest attempt.
     """
 
-    asked: Asked
+    spec: RequestSpec
     call: Call
     done: Done
     key: bytes = b""
@@ -171,8 +171,8 @@ class Request(Struct, eq=False):
 
     def decode(self, sequence: int, units: Units | None) -> None:
         """Decodes the operation into `data`, `op` and `units`. Raises HoldfastError if it is invalid."""
-        asked, self.units = self.asked, units
-        if (template := asked.template) is not None:
+        spec, self.units = self.spec, units
+        if (template := spec.template) is not None:
             if not isinstance(template, Op):
                 raise messages.refusal_of(template)
             try:
@@ -180,13 +180,13 @@ class Request(Struct, eq=False):
             except DecodeError as error:
                 raise messages.refusal_of(error) from None
             return
-        if not asked.encoded:
-            asked.operation.sequence = sequence
-            if not asked.operation.key:
-                messages.say_places(asked.operation, units)
-        self.data = asked.encoded or asked.operation.SerializeToString()
+        if not spec.encoded:
+            spec.operation.sequence = sequence
+            if not spec.operation.key:
+                messages.say_places(spec.operation, units)
+        self.data = spec.encoded or spec.operation.SerializeToString()
         if len(self.data) > limits.OPERATION_BYTES_MAX:
-            raise messages.too_large(asked.operation)
+            raise messages.too_large(spec.operation)
         op = decode(self.data, units)
         if not isinstance(op, Op):
             raise messages.refusal_of(op)
@@ -197,7 +197,7 @@ class Request(Struct, eq=False):
         if self.data:
             return self.data
         return pb.Operation(
-            sequence=self.op.sequence, key=self.key, get=self.asked.operation.get
+            sequence=self.op.sequence, key=self.key, get=self.spec.operation.get
         ).SerializeToString()
 
     @property
@@ -212,7 +212,7 @@ class Request(Struct, eq=False):
     def timed(self, reason: str, began: float, parts: slow.Parts) -> slow.Timed:
         group, spans = self.entry.group if self.attempt_count else 0, self.call.spans
         kind, level, trace_id = slow.kind_of((self.op,)), self.op.level, spans[0].trace_id if spans else 0
-        return slow.Timed(self.asked.namespace, group, kind, 1, level, reason, began, parts, trace_id)
+        return slow.Timed(self.spec.namespace, group, kind, 1, level, reason, began, parts, trace_id)
 
 
 class Sender(Protocol):
@@ -249,8 +249,8 @@ class RequestBatch(Batch):
         self, sender: Sender, address: str, first: Request, session: bytes, reply: Callable[[Reply], None],
         began: float,
     ) -> None:  # fmt: skip
-        caller, asked = first.call.caller, first.asked
-        super().__init__(caller, asked.namespace, session, reply, began=began, token=asked.token)
+        caller, spec = first.call.caller, first.spec
+        super().__init__(caller, spec.namespace, session, reply, began=began, token=spec.token)
         self.sender = sender
         self.address = address
         self.units = first.units

@@ -9,10 +9,10 @@ from typing import Any
 from holdfast_node.shard.shard import Shard
 
 
-async def result_of(ask: Callable[[Callable[[Any], None]], None]) -> Any:
-    """Waits for the result that `ask` passes to its callback."""
+async def result_of(start: Callable[[Callable[[Any], None]], None]) -> Any:
+    """Waits for the result that `start` passes to its callback."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    ask(lambda result: None if future.done() else future.set_result(result))
+    start(lambda result: None if future.done() else future.set_result(result))
     return await future
 
 

@@ -70,7 +70,7 @@ class LeaderTasks:
         """Whether the last turn left nothing that must precede a write, and no turn was requested since."""
         self.confirmed_epoch = 0
         """The epoch whose settings, or later ones, are known to be in the log. See `confirm_policy`."""
-        self._asked_epoch = 0
+        self._requested_epoch = 0
         self._on_confirmed: Callable[[], None] = lambda: None
         if policy is not None:
             shard.slices.want_limit(policy.limit)
@@ -88,7 +88,7 @@ class LeaderTasks:
             if policy is not None:
                 self._shard.slices.want_limit(policy.limit)
             self.request_turn_at(self._clock.monotonic())
-        elif self._asked_epoch > self.confirmed_epoch:
+        elif self._requested_epoch > self.confirmed_epoch:
             self.request_turn_at(self._clock.monotonic())
 
     def confirm_policy(self, epoch: int, done: Callable[[], None]) -> None:
@@ -96,8 +96,8 @@ class LeaderTasks:
 
         Only the callback for the highest requested epoch is called.
         """
-        if epoch > self._asked_epoch:
-            self._asked_epoch, self._on_confirmed = epoch, done
+        if epoch > self._requested_epoch:
+            self._requested_epoch, self._on_confirmed = epoch, done
             self.are_settled = False
             self.request_turn_at(self._clock.monotonic())
 
@@ -193,7 +193,7 @@ class LeaderTasks:
         if now >= self._retry_at:
             self._shard.slices.follow(self._configured().limit)
             policy = self.wanted_policy()
-            if policy != state.policy or self._asked_epoch > self.confirmed_epoch:
+            if policy != state.policy or self._requested_epoch > self.confirmed_epoch:
                 self._follow_policy(policy, now)
             level = self._shard.cluster_level
             if state.level < level and state.sealed is None:
@@ -211,16 +211,16 @@ class LeaderTasks:
 
     def _follow_policy(self, wanted: Policy, now: float) -> None:
         """Proposes the wanted policy, or confirms that the state has it."""
-        state, asked = self._shard.state, self._asked_epoch
+        state, requested = self._shard.state, self._requested_epoch
         known = 0 if self._policy is None else self._policy.epoch
         # The first policy of a shard comes before its level, so the cluster's level counts too.
         has_epochs = max(state.level, self._shard.cluster_level) >= EVICTION_LEVEL
         if wanted == state.policy:
             # The state's epoch alone proves nothing: a merge may join a new epoch to an old budget.
-            if known < max(asked, wanted.epoch) or _POLICY in self._in_flight:
+            if known < max(requested, wanted.epoch) or _POLICY in self._in_flight:
                 return
-            if wanted.epoch >= asked or not has_epochs:
-                self.confirmed_epoch = asked
+            if wanted.epoch >= requested or not has_epochs:
+                self.confirmed_epoch = requested
                 self._on_confirmed()
                 return
         policy = wanted._replace(epoch=max(known, wanted.epoch)) if has_epochs else wanted

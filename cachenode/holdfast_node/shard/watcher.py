@@ -258,5 +258,5 @@ class Watcher:
         return None if self.snapshot is not None else self.cursor
 
     def __repr__(self) -> str:
-        how = "closed" if self.closed else "live" if self.live else "replaying"
-        return f"<Watcher {self.keys.start!r}..{self.keys.end!r} {how} at {self.cursor}>"
+        state = "closed" if self.closed else "live" if self.live else "replaying"
+        return f"<Watcher {self.keys.start!r}..{self.keys.end!r} {state} at {self.cursor}>"

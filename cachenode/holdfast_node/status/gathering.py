@@ -260,8 +260,8 @@ class Gatherer:
         """
         context, shards, at = self._context, self._context.routing.map, self._context.now()
         peers = self._core.addresses.peers_of(context.node)
-        asking = ask_nodes(context, self._forwarder, peers, _REQUEST, ANSWER_S, caller=None)
-        own, replies, _ = await asyncio.gather(self._own_report(), asking, stored)
+        peer_queries = ask_nodes(context, self._forwarder, peers, _REQUEST, ANSWER_S, caller=None)
+        own, replies, _ = await asyncio.gather(self._own_report(), peer_queries, stored)
         answers: dict[int, Report | str] = {context.node: own}
         answers.update((reply.node, _report_of(reply)) for reply in replies)
         reports = {node: answer for node, answer in answers.items() if isinstance(answer, Report)}
@@ -304,16 +304,16 @@ class Gatherer:
         """Queries the placement leader, keeping its earlier responses if it does not answer."""
         admin, call, self._is_led = self._placement.admin, self._call(), False
         handlers = admin.handlers()
-        asking: list[Awaitable[Any]] = [
+        queries: list[Awaitable[Any]] = [
             admin.kept_nodes(pb.ListNodesRequest(), call),
             handlers["ListPlans"](pb.ListPlansRequest(), call),
             handlers["GetPlanning"](pb.GetPlanningRequest(), call),
         ]
         if any(space.consumers for space in self._core.namespaces.values()):
-            asking.append(handlers["ListNamespaces"](pb.ListNamespacesRequest(), call))
+            queries.append(handlers["ListNamespaces"](pb.ListNamespacesRequest(), call))
         with contextlib.suppress(HoldfastError, TimeoutError):
             async with asyncio.timeout(ANSWER_S):
-                nodes, plans, planner, *listings = await asyncio.gather(*asking)
+                nodes, plans, planner, *listings = await asyncio.gather(*queries)
             if nodes and not any(listing.warning for listing in listings):
                 spaces = [space for listing in listings for space in listing.namespaces]
                 self._stored = Stored(call.began, nodes, list(plans.plans), planner.planning, spaces)

@@ -45,9 +45,9 @@ class TracingService:
         own = context.slow.latest() if request.node in (0, context.node) else []
         own = [timed for timed in own if request.namespace in ("", timed.namespace)]
         operations = [self._message(timed) for timed in own[:limit]]
-        asked = [node for node in peers if request.node in (0, node)]
+        targets = [node for node in peers if request.node in (0, node)]
         response = pb.ListSlowOperationsResponse(threshold_ms=context.slow.threshold_ms)
-        for reply in await ask_nodes(context, self._forwarder, asked, request, PEER_S, caller=call.caller):
+        for reply in await ask_nodes(context, self._forwarder, targets, request, PEER_S, caller=call.caller):
             if reply.answer is None:
                 response.silent_nodes.add(node=reply.node, problem=reply.why_missing("this list"))
             else:

@@ -85,8 +85,8 @@ class _List:
                 twice = next(e for i, e in enumerate(read_elements) if e in read_elements[:i])
                 if twice not in reported:
                     reported.add(twice)
-                    asked = [self.appends[twice]] if twice in self.appends else []
-                    yield self._finding("duplicated", f"{twice!r} is in the list twice", *asked, read)
+                    appends = [self.appends[twice]] if twice in self.appends else []
+                    yield self._finding("duplicated", f"{twice!r} is in the list twice", *appends, read)
             # If a list is a prefix of the longest one, only its last element can be new: it may be too early.
             elements = (
                 read_elements

@@ -171,9 +171,9 @@ class _Sweep:
             if revision is None and value is not None:
                 continue
             at: float = revision or 0
-            asked = [(needs.keys.get(key), "")] if is_strong else []
-            asked.append(self._acknowledged_before(operation, key))
-            for floor, rule in asked:
+            required_floors = [(needs.keys.get(key), "")] if is_strong else []
+            required_floors.append(self._acknowledged_before(operation, key))
+            for floor, rule in required_floors:
                 if floor is None:
                     continue
                 explained = revision if value is not None else self._explained(key, floor, operation)

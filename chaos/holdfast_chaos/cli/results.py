@@ -35,8 +35,8 @@ def worst_status(known: Iterable[dict[str, Any]]) -> int:
 
 def current_commit() -> str:
     command = ("git", "rev-parse", "--short", "HEAD")
-    asked = subprocess.run(command, check=False, capture_output=True, text=True)
-    return asked.stdout.strip() or "unknown"
+    completed = subprocess.run(command, check=False, capture_output=True, text=True)
+    return completed.stdout.strip() or "unknown"
 
 
 def print_findings(result: CheckResult) -> None:

@@ -30,7 +30,7 @@ async def command(port: int, do: str, namespace: Path | None = None, **facts: An
     """
     try:
         line = await asyncio.to_thread(
-            _asked, namespace, port, json.dumps({"do": do, **facts}).encode() + b"\n"
+            _round_trip, namespace, port, json.dumps({"do": do, **facts}).encode() + b"\n"
         )
     except OSError as error:
         raise NoControlError(f"{do}: {error!r}") from None
@@ -42,7 +42,7 @@ async def command(port: int, do: str, namespace: Path | None = None, **facts: An
     return answer
 
 
-def _asked(namespace: Path | None, port: int, line: bytes) -> bytes:
+def _round_trip(namespace: Path | None, port: int, line: bytes) -> bytes:
     """Sends one line and returns the response.
 
     It blocks, because uvloop does not support abstract sockets.

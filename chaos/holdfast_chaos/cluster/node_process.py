@@ -180,11 +180,11 @@ class NodeProcess:
                 f"{self.role} {self.number} ended with status {self.status}:\n{self.log_tail()}"
             )
         try:
-            return self.ask("/readyz", within_s=2.0)[0] == HTTPStatus.OK
+            return self.http_get("/readyz", within_s=2.0)[0] == HTTPStatus.OK
         except OSError:
             return False
 
-    def ask(self, path: str, *, token: str = "", within_s: float = 5.0) -> tuple[int, str]:
+    def http_get(self, path: str, *, token: str = "", within_s: float = 5.0) -> tuple[int, str]:
         """Sends a blocking GET to the HTTP port, and returns the status and body.
 
         Raises OSError if the connection fails.

@@ -180,7 +180,7 @@ class Animal:
 
     def fetch(self) -> None:
         """Requests the device's shadow."""
-        self._ask("get", {})
+        self._send_request("get", {})
 
     def _report(self, fields: dict[str, Value]) -> None:
         state: dict[str, Any] = {"reported": fields}
@@ -195,9 +195,9 @@ class Animal:
             body["version"] = self.version
         if "clock" in self._kinds:
             body["timestamp"] = self._clock = self._clock - 3600
-        self._ask("update", body)
+        self._send_request("update", body)
 
-    def _ask(self, verb: str, body: dict[str, Any]) -> None:
+    def _send_request(self, verb: str, body: dict[str, Any]) -> None:
         self._send(verb, body | {"clientToken": f"{verb}-{next(self._tokens[verb])}"})
 
     def _send(self, verb: str, body: dict[str, Any]) -> None:
@@ -210,30 +210,30 @@ class Animal:
 
     def _received(self, _client: Client, _data: object, message: MQTTMessage) -> None:
         verb, _, kind = message.topic.removeprefix(self._topic).partition("/")
-        body, asked = json.loads(message.payload), self._open.get(verb, ({}, 0))[0]
+        body, request = json.loads(message.payload), self._open.get(verb, ({}, 0))[0]
         if self._dead_at:
             return
         if kind == "delta":
             if self._is_news(body) and FIELD in body["state"]:
                 self._apply(body["state"][FIELD], differs=True)
-        elif asked and body.get("clientToken") == asked["clientToken"]:
+        elif request and body.get("clientToken") == request["clientToken"]:
             if kind == "rejected":
-                self._rejected(asked, body)
+                self._rejected(request, body)
             elif verb == "get":
                 del self._open[verb]
                 self._fetched(body)
-            elif body["state"].get("reported") == (fields := asked["state"]["reported"]):
+            elif body["state"].get("reported") == (fields := request["state"]["reported"]):
                 del self._open[verb]
                 self._is_news(body)
                 self.accepted |= {FIELD: fields[FIELD]} if FIELD in fields else {}
 
-    def _rejected(self, asked: dict[str, Any], answer: dict[str, Any]) -> None:
-        if answer["code"] == CONFLICT and "version" in asked:
+    def _rejected(self, request: dict[str, Any], answer: dict[str, Any]) -> None:
+        if answer["code"] == CONFLICT and "version" in request:
             if "get" not in self._open:
                 self.fetch()
         elif answer["code"] not in {429, 500}:
-            self.refusals.append(f"{asked} got {answer}")
-            del self._open["update" if "state" in asked else "get"]
+            self.refusals.append(f"{request} got {answer}")
+            del self._open["update" if "state" in request else "get"]
 
     def _is_news(self, body: dict[str, Any]) -> bool:
         self.version = max(self.version, body["version"])

@@ -133,14 +133,14 @@ async def lost_directory(fault: FaultContext) -> None:
     directory.
     """
     node = fault.cluster.nodes[await fault.leader()]
-    how = fault.rng.choice(("gone", "replaced", "read-only"))
-    if how == "read-only":  # simulated, because a real remount would need root
+    failure_mode = fault.rng.choice(("gone", "replaced", "read-only"))
+    if failure_mode == "read-only":  # simulated, because a real remount would need root
         await _failing_call(fault, node, "write", errno.EROFS, "a read-only file system")
         return
     data, aside = node.spec.data, node.spec.data.with_name("data-aside")
     data.rename(aside)
     try:
-        if how == "replaced":
+        if failure_mode == "replaced":
             with suppress(shutil.Error):  # it has a socket, or files that were being removed
                 await asyncio.to_thread(shutil.copytree, aside, data)
         await eventually(lambda: _reports_loss(node), f"node {node.number} reports its loss", ENDS_WITHIN_S)
@@ -148,7 +148,7 @@ async def lost_directory(fault: FaultContext) -> None:
     finally:
         shutil.rmtree(data, ignore_errors=True)
         aside.rename(data)
-        await _ended(fault, node, {DISK_FAILED: f"its directory was {how}"})
+        await _ended(fault, node, {DISK_FAILED: f"its directory was {failure_mode}"})
         await _healed(node)
 
 
@@ -158,7 +158,7 @@ def _reports_loss(node: NodeProcess) -> bool:
     The node exits immediately if its WAL needs a new file.
     """
     with suppress(OSError):
-        return "the data directory is lost" in node.ask("/readyz")[1]
+        return "the data directory is lost" in node.http_get("/readyz")[1]
     return not node.is_running
 
 

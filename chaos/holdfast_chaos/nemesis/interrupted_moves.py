@@ -23,7 +23,7 @@ MOMENT_WITHIN_S: Final = 15.0
 AFTER_S: Final = 0.05
 LATE_S: Final = (0.0, 0.3)
 DOWN_S: Final = (0.3, 2.0)
-ASKED_S: Final = 0.2
+CUT_DELAY_MAX_S: Final = 0.2
 ALONE_S: Final = (2.5, 5.0)
 """The range of time for which the two nodes stay cut off.
 
@@ -108,7 +108,7 @@ async def isolate_sender(fault: FaultContext) -> None:
         together = {fault.cluster.number_of(node) for node in (leaders[moved.group], moved.target[0])}
         pairs = between(together, set(fault.cluster.numbers) - together)
         before = links.held
-        await asyncio.sleep(fault.rng.uniform(0, ASKED_S))
+        await asyncio.sleep(fault.rng.uniform(0, CUT_DELAY_MAX_S))
         links.cut(pairs)
         try:
             await asyncio.sleep(fault.rng.uniform(*ALONE_S))

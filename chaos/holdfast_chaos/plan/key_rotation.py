@@ -36,7 +36,7 @@ class KeyRotation:
         self._operations_max = operations_max
         self._open_max = open_max
         self._made: list[str] = []
-        self._asked: dict[str, int] = {}  # operations on each key in use
+        self._operation_counts: dict[str, int] = {}  # operations on each key in use
         self._open: dict[str, int] = {}
         of_a_part = max(1, -(-active // PARTS))
         self._in_use = [self._fresh(at % PARTS) for at in range(of_a_part * PARTS)]
@@ -44,15 +44,15 @@ class KeyRotation:
     def _fresh(self, part: int) -> str:
         key = named(self._prefix, part, len(self._made)) + self._suffix
         self._made.append(key)
-        self._asked[key] = self._open[key] = 0
+        self._operation_counts[key] = self._open[key] = 0
         return key
 
     def take(self, rng: random.Random, part: int) -> str:
         """Picks a random key in a part, and counts one operation against its limit."""
         at = part + PARTS * rng.randrange(len(self._in_use) // PARTS)
         key = self._in_use[at]
-        self._asked[key] += 1
-        if self._asked[key] >= self._operations_max:
+        self._operation_counts[key] += 1
+        if self._operation_counts[key] >= self._operations_max:
             self._retire(at)
         return key
 
@@ -65,7 +65,7 @@ class KeyRotation:
 
     def _retire(self, at: int) -> None:
         key = self._in_use[at]
-        del self._asked[key], self._open[key]
+        del self._operation_counts[key], self._open[key]
         self._in_use[at] = self._fresh(at % PARTS)
 
     def in_use(self, part: int) -> tuple[str, ...]:

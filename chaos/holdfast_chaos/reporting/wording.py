@@ -34,8 +34,8 @@ def time_spent(record: Record) -> str:
     load_s = next((note.time_ns / 1e9 for note in notes(record.events) if note.f == LOAD_END), None)
     if load_s is None:
         return ""
-    asked_s = record.header.settings.get("seconds", load_s)
+    requested_s = record.header.settings.get("seconds", load_s)
     load = f"The load ran for {load_s:.0f} s"
-    if load_s >= asked_s + 1:
-        load += f", longer than --time {asked_s:g}, because {WHY_LONGER}"
+    if load_s >= requested_s + 1:
+        load += f", longer than --time {requested_s:g}, because {WHY_LONGER}"
     return f"{load}. Final reads and health checks took {record.events[-1].time_ns / 1e9 - load_s:.0f} s."

@@ -135,8 +135,8 @@ class WorkloadClient:
                 expect = None  # there is no revision for a condition
         if request.f == "txn":
             compares = [
-                [key, self._seen.get(key, 0) if how == SEEN else how]
-                for key, how in request.value.get("compares", ())
+                [key, self._seen.get(key, 0) if expected == SEEN else expected]
+                for key, expected in request.value.get("compares", ())
             ]
             value = {**request.value, "compares": compares}
         return self._recorder.write(
@@ -180,7 +180,7 @@ class WorkloadClient:
     async def crash(self) -> bool:
         """Drops the connection and starts a new session. Returns True if an operation was in flight."""
         token, before = self.client.token, self.session
-        was_asking = bool(self._under_way)
+        had_open_calls = bool(self._under_way)
         self._is_open.clear()
         self._ended_by_crash.update(self._under_way)
         for doing in self._under_way:
@@ -196,7 +196,7 @@ class WorkloadClient:
             except holdfast.HoldfastError:
                 await asyncio.sleep(AGAIN_S)  # no node answers at the moment
             else:
-                return was_asking
+                return had_open_calls
 
     def __repr__(self) -> str:
         return f"<Process {self.numbers}, session {self.session}>"

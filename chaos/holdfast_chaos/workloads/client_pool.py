@@ -69,14 +69,14 @@ class ClientPool:
 
     async def run(self, is_over: Callable[[], bool]) -> None:
         """Sends requests until `is_over` returns True."""
-        await asyncio.gather(*(self._keep_asking(client, hand, is_over) for client, hand in self._hands))
+        await asyncio.gather(*(self._send_requests(client, hand, is_over) for client, hand in self._hands))
 
     @property
     def _hands(self) -> list[tuple[WorkloadClient, int]]:
         """A (client, task index) pair for each concurrent task of each client."""
         return [(client, hand) for client in self.clients for hand in range(len(client.numbers))]
 
-    async def _keep_asking(self, client: WorkloadClient, hand: int, is_over: Callable[[], bool]) -> None:
+    async def _send_requests(self, client: WorkloadClient, hand: int, is_over: Callable[[], bool]) -> None:
         part = (client.slot + hand) % PARTS
         due = self._recorder.now_s + self._rng.random() * self._interval_s
         while not is_over():

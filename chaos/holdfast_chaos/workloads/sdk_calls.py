@@ -139,7 +139,7 @@ class Calls:
         raise error(Reason.CONDITION_FAILED, "the accounts changed during every attempt")
 
     async def txn(self, request: Event) -> Facts:
-        compares = [_compare(key, how) for key, how in request.value.get("compares", ())]
+        compares = [_compare(key, expected) for key, expected in request.value.get("compares", ())]
         result = await self._client.txn(
             compares=compares,
             then=[_step(step) for step in request.value.get("then", ())],
@@ -216,10 +216,14 @@ def _account(key: bytes) -> str:
     return key.decode().rpartition("/")[2]
 
 
-def _compare(key: str, how: int | str) -> holdfast.Compare:
-    if how == "exists":
+def _compare(key: str, expected: int | str) -> holdfast.Compare:
+    if expected == "exists":
         return holdfast.Compare.exists(key)
-    return holdfast.Compare.absent(key) if how == "absent" else holdfast.Compare.revision(key, int(how))
+    return (
+        holdfast.Compare.absent(key)
+        if expected == "absent"
+        else holdfast.Compare.revision(key, int(expected))
+    )
 
 
 def _step(step: list[Any]) -> holdfast.Step:

@@ -141,10 +141,10 @@ def figures_of(seen: Observed) -> dict[str, int]:
     )
     stored = Counter(commit.value for commit in commits if commit.value is not None)
     figures["rows_written_again"] = stored.total() - len(stored)
-    for key, how, seen_ms in seen.departures:
-        figures[how] += 1
+    for key, cause, seen_ms in seen.departures:
+        figures[cause] += 1
         own = seen.writes.get(key, ())
         # The event may be late, so it is certain only for a key that was written once.
         if len(own) == 1 and not seen.is_stored(key, 0, seen_ms):
-            figures[f"{how}_before_stored"] += 1
+            figures[f"{cause}_before_stored"] += 1
     return dict(sorted(figures.items()))

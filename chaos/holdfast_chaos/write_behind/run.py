@@ -170,7 +170,9 @@ class _Run:
             so_far = replace(self._seen, departures=list(self._seen.departures))
             so_far.commits = await asyncio.to_thread(self._database.commits)
             counts = figures_of(so_far)
-            if all(counts.get(f"{how}_before_stored", 0) >= DEPARTURES_MIN for how in ("expired", "evicted")):
+            if all(
+                counts.get(f"{cause}_before_stored", 0) >= DEPARTURES_MIN for cause in ("expired", "evicted")
+            ):
                 return
             await self._fail_database(rng, is_kill=False)
             await self._rows_are_stored()

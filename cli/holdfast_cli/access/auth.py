@@ -7,7 +7,7 @@ import contextlib
 import click
 
 from holdfast_cli.access.calls import RIGHT_COLUMNS, change, warn_of_nodes_behind
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.lazy import survey
@@ -68,7 +68,7 @@ def disable(options: Options) -> None:
 def _warn_of_open_nodes(options: Options) -> None:
     if not options.is_json:
         with contextlib.suppress(CommandError):  # the command itself has succeeded
-            warn(options, *ask(options, survey.nodes)[1])
+            warn(options, *call_admin(options, survey.nodes)[1])
 
 
 @cluster_options
@@ -78,7 +78,7 @@ def status(options: Options) -> None:
     It also lists the nodes that have not received the latest change yet, and the settings made with `holdfast
     auth namespace`.
     """
-    access = json_fields(ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())))
+    access = json_fields(call_admin(options, lambda admin: admin.get_access(pb.GetAccessRequest())))
     remark(options, f"access control is {'on' if access['enabled'] else 'off'}, version {access['version']}")
     warn_of_nodes_behind(options, access)
     if not access["enabled"]:
@@ -93,7 +93,7 @@ def status(options: Options) -> None:
 @cluster_options
 def whoami(options: Options) -> None:
     """Shows which user you are authenticated as, and your permissions."""
-    identity = json_fields(ask(options, lambda admin: admin.who_am_i(pb.WhoAmIRequest())))
+    identity = json_fields(call_admin(options, lambda admin: admin.who_am_i(pb.WhoAmIRequest())))
     by = f", with token {identity['token_id']}" if identity["token_id"] else ""
     by += f", only for device {identity['device']!r}" if identity["device"] else ""
     user = f"user {identity['user']}{by}" if identity["user"] else "no user"

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from holdfast_cli.calls import Work, ask
+from holdfast_cli.calls import Work, call_admin
 from holdfast_cli.commands import Options
 from holdfast_cli.output import (
     Columns,
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 def changed(options: Options, work: Work[Message]) -> Fields:
     """Sends an access control change and returns the response as flattened JSON fields."""
     fields: Fields = {}
-    for name, value in json_fields(ask(options, work, writes=True)).items():
+    for name, value in json_fields(call_admin(options, work, writes=True)).items():
         fields |= value if isinstance(value, dict) else {name: value}
     return fields
 

@@ -12,7 +12,7 @@ from holdfast.errors import HoldfastError, InvalidError
 from holdfast.keys import DEFAULT_NAMESPACE
 
 from holdfast_cli.access.calls import change
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Function, Options, note
 from holdfast_cli.data.client import open_client
 from holdfast_cli.files import device_lists
@@ -63,12 +63,12 @@ def revoke_device(options: Options, device: str) -> None:
     )
     request = pb.RevokeCertificateRequest(key=key_of(device), name=revocation_name(f"device {device}"))
     change(options, lambda admin: admin.revoke_certificate(request), done)
-    if not ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())).enabled:
+    if not call_admin(options, lambda admin: admin.get_access(pb.GetAccessRequest())).enabled:
         note(
             "warning: while access control is off, only MQTT bridges refuse the device. To block it at the"
             " nodes too, run `holdfast certs revoke FILE`"
         )
-    if doubt := ask(options, lambda admin: _doubt_about(options, admin, device)):
+    if doubt := call_admin(options, lambda admin: _doubt_about(options, admin, device)):
         note(f"warning: {doubt}. If the name is mistyped, undo this with `holdfast certs unrevoke --device`")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from holdfast_cli.access.calls import bytes_cell
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import Options, cluster_options, namespace_option, verb
 from holdfast_cli.lazy import cache_pb2
 from holdfast_cli.output import Columns, Fields, json_fields, parse_bytes, print_rows, remark, time_text
@@ -40,7 +40,7 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
         request = cache_pb2.HistoryRequest(
             key=cache_pb2.Key(namespace=namespace, key=parse_bytes(key)), limit=limit
         )
-    response = json_fields(ask(options, lambda admin: admin.history(request)))
+    response = json_fields(call_admin(options, lambda admin: admin.history(request)))
     changes = response["changes"] = [{**each.pop("event"), **each} for each in response["changes"]]
     columns: Columns[Fields] = {
         "REVISION": "revision", "TIME": ("stamp_ms", time_text), "USER": "author", "CHANGE": "kind",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from holdfast_cli.access.calls import RIGHT_COLUMNS, change
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import Function, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import json_fields, parse_bytes, print_rows
@@ -44,7 +44,9 @@ def register(root: click.Group) -> None:
 
 def _print(options: Options, name: str) -> None:
     """Prints the named role, or all roles if `name` is empty, with one row per permission."""
-    roles = json_fields(ask(options, lambda admin: admin.list_roles(pb.ListRolesRequest(name=name))))["roles"]
+    roles = json_fields(call_admin(options, lambda admin: admin.list_roles(pb.ListRolesRequest(name=name))))[
+        "roles"
+    ]
     none = [{"permission": None, "namespace": None}]
     rows = [{"role": role["name"], **right} for role in roles for right in role["rights"] or none]
     print_rows(options, rows, {"ROLE": "role", **RIGHT_COLUMNS}, document=roles[0] if name else roles)

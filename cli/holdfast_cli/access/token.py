@@ -12,7 +12,7 @@ from holdfast._shared.device_names import SignedToken, id_of, revocation_key
 from holdfast_cli.access import signing
 from holdfast_cli.access.calls import change, warn_of_nodes_behind
 from holdfast_cli.access.devices import device_options, names_of, revoke_device
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import (
@@ -135,7 +135,7 @@ def _create_signed(
 ) -> None:
     options.note_cluster()
     token_id = id_of(signer.public_key)
-    known = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
+    known = call_admin(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
     revoked = {row.key for row in known.revocations}
     for name in names if revoked else ():
         if revocation_key(name) in revoked:
@@ -143,7 +143,7 @@ def _create_signed(
         if revocation_key(name, token_id) in revoked:
             raise CommandError(f"this key's token of {name!r} is revoked: create another without --key")
     request.public_key = signer.public_key
-    answer = ask(options, lambda admin: admin.create_device_token(request), writes=True)
+    answer = call_admin(options, lambda admin: admin.create_device_token(request), writes=True)
     fields = json_fields(answer.change) | json_fields(answer.token)
     if as_lines:
         rows = ({"device": name, "id": token_id, "secret": signer.token(name)} for name in names)
@@ -161,7 +161,7 @@ def _create_signed(
 @cluster_options
 def list_tokens(options: Options, user: str | None) -> None:
     """Lists tokens, without their secrets."""
-    tokens = ask(options, lambda admin: admin.list_tokens(pb.ListTokensRequest())).tokens
+    tokens = call_admin(options, lambda admin: admin.list_tokens(pb.ListTokensRequest())).tokens
     print_rows(options, [_fields(token) for token in tokens if user in (None, token.user)], _COLUMNS)
 
 
@@ -169,7 +169,7 @@ def list_tokens(options: Options, user: str | None) -> None:
 @cluster_options
 def show(options: Options, token_id: str) -> None:
     """Shows one token, without its secret."""
-    answer = ask(options, lambda admin: admin.list_tokens(pb.ListTokensRequest(id=_id(token_id))))
+    answer = call_admin(options, lambda admin: admin.list_tokens(pb.ListTokensRequest(id=_id(token_id))))
     token = _fields(answer.tokens[0])
     print_rows(options, [token], _COLUMNS, document=token)
 

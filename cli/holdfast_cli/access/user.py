@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from holdfast_cli.access.calls import change
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, noun, verb
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import json_fields, print_rows, warn
@@ -52,7 +52,7 @@ def create(options: Options, name: str, roles: tuple[str, ...]) -> None:
 @cluster_options
 def list_users(options: Options) -> None:
     """Lists all users."""
-    users = ask(options, lambda admin: admin.list_users(pb.ListUsersRequest())).users
+    users = call_admin(options, lambda admin: admin.list_users(pb.ListUsersRequest())).users
     print_rows(options, users, _COLUMNS, json_fields)
 
 
@@ -60,7 +60,7 @@ def list_users(options: Options) -> None:
 @cluster_options
 def show(options: Options, name: str) -> None:
     """Shows one user."""
-    user = ask(options, lambda admin: admin.list_users(pb.ListUsersRequest(name=name or " "))).users[0]
+    user = call_admin(options, lambda admin: admin.list_users(pb.ListUsersRequest(name=name or " "))).users[0]
     print_rows(options, [user], _COLUMNS, json_fields, document=json_fields(user))
 
 

@@ -19,7 +19,7 @@ from holdfast_cli.admin.overview import (
     state_text,
 )
 from holdfast_cli.admin.plan_output import plan_fields
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, noun, verb
 from holdfast_cli.lazy import admin_failures, asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -69,7 +69,7 @@ def status(options: Options) -> None:
     It also shows which nodes hold the placement group, the Raft group that stores the shard map and plans all
     changes to it.
     """
-    overview, (running, why) = ask(
+    overview, (running, why) = call_admin(
         options, lambda admin: asyncio.gather(survey.overview(admin, with_disks=True), _running_plans(admin))
     )
     warn(options, *overview.warnings)

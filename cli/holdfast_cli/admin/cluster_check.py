@@ -25,7 +25,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import comparison as replicas
 from holdfast_cli.admin.cluster_health import further_findings, node_findings
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import Columns, Fields, namespace_text, print_rows, remark, warn
@@ -149,7 +149,7 @@ def check(ctx: click.Context, options: Options, wait_s: float) -> None:
     The exit code is 1 if there is a problem, or if replicas could not be compared because one of them does
     not answer.
     """  # noqa: D301 click keeps the line breaks after \b
-    overview, rows, general = ask(options, lambda admin: _check(admin, wait_s))
+    overview, rows, general = call_admin(options, lambda admin: _check(admin, wait_s))
     warn(options, *overview.warnings)
     # The row for the cluster as a whole has no shard.
     whole = dict.fromkeys(("shard", "namespace", "replicas", "applied_index"), None)

@@ -8,7 +8,7 @@ import click
 from holdfast._shared.hosts import host_of, is_named
 
 from holdfast_cli.admin import hosts
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options
 from holdfast_cli.lazy import cluster_pb2, survey
 from holdfast_cli.output import (
@@ -114,10 +114,10 @@ def events(
     )  # fmt: skip
     if isinstance(node, str):
         request.host = node
-        answer = ask(options, lambda admin: _about_host(admin, request))
+        answer = call_admin(options, lambda admin: _about_host(admin, request))
     else:
         request.node = node or 0
-        answer = ask(options, lambda admin: admin.list_events(request))
+        answer = call_admin(options, lambda admin: admin.list_events(request))
     rows = [json_fields(event, _FIELDS) | {"host": host_of(event.address) or None} for event in answer.events]
     columns: Columns[Fields] = {
         "TIME": lambda row: time_text(_when_ms(row)),

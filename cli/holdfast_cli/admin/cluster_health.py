@@ -16,7 +16,7 @@ from holdfast._shared.status.overview import Overview, word
 from holdfast._shared.status.problems import FOUND_KINDS, Problem, find_problems
 from holdfast.errors import HoldfastError
 
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
 from holdfast_cli.lazy import admin_failures, asyncio, cluster_pb2, survey
 from holdfast_cli.output import Fields, count_text, print_json, warn
@@ -54,7 +54,7 @@ def health(ctx: click.Context, options: Options) -> None:
     backups, and about replicas that are still missing after the cluster has grown. Warnings do not change the
     exit code.
     """  # noqa: D301 click keeps the line breaks after \b
-    overview, findings = ask(
+    overview, findings = call_admin(
         options, lambda admin: asyncio.gather(survey.overview(admin), node_findings(admin))
     )
     further = list(further_findings(findings, overview))

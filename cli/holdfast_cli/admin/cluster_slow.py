@@ -6,7 +6,7 @@ import time
 
 import click
 
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options
 from holdfast_cli.lazy import tracing_pb2
 from holdfast_cli.output import Columns, Fields, age_text, json_fields, one_line, print_rows, remark
@@ -45,7 +45,7 @@ _COLUMNS: Columns[Fields] = {
 def slow(options: Options, namespace: str | None, limit: int) -> None:
     """Lists the latest slow operations, and where their time went."""
     request = tracing_pb2.ListSlowOperationsRequest(namespace=one_line(namespace or ""), limit=limit)
-    answer = ask(options, lambda admin: admin.list_slow_operations(request))
+    answer = call_admin(options, lambda admin: admin.list_slow_operations(request))
     fields, none = (
         json_fields(answer),
         ("the node does not record slow operations, because its setting slow_ms is 0"),

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import Fields, count_text, json_fields, print_rows
@@ -40,10 +40,12 @@ def cluster_upgrade(options: Options, finalize: bool) -> None:
     """
     if finalize:
         request, timeout_s = pb.FinalizeUpgradeRequest(), max(options.timeout_s, FINALIZE_S)
-        answer = ask(options, lambda admin: admin.finalize_upgrade(request, timeout_s=timeout_s), writes=True)
+        answer = call_admin(
+            options, lambda admin: admin.finalize_upgrade(request, timeout_s=timeout_s), writes=True
+        )
         fields = _upgrade_fields(answer.upgrade, changed=answer.changed)
     else:
-        upgrade = ask(options, lambda admin: admin.get_upgrade(pb.GetUpgradeRequest())).upgrade
+        upgrade = call_admin(options, lambda admin: admin.get_upgrade(pb.GetUpgradeRequest())).upgrade
         fields = _upgrade_fields(upgrade, changed=False)
     print_rows(options, fields["nodes"], _COLUMNS, document=fields)
     if not options.is_json:

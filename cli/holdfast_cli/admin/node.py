@@ -31,7 +31,7 @@ from holdfast_cli.admin.overview import (
     unknown_replica_fields,
     uptime_text,
 )
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import shard_messages, survey
 from holdfast_cli.output import Columns, Fields, age_text, namespace_text, print_rows, remark, size_text, warn
@@ -106,7 +106,7 @@ def list_nodes(options: Options) -> None:
 
     To see when nodes restarted, run `holdfast cluster events`.
     """
-    nodes, warnings = ask(options, lambda admin: survey.nodes(admin, with_disks=True))
+    nodes, warnings = call_admin(options, lambda admin: survey.nodes(admin, with_disks=True))
     warn(options, *warnings)
     print_rows(options, nodes, _COLUMNS, _listed_fields)
     by_host = hosts.by_host(nodes)
@@ -119,7 +119,7 @@ def _listed_fields(node: Node) -> Fields:
 
 
 def _show_host(options: Options, name: str) -> None:
-    nodes, warnings = ask(options, lambda admin: survey.nodes(admin, with_disks=True))
+    nodes, warnings = call_admin(options, lambda admin: survey.nodes(admin, with_disks=True))
     own = hosts.named(name, nodes)
     warn(options, *warnings)
     document = {"host": name, "nodes": [node_fields(node) for node in own]}

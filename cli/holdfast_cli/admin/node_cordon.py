@@ -15,7 +15,7 @@ from holdfast.types import Outcome
 from holdfast_cli.admin import hosts
 from holdfast_cli.admin.node_settings import NEXT_STEP, change_node
 from holdfast_cli.admin.waiting import Step, wait_until_done
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import (
     EXIT_REFUSED,
     EXIT_UNKNOWN,
@@ -107,7 +107,7 @@ def cordon(options: Options, node: int | str, for_ms: int, force: bool, wait: bo
             host=node, cordon_ms=for_ms, force=force, dry_run=dry_run, exclusive=wait and not force
         )
     work = partial(_request_until_granted, request=request, wait=wait)
-    granted = ask(options, work, writes=not dry_run, next_step=NEXT_STEP, if_unknown=_if_unknown(node))
+    granted = call_admin(options, work, writes=not dry_run, next_step=NEXT_STEP, if_unknown=_if_unknown(node))
     hosts.print_changed(
         options, node, granted.nodes, _cordoned_text(for_ms), *granted.warnings, dry_run=dry_run
     )
@@ -208,7 +208,7 @@ def uncordon(options: Options, node: int | str, wait: bool | None, dry_run: bool
     """
     if (isinstance(node, str) if wait is None else wait) and not dry_run:
         continues = f"nothing was changed; `holdfast node uncordon {node} --wait` waits again"
-        ask(options, partial(_wait_until_back, node=node), continues=continues)
+        call_admin(options, partial(_wait_until_back, node=node), continues=continues)
     request = pb.SetNodeRequest(cordon_ms=0, draining=False, dry_run=dry_run)
     if isinstance(node, int):
         change_node(options, _for_node(request, node), f"node {node} gets replicas again")
@@ -224,7 +224,7 @@ def uncordon(options: Options, node: int | str, wait: bool | None, dry_run: bool
         changed = await hosts.change_each(own, lift, "uncordoned", dry_run=dry_run)
         return changed, [each.id for each in own if each.draining]
 
-    changed, drained = ask(options, work, writes=not dry_run, next_step=NEXT_STEP)
+    changed, drained = call_admin(options, work, writes=not dry_run, next_step=NEXT_STEP)
     ended = f"; the drain of {hosts.ids_text(drained)} has ended" if drained else ""
     hosts.print_changed(options, node, changed, f"gets replicas again{ended}", dry_run=dry_run)
 

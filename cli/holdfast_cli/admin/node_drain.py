@@ -14,7 +14,7 @@ from holdfast_cli.admin.node_cordon import CORDON_MS
 from holdfast_cli.admin.node_settings import NEXT_STEP
 from holdfast_cli.admin.overview import node_fields
 from holdfast_cli.admin.waiting import Step, wait_option, wait_until_done
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options, dry_run_option
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.lazy import survey
@@ -99,7 +99,7 @@ def wait_until_drained(options: Options, node: int | str, draining: Collection[N
         is_drained = not (state.replicas or state.plans)
         return Step(most - state.replicas, most, text, is_drained or not state.is_draining)
 
-    state = ask(
+    state = call_admin(
         options,
         lambda admin: wait_until_done(lambda: read_state(admin, own), step_of, f"draining {name}"),
         continues=f"{name} continues to drain; `holdfast node drain {node} --wait` follows it,"
@@ -130,7 +130,7 @@ def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
     if isinstance(node, str):
         _drain_host(options, node, wait=wait, dry_run=dry_run)
         return
-    changed = ask(
+    changed = call_admin(
         options, lambda admin: admin.set_node(pb.SetNodeRequest(node=node, draining=True, dry_run=dry_run)),
         writes=not dry_run, next_step=NEXT_STEP,
     )  # fmt: skip
@@ -147,7 +147,7 @@ def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
 
 def _drain_host(options: Options, name: str, *, wait: bool, dry_run: bool) -> None:
     work = partial(_start_draining, name=name, dry_run=dry_run)
-    changed, warnings = ask(options, work, writes=not dry_run, next_step=NEXT_STEP)
+    changed, warnings = call_admin(options, work, writes=not dry_run, next_step=NEXT_STEP)
     if dry_run or not wait:
         what = f"is draining; `holdfast node drain {name} --wait` waits until it has no replicas"
         hosts.print_changed(options, name, changed, what, *warnings, dry_run=dry_run)

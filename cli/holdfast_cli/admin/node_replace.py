@@ -10,7 +10,7 @@ from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli.admin import hosts
 from holdfast_cli.admin.waiting import Step, wait_until_done
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.lazy import shard_messages
@@ -37,8 +37,8 @@ def replace(options: Options, host: str) -> None:
     """
     removed: list[int] = []
     if host.isdecimal():
-        host = ask(options, lambda admin: _address_of(admin, int(host)))
-    ask(
+        host = call_admin(options, lambda admin: _address_of(admin, int(host)))
+    call_admin(
         options,
         lambda admin: wait_until_done(lambda: _advance(admin, host, removed), lambda step: step, host),
         writes=True,

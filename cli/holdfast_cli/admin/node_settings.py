@@ -14,7 +14,7 @@ from holdfast._shared.hosts import is_named
 
 from holdfast_cli.admin import hosts
 from holdfast_cli.admin.overview import node_fields
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import print_change
@@ -66,7 +66,7 @@ def register(group: click.Group) -> None:
 
 def change_node(options: Options, request: pb.SetNodeRequest, text: str) -> None:
     """Changes a node and prints the result, using `text` if the server gives no explanation."""
-    done = ask(
+    done = call_admin(
         options, lambda admin: admin.set_node(request), writes=not request.dry_run, next_step=NEXT_STEP
     )
     print_change(options, node_fields(done.node), done.explanation, text, dry_run=request.dry_run)
@@ -107,7 +107,7 @@ def add(
         request = pb.AddNodeRequest(
             address=address, zone=zone, labels=dict(labels), weight=weight or 0, dry_run=dry_run
         )
-    done = ask(options, lambda admin: admin.add_node(request), writes=not dry_run, next_step=NEXT_STEP)
+    done = call_admin(options, lambda admin: admin.add_node(request), writes=not dry_run, next_step=NEXT_STEP)
     print_change(options, node_fields(done.node), done.explanation, text, dry_run=dry_run)
 
 
@@ -154,12 +154,14 @@ def remove(options: Options, node: int | str, dry_run: bool) -> None:
     )
     if isinstance(node, str):
         work = partial(_remove_host, name=node, dry_run=dry_run)
-        removed = ask(options, work, writes=not dry_run, next_step=next_step)
+        removed = call_admin(options, work, writes=not dry_run, next_step=next_step)
         hosts.print_changed(options, node, removed, "is removed; stop its processes", dry_run=dry_run)
         return
     with sendable():
         request = pb.RemoveNodeRequest(node=node, dry_run=dry_run)
-    done = ask(options, lambda admin: admin.remove_node(request), writes=not dry_run, next_step=next_step)
+    done = call_admin(
+        options, lambda admin: admin.remove_node(request), writes=not dry_run, next_step=next_step
+    )
     text = f"node {node} is removed; stop its process"
     print_change(options, node_fields(done.node), done.explanation, text, dry_run=dry_run)
 

@@ -18,7 +18,7 @@ from holdfast._shared.status.overview import (
     scheduling_state,
 )
 
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.lazy import survey
 from holdfast_cli.output import Fields, age_text, json_fields, range_text, remark, shard_fields, warn
@@ -36,7 +36,7 @@ _NOT_IN_BRIEF = ("last_index", "durable_index", "snapshot_index")
 
 def read_overview(options: Options, *, with_disks: bool = False) -> Overview:
     """Fetches an overview of the cluster from all nodes, and prints their warnings."""
-    overview = ask(options, lambda admin: survey.overview(admin, with_disks=with_disks))
+    overview = call_admin(options, lambda admin: survey.overview(admin, with_disks=with_disks))
     warn(options, *overview.warnings)
     return overview
 

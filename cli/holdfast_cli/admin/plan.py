@@ -14,7 +14,7 @@ from holdfast._shared.status.overview import PLANS_MAX, has_ended, word
 from holdfast_cli.admin import planner
 from holdfast_cli.admin.plan_output import follow_plan, plan_fields, print_plan, report_plan, require_phase
 from holdfast_cli.admin.waiting import wait_option
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import (
     EXIT_REFUSED,
     CommandError,
@@ -108,13 +108,15 @@ _COLUMNS: Columns[Plan] = {
 
 
 def _get(options: Options, plan: int) -> Plan:
-    return ask(options, lambda admin: admin.get_plan(pb.GetPlanRequest(id=plan)), next_step=NEXT_STEP).plan
+    return call_admin(
+        options, lambda admin: admin.get_plan(pb.GetPlanRequest(id=plan)), next_step=NEXT_STEP
+    ).plan
 
 
 @cluster_options
 def list_plans(options: Options) -> None:
     """Lists the running plans: splits, merges and moves of shards."""
-    answer = ask(options, lambda admin: admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans
+    answer = call_admin(options, lambda admin: admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans
     running = [plan for plan in answer if not has_ended(plan)]
     print_rows(options, running, _COLUMNS, plan_fields)
     if not running:
@@ -128,7 +130,7 @@ def list_plans(options: Options) -> None:
 def history(options: Options, limit: int) -> None:
     """Lists the plans that have ended, newest first."""
     request = pb.ListPlansRequest(ended=True, limit=PLANS_MAX)  # the running plans are listed first
-    answer = ask(options, lambda admin: admin.list_plans(request)).plans
+    answer = call_admin(options, lambda admin: admin.list_plans(request)).plans
     print_rows(options, [plan for plan in answer if has_ended(plan)][:limit], _COLUMNS, plan_fields)
 
 
@@ -163,7 +165,7 @@ def cancel(options: Options, plan: int, wait: bool, dry_run: bool) -> None:
         print_plan(options, current_plan, dry_run=True)
         note("it can be cancelled")
         return
-    answer = ask(
+    answer = call_admin(
         options, lambda admin: admin.cancel_plan(pb.CancelPlanRequest(id=plan)), writes=True,
         next_step=f"`holdfast plan show {plan}` shows its progress",
     )  # fmt: skip

@@ -10,7 +10,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin.overview import keys_text
 from holdfast_cli.admin.waiting import Step, wait_until_done
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.lazy import admin_failures, shard_messages
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -89,7 +89,9 @@ def follow_plan(options: Options, number: int) -> Plan:
             raise CommandError(text, EXIT_UNKNOWN) from None
 
     cancel = f"`holdfast plan cancel {number}` cancels it"
-    return ask(options, wait, continues=f"plan {number} continues in the cluster; {follow}, {cancel}").plan
+    return call_admin(
+        options, wait, continues=f"plan {number} continues in the cluster; {follow}, {cancel}"
+    ).plan
 
 
 def require_phase(plan: Plan, wanted: str) -> None:

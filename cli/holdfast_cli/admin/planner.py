@@ -8,7 +8,7 @@ import click
 from holdfast._shared.status.overview import word
 
 from holdfast_cli.admin.plan_output import plan_fields
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import (
@@ -89,7 +89,7 @@ def _chosen(policies: tuple[str, ...], every: bool) -> list[Planning.Policy.Valu
 
 def _set(options: Options, request: SetPlanningRequest) -> None:
     """Changes the planner's settings and prints the new ones."""
-    answer = ask(options, lambda admin: admin.set_planning(request), writes=not request.dry_run)
+    answer = call_admin(options, lambda admin: admin.set_planning(request), writes=not request.dry_run)
     _print(options, answer.planning, dry_run=request.dry_run)
 
 
@@ -177,7 +177,9 @@ def limits(
     if wanted.ListFields():
         _set(options, pb.SetPlanningRequest(limits=wanted, dry_run=dry_run))
     else:
-        _print(options, ask(options, lambda admin: admin.get_planning(pb.GetPlanningRequest())).planning)
+        _print(
+            options, call_admin(options, lambda admin: admin.get_planning(pb.GetPlanningRequest())).planning
+        )
 
 
 def proposal_fields(proposal: Proposal) -> Fields:
@@ -210,7 +212,7 @@ def explain(options: Options) -> None:
     Actions are listed in the order in which the planner would take them. For each policy that would do
     nothing, the reason is shown. The command changes nothing.
     """
-    response = ask(options, lambda admin: admin.explain_planning(pb.ExplainPlanningRequest()))
+    response = call_admin(options, lambda admin: admin.explain_planning(pb.ExplainPlanningRequest()))
     if options.is_json:
         print_json(
             {"proposals": [proposal_fields(p) for p in response.proposals], "idle": list(response.idle)}

@@ -10,7 +10,7 @@ import click
 from holdfast_cli.admin.overview import find_group, read_overview
 from holdfast_cli.admin.plan_output import print_plan, report_plan
 from holdfast_cli.admin.waiting import wait_option
-from holdfast_cli.calls import Work, ask, sendable
+from holdfast_cli.calls import Work, call_admin, sendable
 from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, verb
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import parse_bytes, print_result
@@ -75,7 +75,7 @@ def _start(
     `next_step` is the advice to print if the cluster refuses the plan.
     """
     if_unknown = "`holdfast plan list` and `holdfast plan history` show whether it has started"
-    plan = ask(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown).plan
+    plan = call_admin(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown).plan
     if dry_run:
         print_plan(options, plan, dry_run=True)
     else:
@@ -193,7 +193,7 @@ def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: 
         request = pb.TransferLeaderRequest(
             group=shard, to_node=to_node or 0, timeout_ms=int(timeout_s * 1000)
         )
-    leader = ask(
+    leader = call_admin(
         options, lambda admin: admin.transfer_leader(request, timeout_s=timeout_s + 1), writes=True,
         next_step=f"`holdfast shard show {shard}` shows its replicas",
     ).leader  # fmt: skip

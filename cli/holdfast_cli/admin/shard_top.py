@@ -16,7 +16,7 @@ from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard
 
 from holdfast_cli.admin.overview import note_unanswered, shard_row_fields
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, note
 from holdfast_cli.lazy import asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -140,7 +140,7 @@ def top(
     No write rate is shown for a shard that had no leader, or that was created during the measurement.
     """
     if of_keys:
-        hot_keys = ask(options, lambda admin: _hot_keys(options, admin))
+        hot_keys = call_admin(options, lambda admin: _hot_keys(options, admin))
         keys = [each for each in hot_keys if namespace in (None, each.namespace)]
         none = (
             "no key stands out: a key is listed once it gets about 100 operations per second and 1 % of its"
@@ -148,7 +148,7 @@ def top(
         )
         print_rows(options, keys[:limit], _KEY_COLUMNS, _key_fields, empty=none)
         return
-    overview, rates = ask(options, lambda admin: _measure(admin, over_s))
+    overview, rates = call_admin(options, lambda admin: _measure(admin, over_s))
     warn(options, *overview.warnings)
 
     def fields(shard: Shard) -> Fields:

@@ -9,7 +9,7 @@ import click
 
 from holdfast_cli import progress_display
 from holdfast_cli.backup import create, encryption, inventory, restore, store
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import (
     CommandError,
     Options,
@@ -149,7 +149,7 @@ def create_backup(
         with progress_display.ProgressDisplay("backup", is_quiet=True) as display:
             return await create.create(admin, where, only, load_percent, display.show, salvage=salvage)
 
-    folder = ask(options, work)
+    folder = call_admin(options, work)
     backup = inventory.Backup(folder, folder.summary())
     fields = _fields(backup) | {"warnings": folder.manifest().warnings}
     _warn(*fields["warnings"])
@@ -249,7 +249,9 @@ def restore_backup(
         raise click.UsageError("give --no-users or --replace-users, not both")
     options.note_cluster()
     if backup is None:
-        opened = ask(options, restore.abort, if_unknown=restore.UNFINISHED, continues=restore.UNFINISHED)
+        opened = call_admin(
+            options, restore.abort, if_unknown=restore.UNFINISHED, continues=restore.UNFINISHED
+        )
         print_result(options, {"namespaces": opened}, f"the restore of {', '.join(opened)} is undone")
         return
     names = {name: name if new_name is None else new_name for name in only}
@@ -267,7 +269,7 @@ def restore_backup(
                 other_cluster=other_cluster, users=users, dry_run=dry_run,
             )  # fmt: skip
 
-    fields = ask(options, work, continues="" if dry_run else restore.UNFINISHED)
+    fields = call_admin(options, work, continues="" if dry_run else restore.UNFINISHED)
     print_result(options, fields, *fields["notes"], _restored(fields))
 
 

@@ -105,7 +105,7 @@ async def restore(
     _check_cluster(saved, known.catalog, other_cluster=other_cluster)
     names, notes = await jobs.choose(connect, names, known)
     manifest = manifest._replace(images=tuple(each for each in manifest.images if each.namespace in names))
-    users = rights.brings_users(saved, known, asked=users, is_all=is_all)
+    users = rights.brings_users(saved, known, requested=users, is_all=is_all)
     has_rights, more = rights.afterwards(saved, known, users=users)
     notes += more
     work = _Work(folder, manifest, names, rights.namespace_settings(saved, known.catalog, names), users)

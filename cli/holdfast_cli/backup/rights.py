@@ -19,17 +19,17 @@ _SETTINGS, _REVOKED = "namespace/", "revoked/"
 
 
 def brings_users(
-    saved: pb.Catalog, known: pb.GetCatalogResponse, *, asked: bool | None, is_all: bool
+    saved: pb.Catalog, known: pb.GetCatalogResponse, *, requested: bool | None, is_all: bool
 ) -> bool:
     """Returns whether the backup's users replace the cluster's users.
 
-    `asked` is True for --replace-users, False for --no-users, and None for neither. `is_all` says whether all
+    `requested` is True for --replace-users, False for --no-users, and None for neither. `is_all` says whether all
     namespaces are restored. Raises HoldfastError if the operator must decide.
     """
     present = known.catalog
-    if asked is False or known.restore.whole_cluster:
-        return asked is not False
-    if asked:
+    if requested is False or known.restore.whole_cluster:
+        return requested is not False
+    if requested:
         if present.feature_level < REPLACE_LEVEL:
             message = f"--replace-users needs feature level {REPLACE_LEVEL}: see `holdfast cluster upgrade`"
             raise error(Reason.CONDITION_FAILED, message)

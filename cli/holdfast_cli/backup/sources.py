@@ -90,11 +90,11 @@ class Sources:
         """
         request, copies = pb.GetCatalogRequest(own_copy=True), []
 
-        async def ask(address: str) -> None:
+        async def fetch_copy(address: str) -> None:
             with contextlib.suppress(HoldfastError):
                 copies.append(await self._admin.at(address).get_catalog(request))
 
-        await asyncio.gather(*(ask(node.address) for node in await self._nodes()))
+        await asyncio.gather(*(fetch_copy(node.address) for node in await self._nodes()))
         return copies
 
     def replica_of(self, shard: Shard) -> Replica | None:

@@ -16,7 +16,7 @@ from holdfast._shared.device_names import revocation_key
 from holdfast._shared.network.revoked import Revoked, keys_of
 from holdfast._shared.network.x509 import fields_in, fields_of
 
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.certs import authority, records
 from holdfast_cli.certs.subjects import BRIDGE
 from holdfast_cli.commands import CommandError, Options, note
@@ -29,7 +29,7 @@ METRIC = "holdfast_mqtt_expiry_timestamp_seconds"
 
 def write_crl(options: Options, signer: authority.Authority, file: Path) -> None:
     """Writes a CRL of the certificates that the cluster or folder has revoked, by key or device."""
-    rows = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
+    rows = call_admin(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
     revoked, cas = Revoked(rows), [ca for _, ca in fields_in(signer.bundle.read_bytes())]
     listed, devices = [], set()
     for _, fields in _certificates(signer.folder):

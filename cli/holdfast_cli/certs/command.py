@@ -13,7 +13,7 @@ from holdfast._shared.device_names import USER_NAME, USER_PATTERN, device_name_e
 
 from holdfast_cli.access.calls import change
 from holdfast_cli.access.devices import device_options, key_of, names_of, revoke_device
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.certs import authority, brokers, records, revocations, subjects
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
 from holdfast_cli.lazy import access_pb2 as pb
@@ -317,7 +317,9 @@ def revoke(
 @cluster_options
 def revoked(options: Options) -> None:
     """Lists the revoked keys."""
-    entries = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
+    entries = call_admin(
+        options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())
+    ).revocations
     print_rows(
         options, entries, {"KEY": "key", "NAME": "name", "REVOKED": ("revoked_ms", time_text)}, json_fields
     )

@@ -15,7 +15,7 @@ from holdfast._shared.network.x509 import fields_of
 
 from holdfast_cli.access.calls import change, changed, warn_of_nodes_behind
 from holdfast_cli.access.devices import revocation_name
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.certs import authority, records
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.lazy import access_pb2 as pb
@@ -171,7 +171,7 @@ def _holder(fields: Fields) -> tuple[object, ...]:
 
 
 def _revocations(options: Options) -> Revoked:
-    listed = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
+    listed = call_admin(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
     return Revoked(listed.revocations)
 
 

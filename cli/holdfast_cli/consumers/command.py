@@ -18,7 +18,7 @@ from holdfast_cli.commands import (
     run,
     verb,
 )
-from holdfast_cli.data.client import ask_cluster, open_client
+from holdfast_cli.data.client import call_cluster, open_client
 from holdfast_cli.output import (
     Columns,
     age_text,
@@ -112,7 +112,7 @@ def create(
             " will not confirm its changes"
         )
     raw = parse_bytes(prefix)
-    created = ask_cluster(
+    created = call_cluster(
         options, namespace, None,
         lambda client: client.changes.create(
             name, prefix=raw, copies=copy, stores=stores, bytes_max=queue_size, starts_over=start_over
@@ -127,7 +127,7 @@ def create(
 @cluster_options
 def list_consumers(options: Options, namespace: str) -> None:
     """Lists the consumers and their backlogs. The statistics may be a few seconds old."""
-    print_consumers(options, ask_cluster(options, namespace, None, lambda client: client.changes.list()))
+    print_consumers(options, call_cluster(options, namespace, None, lambda client: client.changes.list()))
 
 
 def consumer_fields(consumer: Consumer) -> dict[str, Any]:
@@ -213,7 +213,7 @@ def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
             note(f"namespace {namespace} had no consumer {name}; it has: {', '.join(names) or 'none'}")
         return name in names
 
-    existed = ask_cluster(options, namespace, None, work, writes=True)
+    existed = call_cluster(options, namespace, None, work, writes=True)
     print_line(options, {"name": name, "dropped": existed}, f"dropped consumer {name}" if existed else "")
 
 

@@ -158,17 +158,17 @@ async def wait_until_stored(client: Client, key: str | bytes, revision: int) -> 
         raise CommandError(f"changed in the cluster, but not in the database: {error}", cause=error) from None
 
 
-def ask_cluster(
+def call_cluster(
     options: Options, namespace: str, session_file: Path | None,
-    ask: Callable[[Client], Awaitable[Answer]], *, writes: bool = False,
+    call: Callable[[Client], Awaitable[Answer]], *, writes: bool = False,
 ) -> Answer:  # fmt: skip
-    """Connects a client, runs `ask` with it, and returns the result.
+    """Connects a client, runs `call` with it, and returns the result.
 
     `writes` says whether the call may change data.
     """
 
     async def work() -> Answer:
         async with open_client(options, namespace, session_file, writes=writes) as client:
-            return await ask(client)
+            return await call(client)
 
     return run(work(), writes=writes)

@@ -12,7 +12,7 @@ from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, dry_run_option, note, verb
 from holdfast_cli.confirmation import confirm_deletion
-from holdfast_cli.data.client import Freshness, ask_cluster, client_options, wait_option, wait_until_stored
+from holdfast_cli.data.client import Freshness, call_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, note_pattern, note_previous
 from holdfast_cli.data.scan import PAGE_KEYS, pages
 from holdfast_cli.output import DRY_RUN, bytes_field, count_text, parse_bytes, print_line, remark
@@ -88,15 +88,15 @@ def delete(
     if bounds and (previous or if_revision is not None):
         raise click.UsageError("--previous and --if-revision only work with a single key")
     _check_removal(remove=remove, wait=wait, is_range=bool(bounds), previous=previous)
-    ask = partial(ask_cluster, options, namespace, session_file)
+    call = partial(call_cluster, options, namespace, session_file)
     if key is not None and remove and not dry_run:
-        _remove(options, ask, _key_of(key), if_revision, wait=wait)
+        _remove(options, call, _key_of(key), if_revision, wait=wait)
         return
     if key is not None:
-        _delete_key(options, ask, _key_of(key), if_revision, previous=previous, dry_run=dry_run)
+        _delete_key(options, call, _key_of(key), if_revision, previous=previous, dry_run=dry_run)
         return
     if dry_run:
-        count = ask(lambda client: _count(client, bounds))
+        count = call(lambda client: _count(client, bounds))
         _print_dry_run(options, count)
         if count > PAGE_KEYS and not paged:
             note(f"at most {PAGE_KEYS} keys can be deleted atomically: add --paged")
@@ -104,7 +104,7 @@ def delete(
     if not any(bounds.values()):
         options.note_cluster()
         confirm_deletion(namespace, confirm)
-    deleted = ask(lambda client: _delete_range(client, bounds, paged=paged), writes=True)
+    deleted = call(lambda client: _delete_range(client, bounds, paged=paged), writes=True)
     _print_deleted(options, {"deleted": deleted})
     if not deleted:
         note_pattern(prefix or "")
@@ -117,13 +117,13 @@ def _key_of(key: str) -> bytes:
 
 
 def _delete_key(
-    options: Options, ask: Callable[..., Any], key: bytes, if_revision: int | None, *, previous: bool,
+    options: Options, call: Callable[..., Any], key: bytes, if_revision: int | None, *, previous: bool,
     dry_run: bool,
 ) -> None:  # fmt: skip
     if dry_run:
-        _print_dry_run(options, int(ask(lambda client: client.get(key)).found))
+        _print_dry_run(options, int(call(lambda client: client.get(key)).found))
         return
-    result: DeleteResult = ask(
+    result: DeleteResult = call(
         lambda client: client.delete(key, if_revision=if_revision, return_previous=previous), writes=True
     )
     before = bytes_field("previous", result.previous) if previous else {}
@@ -145,7 +145,7 @@ def _check_removal(*, remove: bool, wait: bool, is_range: bool, previous: bool) 
 
 
 def _remove(
-    options: Options, ask: Callable[..., Any], key: bytes, if_revision: int | None, *, wait: bool
+    options: Options, call: Callable[..., Any], key: bytes, if_revision: int | None, *, wait: bool
 ) -> None:
     async def work(client: Client) -> DeleteResult:
         done = await client.remove(key, if_revision=if_revision)
@@ -153,7 +153,7 @@ def _remove(
             await wait_until_stored(client, key, done.revision)
         return done
 
-    result = ask(work, writes=True)
+    result = call(work, writes=True)
     _print_deleted(
         options, {**bytes_field("key", key), "revision": result.revision, "deleted": result.deleted}
     )

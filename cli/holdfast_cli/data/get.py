@@ -11,7 +11,7 @@ from typing import IO, TYPE_CHECKING, Any
 import click
 
 from holdfast_cli.commands import EXIT_ERROR, Options, note, note_age, verb
-from holdfast_cli.data.client import ask_cluster, client_options, freshness_options, parse_freshness
+from holdfast_cli.data.client import call_cluster, client_options, freshness_options, parse_freshness
 from holdfast_cli.output import (
     bytes_field,
     bytes_text,
@@ -78,7 +78,7 @@ def get(
             return [await client.get(names[0], **fresh.arguments())]
         return await client.get_many(names, **fresh.arguments())
 
-    readings = ask_cluster(options, namespace, session_file, read)
+    readings = call_cluster(options, namespace, session_file, read)
     for name, reading in zip(names, readings, strict=True):
         if options.is_json:
             (print_json if len(names) == 1 else print_json_line)(_fields(name, reading))

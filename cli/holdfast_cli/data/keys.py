@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from holdfast_cli.commands import EXIT_ERROR, Options, note, verb
-from holdfast_cli.data.client import ask_cluster, client_options, wait_option, wait_until_stored
+from holdfast_cli.data.client import call_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, TTL, note_previous, value_arguments, value_of
 from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_line
 from holdfast_cli.parameters import TTL_MS
@@ -91,7 +91,7 @@ def put(
             await wait_until_stored(client, raw, done.revision)
         return done
 
-    result = ask_cluster(options, namespace, session_file, work, writes=True)
+    result = call_cluster(options, namespace, session_file, work, writes=True)
     before = bytes_field("previous", result.previous) if previous else {}
     fields = {**bytes_field("key", raw), "revision": result.revision, **before}
     print_line(options, fields, f"revision {result.revision}")
@@ -117,7 +117,7 @@ def compare_and_set(
     REVISION 0 means that the key must not exist. The exit code is 3 if the key has a different revision.
     """
     raw, body = parse_bytes(key), value_of(value, file)
-    result = ask_cluster(
+    result = call_cluster(
         options, namespace, session_file,
         lambda client: client.compare_and_set(raw, revision, body, ttl_ms=ttl_ms), writes=True,
     )  # fmt: skip
@@ -145,7 +145,7 @@ def increment(
     BY defaults to 1. If it is negative, write -- before the arguments: holdfast incr -- KEY -5
     """
     raw = parse_bytes(key)
-    result = ask_cluster(
+    result = call_cluster(
         options, namespace, session_file,
         lambda client: client.increment(
             raw, by, initial=initial, minimum=minimum, maximum=maximum, ttl_ms=ttl_ms
@@ -166,7 +166,7 @@ def touch(options: Options, key: str, ttl_ms: int | None, namespace: str, sessio
     exist.
     """
     raw = parse_bytes(key)
-    revision = ask_cluster(
+    revision = call_cluster(
         options, namespace, session_file, lambda client: client.touch(raw, ttl_ms=ttl_ms), writes=True
     )
     if options.is_json or revision:

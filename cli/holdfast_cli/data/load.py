@@ -29,7 +29,7 @@ from holdfast_cli.commands import (
 from holdfast_cli.data import evictions, loader
 from holdfast_cli.data.client import client_options, open_client
 from holdfast_cli.files.load_progress import LoadProgress, size_of
-from holdfast_cli.files.opening import Asked, OpenFile, open_file
+from holdfast_cli.files.opening import FileOptions, OpenFile, open_file
 from holdfast_cli.files.options import file_options
 from holdfast_cli.files.problems import FileError, RowReporter
 from holdfast_cli.files.redis import keys, urls
@@ -115,13 +115,13 @@ def load(
     remarks = RowReporter(note, shown=1, unit="key" if isinstance(source, str) else "line")
     try:
         if isinstance(source, str):
-            file, total = _open_server(source, Asked(**asked), match, remarks)
+            file, total = _open_server(source, FileOptions(**asked), match, remarks)
         elif match is not None:
             raise click.UsageError("--match is for a running Redis: give redis://HOST:PORT in place of FILE")
         else:
             # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: BinaryIO = getattr(source, "raw", source)
-            file, total = open_file(raw, Asked(**asked), remarks.add), size_of(raw)
+            file, total = open_file(raw, FileOptions(**asked), remarks.add), size_of(raw)
         if dry_run:
             _preview(options, file, remarks)
             return
@@ -135,12 +135,12 @@ def load(
 
 
 def _open_server(
-    url: str, asked: Asked, match: str | None, remarks: RowReporter
+    url: str, file_settings: FileOptions, match: str | None, remarks: RowReporter
 ) -> tuple[OpenFile, int | None]:
     """Connects to a running Redis, and returns its rows and its number of keys."""
-    if asked != Asked(redis_db=asked.redis_db):
+    if file_settings != FileOptions(redis_db=file_settings.redis_db):
         raise click.UsageError("--format and the other options for files do not apply to a running Redis")
-    address = urls.parse(url, asked.redis_db)
+    address = urls.parse(url, file_settings.redis_db)
     if address.is_unverified:
         note(f"the identity of {address} is not verified, as the URL asks: another server could pose as it")
     server = Server(address, None if match is None else os.fsencode(match))

@@ -11,7 +11,7 @@ import click
 from holdfast_cli.commands import Options, note, note_age, verb
 from holdfast_cli.data.client import (
     Freshness,
-    ask_cluster,
+    call_cluster,
     client_options,
     freshness_options,
     parse_freshness,
@@ -93,7 +93,7 @@ def scan(
             note_age(ages_ms)
         return count
 
-    count = ask_cluster(options, namespace, session_file, print_keys)
+    count = call_cluster(options, namespace, session_file, print_keys)
     if not count_only:
         note(count_text(count, "key"))
     else:

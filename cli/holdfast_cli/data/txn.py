@@ -10,7 +10,7 @@ from holdfast._shared.text_files import read_text
 
 from holdfast_cli.commands import EXIT_ERROR, Options, dry_run_option, note, verb
 from holdfast_cli.data import json_document, txn_spec
-from holdfast_cli.data.client import ask_cluster, client_options
+from holdfast_cli.data.client import call_cluster, client_options
 from holdfast_cli.output import bytes_field, print_json
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def txn(
         print_json(txn_spec.describe(transaction))
         note("dry run: nothing was changed")
         return
-    result = ask_cluster(
+    result = call_cluster(
         options, namespace, session_file, lambda client: client.txn(*transaction), writes=True
     )
     done = transaction.then if result.succeeded else transaction.otherwise

@@ -11,7 +11,7 @@ import click
 from holdfast._shared.documents import patches
 from holdfast.errors import ConditionFailedError, PermissionDeniedError
 
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import (
     CommandError,
     Function,
@@ -22,7 +22,7 @@ from holdfast_cli.commands import (
     noun,
     verb,
 )
-from holdfast_cli.data.client import ask_cluster, wait_option, wait_until_stored
+from holdfast_cli.data.client import call_cluster, wait_option, wait_until_stored
 from holdfast_cli.devices import assignments, changes, finding, habits, showing
 from holdfast_cli.devices import transfer_commands as transfer
 from holdfast_cli.lazy import cache_pb2
@@ -115,10 +115,10 @@ _if_version = click.option(
 )
 
 
-def _ask(
+def _call_devices(
     options: Options, namespace: str, call: Callable[[Devices], Awaitable[T]], *, writes: bool = False
 ) -> T:
-    return ask_cluster(options, namespace, None, lambda client: call(client.devices), writes=writes)
+    return call_cluster(options, namespace, None, lambda client: call(client.devices), writes=writes)
 
 
 def _existing(value: T | None, device: str, namespace: str) -> T:
@@ -191,7 +191,9 @@ def show(options: Options, device: str, namespace: str) -> None:
     REVISION and TIME refer to the desired value, if there is one. The connection state and rejected requests
     are known only for devices that use an MQTT bridge. The exit code is 1 if the device does not exist.
     """
-    document = _existing(_ask(options, namespace, lambda devices: devices.get(device)), device, namespace)
+    document = _existing(
+        _call_devices(options, namespace, lambda devices: devices.get(device)), device, namespace
+    )
     note_age([document.age_ms])
     if options.is_json:
         stamps = {
@@ -284,9 +286,9 @@ def set_fields(
             _note_merged(words, patch, before, replaced)
         return done, is_new
 
-    done, is_new = _ask(options, namespace, work, writes=True)
+    done, is_new = _call_devices(options, namespace, work, writes=True)
     if wait:
-        ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, int(done)))
+        call_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, int(done)))
     _done(options, device, done, is_new=is_new)
     if typed and done.changed == {} and not (done.resent or done.superseded or given["resend"]):
         note("nothing is sent to the device; --resend sends the values again")
@@ -330,7 +332,7 @@ def unset(
                 raise
             return await work(devices, attempts - 1)
 
-    _done(options, device, _ask(options, namespace, work, writes=True))
+    _done(options, device, _call_devices(options, namespace, work, writes=True))
 
 
 def _deleting(device: Device, section: str, paths: set[patches.Path]) -> patches.Json:
@@ -378,7 +380,7 @@ def sync(
             note(f"device {device!r} is created")
         return synced
 
-    synced = _ask(options, namespace, work, writes=True)
+    synced = _call_devices(options, namespace, work, writes=True)
     note_age([synced.age_ms])
     print_json(
         {"patch": synced.patch, "point": synced.point, "full": synced.full}
@@ -400,12 +402,12 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     column. To record users, and the time at which a document is deleted, run `holdfast auth namespace NAME
     --authors`.
     """
-    current = _ask(options, namespace, lambda devices: devices.get(device))
+    current = _call_devices(options, namespace, lambda devices: devices.get(device))
     with sendable():
         request = cache_pb2.HistoryRequest(
             key=cache_pb2.Key(namespace=namespace, key_text=device), limit=1000
         )
-    kept = json_fields(ask(options, lambda admin: admin.history(request)))
+    kept = json_fields(call_admin(options, lambda admin: admin.history(request)))
     _existing(current or kept["changes"], device, namespace)
     rows = [row for row in changes.rows(device, kept, current) if section in (None, row["section"])]
     columns: Columns[Fields] = {
@@ -430,12 +432,12 @@ def delete(options: Options, device: str, if_revision: int | None, wait: bool, n
     its settings. The exit code is 1 if there was no document. From feature level 7, the row and the device's
     settings go even then, but --wait does not wait for that.
     """
-    existed = _ask(
+    existed = _call_devices(
         options, namespace, lambda devices: devices.delete(device, if_revision=if_revision), writes=True
     )
     _existing(existed, device, namespace)
     if wait:
-        ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, 0))
+        call_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, 0))
     print_result(options, {"device": device, "deleted": True}, f"device {device!r} is deleted")
 
 
@@ -450,7 +452,7 @@ def schema(options: Options, file: Path | None, remove: bool, namespace: str) ->
     if file is not None and remove:
         raise click.UsageError("give --file or --remove, not both")
     if file is None and not remove:
-        print_json(_ask(options, namespace, lambda devices: devices.get_schema()))
+        print_json(_call_devices(options, namespace, lambda devices: devices.get_schema()))
         return
     rules = None if file is None else assignments.of_file(file, "schema")
     habits.warn_of_schema(rules or {})
@@ -462,5 +464,5 @@ def schema(options: Options, file: Path | None, remove: bool, namespace: str) ->
         await devices.set_schema(rules)
         return f"the schema of {namespace} is {'removed' if remove else 'set'}"
 
-    done = _ask(options, namespace, work, writes=True)
+    done = _call_devices(options, namespace, work, writes=True)
     print_result(options, rules, done)

@@ -25,7 +25,7 @@ from holdfast.client import Client
 from holdfast.devices import Device, Section
 
 from holdfast_cli.commands import CommandError, Options, note, note_age
-from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.data.client import call_cluster
 from holdfast_cli.files.devices.cells import cell_of
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, OWN_FEATURE, shown
 from holdfast_cli.files.load_progress import LoadProgress
@@ -80,7 +80,7 @@ def export(
     progress = LoadProgress(None, lambda: count, "exporting", "devices")
     try:
         with _opened(file) as output, nullcontext() if output.isatty() else progress:
-            ask_cluster(options, namespace, None, write)
+            call_cluster(options, namespace, None, write)
     except OSError as error:
         if isinstance(error, BrokenPipeError):
             raise

@@ -20,7 +20,7 @@ from holdfast_cli.commands import (
     note,
     note_age,
 )
-from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.data.client import call_cluster
 from holdfast_cli.data.options import note_pattern
 from holdfast_cli.data.state_files import StateFile, read_state, saving, write_state
 from holdfast_cli.devices import showing
@@ -105,7 +105,7 @@ def list_devices(
             else:
                 rows.append(row(each))
 
-    ask_cluster(options, namespace, None, work)
+    call_cluster(options, namespace, None, work)
     note_age(ages_ms)
     if not options.is_json:
         print_table(("DEVICE", "HEARD", "DIFFERS", "LABELS", *map(patches.where, paths)), sorted(rows))
@@ -116,7 +116,7 @@ def list_devices(
 def _count(
     options: Options, namespace: str, selection: Fields, by: tuple[str, ...], limit: int | None
 ) -> None:
-    counts = ask_cluster(options, namespace, None, lambda client: client.devices.count(**selection, by=by))
+    counts = call_cluster(options, namespace, None, lambda client: client.devices.count(**selection, by=by))
     note_age([counts.age_ms])
     groups = counts.groups[: limit or (None if options.is_json else ROWS_DEFAULT)]
     total = counts.total if by else min(counts.total, limit or counts.total)
@@ -175,7 +175,7 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
             raise
 
     with suppress(InterruptedCommandError):  # Ctrl-C is the normal end of a watch
-        ask_cluster(options, namespace, None, work)
+        call_cluster(options, namespace, None, work)
 
 
 def _read_point(file: Path) -> str | None:

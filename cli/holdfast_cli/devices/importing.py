@@ -44,7 +44,7 @@ from holdfast_cli.commands import (
     note,
     run,
 )
-from holdfast_cli.data.client import ask_cluster, open_client
+from holdfast_cli.data.client import call_cluster, open_client
 from holdfast_cli.files.devices import effects
 from holdfast_cli.files.devices.entries import shown
 from holdfast_cli.files.devices.headers import TableOptions
@@ -120,7 +120,7 @@ class Import:
         This runs first, so that a wrong namespace is reported before a large export is read.
         """
         try:
-            rules = ask_cluster(
+            rules = call_cluster(
                 self._options, self._namespace, None, lambda client: client.devices.get_schema()
             )
         except CommandError as exc:
@@ -218,7 +218,7 @@ class Import:
 
     def _write(self, staging: Staging) -> None:
         total, names = staging.forms.total(), staging.outer_names()
-        ask_cluster(self._options, self._namespace, None, lambda client: self._try(client, names))
+        call_cluster(self._options, self._namespace, None, lambda client: self._try(client, names))
         if self._merge or self._overwrite:
             self._compare_all(staging)
         try:

@@ -22,7 +22,7 @@ FORMATS: Final = ("csv", "json", "jsonl", "tsv")
 _MANY_ROWS_IN_A_LINE: Final = re.compile(r'\s*(\[\s*\{|\{\s*"header"|\{\s*"[^"]*("\s*:\s*\{|["\s:]*\Z))')
 
 
-class Asked(NamedTuple):
+class FileOptions(NamedTuple):
     """The user's options for reading a file. An option that is None is detected from the content."""
 
     form: str | None = None
@@ -58,36 +58,36 @@ class OpenFile(NamedTuple):
     lines: Input
 
 
-def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
+def open_file(file: BinaryIO, options: FileOptions, remark: Remark) -> OpenFile:
     """Detects the format of a binary file from its first block, or raises FileError.
 
     `remark` receives the warnings that do not prevent loading.
     """
-    lines = TextLines(file, encoding=asked.encoding)
+    lines = TextLines(file, encoding=options.encoding)
     try:
-        if dump := _open_redis(lines, asked):
+        if dump := _open_redis(lines, options):
             redis_keys, description = dump
-            return OpenFile(keys.rows(redis_keys, asked.redis_db, remark), description, lines)
+            return OpenFile(keys.rows(redis_keys, options.redis_db, remark), description, lines)
         block = lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)
     except TextFileError as error:
         raise FileError(str(error)) from None
-    if asked.redis_db is not None:
+    if options.redis_db is not None:
         raise FileError("--redis-db is for a Redis dump, and this file is not one")
     unreadable = tables.undecoded_line(block, lines.encoding)
     if unreadable is not None:
         raise FileError(
-            unreadable if asked.encoding else f"{unreadable}, or name its code page with --encoding"
+            unreadable if options.encoding else f"{unreadable}, or name its code page with --encoding"
         )
     first = next((line.strip(BLANKS) for line in block if line.strip(BLANKS)), "")
-    form = asked.form or ("jsonl" if layout.is_json(first) else "csv")
+    form = options.form or ("jsonl" if layout.is_json(first) else "csv")
     encoding = lines.encoding.upper().removesuffix("-SIG")
     if form in ("json", "jsonl"):
-        return _open_json(lines, block, first, asked, remark, encoding)
+        return _open_json(lines, block, first, options, remark, encoding)
     if form == "tsv":
-        asked = asked._replace(separator=asked.separator or "\t")
+        options = options._replace(separator=options.separator or "\t")
     if not first:
         return OpenFile(iter(()), f"an empty file, {encoding}", lines)
-    table = layout.find_table(block, asked.separator, asked.header, asked.columns)
+    table = layout.find_table(block, options.separator, options.header, options.columns)
     for name in table.columns.unknown:
         remark(table.first_line - 1, f"the column {name} is not used", f"the column {name!r} is not used")
     name = tables.SEPARATOR_NAMES.get(table.dialect.separator, table.dialect.separator)
@@ -95,9 +95,11 @@ def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
     return OpenFile(tables.table_rows(lines, table, remark), description, lines)
 
 
-def _open_redis(lines: TextLines, asked: Asked) -> tuple[Iterator[keys.RedisKey | BadRow], str] | None:
+def _open_redis(
+    lines: TextLines, options: FileOptions
+) -> tuple[Iterator[keys.RedisKey | BadRow], str] | None:
     """Returns the keys and a description of a Redis dump, or None if the file is not one."""
-    if asked.form in ("csv", "tsv") or asked.separator or asked.columns or asked.header is not None:
+    if options.form in ("csv", "tsv") or options.separator or options.columns or options.header is not None:
         return None
     head = lines.first_bytes(FIRST_BLOCK_PAUSE_S)
     if snapshots.BEGINS.match(head):
@@ -112,7 +114,7 @@ def _open_redis(lines: TextLines, asked: Asked) -> tuple[Iterator[keys.RedisKey 
 
 
 def _open_json(
-    lines: TextLines, block: Sequence[str], first: str, asked: Asked, remark: Remark, encoding: str
+    lines: TextLines, block: Sequence[str], first: str, options: FileOptions, remark: Remark, encoding: str
 ) -> OpenFile:
     """Opens the file as another product's export, as JSON Lines, or as multi-line JSON."""
     export = exports.recognise("".join(block).lstrip(BLANKS))
@@ -122,7 +124,7 @@ def _open_json(
         return OpenFile(json_rows.json_rows(values, remark), f"{export.name}, {encoding}", lines)
     first_value = next(json_rows.by_line([first]), None)
     is_by_line = not first.startswith("[") and (not isinstance(first_value, BadRow) or _is_broken(block))
-    if asked.form is None:
+    if options.form is None:
         sample = next(json_rows.by_line(block) if is_by_line else _across(block), None)
         _check_first(sample)
     if is_by_line:

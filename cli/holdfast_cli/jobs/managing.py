@@ -206,14 +206,14 @@ async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int
                 raise
         if clock() >= patient_until:
             if not is_confirmed:
-                _ask(job, backlog)
+                _confirm_discard(job, backlog)
             await changes.drop(job.consumer, discard=True)
             return None if backlog.unconfirmed is None else max(1, backlog.unconfirmed)
         await asyncio.sleep(0.3)
     return 0
 
 
-def _ask(job: Job, backlog: Backlog) -> None:
+def _confirm_discard(job: Job, backlog: Backlog) -> None:
     """Asks the user to confirm discarding the backlog, and raises click.UsageError otherwise."""
     count = f" ({_backlog_text(backlog)})" if backlog.unconfirmed else ""
     loss = f"job {job.path} has changes that have not reached its destination{count}"

@@ -175,9 +175,9 @@ def reverse_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> N
     _copy(options, names, **asked, overwrite=True, reverses=True)
 
 
-def _copy(options: Options, names: tuple[str, ...], **asked: Any) -> None:
+def _copy(options: Options, names: tuple[str, ...], **copy_options: Any) -> None:
     options.note_cluster()
-    run(managing.create(options, names, **asked), continues="run the same command again to continue")
+    run(managing.create(options, names, **copy_options), continues="run the same command again to continue")
 
 
 @_namespaces(required=False)

@@ -81,10 +81,10 @@ async def create(
 
     async with connected(options) as clusters:
         name = _destination(options, destination, source)
-        asked = setup.Asked(
+        request = setup.MirrorOptions(
             source, name, bool(destination), queue_bytes, fence_after_ms, overwrite, reverses, not no_wait
         )
-        jobs = await setup.create(clusters, names, asked, save)
+        jobs = await setup.create(clusters, names, request, save)
         for job in jobs:
             if no_wait:
                 note(f"{job.namespace} is a mirror of {source}; `holdfast mirror status` shows its copy")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import click
 from holdfast.errors import HoldfastError
 
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import CommandError, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.namespace import figures, simulation
@@ -43,9 +43,9 @@ def advise(options: Options, name: str) -> None:
     The nodes keep a sample of recent reads and writes, without keys or values. This command replays the
     sample against the namespace's eviction policy. It takes a few seconds and changes nothing.
     """
-    namespace, warning = ask(options, lambda admin: find(admin, name))
+    namespace, warning = call_admin(options, lambda admin: find(admin, name))
     warn(options, warning)
-    samples, unanswered = ask(options, lambda admin: _samples(admin, name))
+    samples, unanswered = call_admin(options, lambda admin: _samples(admin, name))
     room_bytes, setting, size = _bound(namespace)
     evicts = namespace.eviction != namespace.EVICTION_NOEVICT
     used = None if namespace.uncounted_shards or not room_bytes else min(1.0, namespace.bytes / room_bytes)

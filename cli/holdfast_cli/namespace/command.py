@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 from holdfast.keys import NAMESPACE
 
-from holdfast_cli.calls import Work, ask, sendable
+from holdfast_cli.calls import Work, call_admin, sendable
 from holdfast_cli.commands import (
     CommandError,
     Options,
@@ -18,7 +18,7 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.consumers.command import consumer_fields, print_consumers
-from holdfast_cli.data.client import ask_cluster, open_client
+from holdfast_cli.data.client import call_cluster, open_client
 from holdfast_cli.lazy import older_nodes
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.namespace import advise, figures
@@ -182,7 +182,7 @@ def _policy_text(namespace: Namespace) -> str:
 @cluster_options
 def list_namespaces(options: Options) -> None:
     """Lists all namespaces with their policies and sizes."""
-    namespaces, warning = ask(options, list_all)
+    namespaces, warning = call_admin(options, list_all)
     warn(options, warning)
     columns: Columns[Namespace] = {
         "NAMESPACE": "name", "SHARDS": "shards", "KEYS": lambda each: _at_least(each, str(each.keys)),
@@ -210,11 +210,11 @@ def show(options: Options, name: str) -> None:
     async def read(admin: Connection) -> tuple[Namespace, str, Fields]:
         return *await find(admin, name), await figures.fetch(admin, name)
 
-    namespace, warning, usage = ask(options, read)
+    namespace, warning, usage = call_admin(options, read)
     warn(options, warning)
     settings, consumers = namespace_fields(namespace), []
     if namespace.consumers:
-        consumers = ask_cluster(options, name, None, lambda client: client.changes.list())
+        consumers = call_cluster(options, name, None, lambda client: client.changes.list())
     if options.is_json:
         print_json(settings | figures.json_of(usage) | {"consumers": list(map(consumer_fields, consumers))})
         return
@@ -230,13 +230,13 @@ def show(options: Options, name: str) -> None:
 
 def _change(
     options: Options, work: Work[CreateNamespaceResponse | SetNamespaceResponse | DeleteNamespaceResponse],
-    text: str, asked: Namespace | SetNamespaceRequest | None, *, dry_run: bool,
+    text: str, requested: Namespace | SetNamespaceRequest | None, *, dry_run: bool,
 ) -> None:  # fmt: skip
     """Changes a namespace and prints the result, using `text` if the server gives no explanation."""
-    changed = ask(
+    changed = call_admin(
         options, work, writes=not dry_run, next_step="`holdfast namespace list` shows the namespaces"
     )
-    if asked is not None and (ignored := older_nodes.ignored(asked, changed.namespace)):
+    if requested is not None and (ignored := older_nodes.ignored(requested, changed.namespace)):
         raise CommandError(
             f"the cluster {ignored}, because it runs an older release; the other settings apply."
             " See `holdfast cluster upgrade`"
@@ -332,7 +332,7 @@ def create(options: Options, dry_run: bool, **settings: Any) -> None:
     wanted = request.namespace
     if request.shard_per_node:
         request.dry_run = True
-        tried = ask(options, lambda admin: admin.create_namespace(request))
+        tried = call_admin(options, lambda admin: admin.create_namespace(request))
         if ignored := older_nodes.ignored_shards(request, tried):
             raise CommandError(f"the cluster {ignored}, because it runs an older release: give a number")
     request.dry_run = dry_run

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 from holdfast.errors import PermissionDeniedError
 
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import Options, cluster_options, note, noun, verb
 from holdfast_cli.lazy import recovery, recovery_pb2, shard_messages
 from holdfast_cli.output import (
@@ -59,7 +59,9 @@ def plan(options: Options) -> None:
     If one of the supposedly missing nodes answers this command directly, the command refuses, and so does
     `recover apply`.
     """
-    recovery_plan = ask(options, lambda admin: recovery.checked_plan(admin, max(options.timeout_s, PLAN_S)))
+    recovery_plan = call_admin(
+        options, lambda admin: recovery.checked_plan(admin, max(options.timeout_s, PLAN_S))
+    )
     if options.is_json:
         print_json(_plan_fields(recovery_plan))
         return
@@ -122,7 +124,7 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
         admin.pin.endpoints_agree = True
         return await admin.apply_recovery(request, timeout_s=max(options.timeout_s, APPLY_S))
 
-    answer = ask(
+    answer = call_admin(
         options, work,
         writes=True, continues="the recovery continues. Run this command again to wait for it to finish",
         if_unknown="run this command again once the node is back, or `holdfast recover plan` on another one",

@@ -18,7 +18,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
 
 from holdfast_cli import context_file
-from holdfast_cli.calls import ask
+from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, cluster_options, note
 from holdfast_cli.lazy import admin_failures, asyncio, backup_pb2, polling
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -74,7 +74,7 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
     unchanged.
     """
     founding = _Founding(options, wait_s, restore=restore, again=again or restore)
-    result = ask(options, founding.run, writes=True, continues=f"to finish, {founding.remedy()}")
+    result = call_admin(options, founding.run, writes=True, continues=f"to finish, {founding.remedy()}")
     what = "is bootstrapped" if result.founded else "already exists"
     text = f"cluster {result.cluster_id} {what}; access control is {'on' if result.rights else 'off'}"
     print_result(options, result._asdict(), text)
@@ -153,8 +153,8 @@ class _Founding:
 
     async def _bootstrap(self, admin: Connection) -> str:
         question = pb.InitClusterRequest(dry_run=True, restore=self._restore)
-        asked = (admin.at(address).init_cluster(question) for address in admin.endpoints)
-        answers = await asyncio.gather(*asked, return_exceptions=True)
+        calls = (admin.at(address).init_cluster(question) for address in admin.endpoints)
+        answers = await asyncio.gather(*calls, return_exceptions=True)
         failures = [answer for answer in answers if isinstance(answer, BaseException)]
         if any(map(_has_data, failures)):
             return ""

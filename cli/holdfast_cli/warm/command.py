@@ -12,7 +12,7 @@ from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, namespac
 from holdfast_cli.data import evictions
 from holdfast_cli.data.client import open_client
 from holdfast_cli.data.state_files import StateFile
-from holdfast_cli.files.opening import Asked
+from holdfast_cli.files.opening import FileOptions
 from holdfast_cli.files.options import file_options
 from holdfast_cli.output import parse_bytes, print_json
 from holdfast_cli.parameters import MILLISECONDS, TTL_MS
@@ -99,9 +99,9 @@ def warm(
         raise click.UsageError("give one of --database, --file and --cluster")
     if (url is None) != (query is None) or (url and not ttl_ms and not devices):
         raise click.UsageError("--database goes with --query" + " and --ttl" * (not devices))
-    asked, is_pipe = Asked(**how), str(file) == "-"
+    file_settings, is_pipe = FileOptions(**how), str(file) == "-"
     for given, needed, message in (
-        (asked != Asked(), file, "--format and the other options for files need --file"),
+        (file_settings != FileOptions(), file, "--format and the other options for files need --file"),
         (is_pipe, not state, "--state needs a file that can be read again, not stdin"),
         (from_namespace, cluster, "--from-namespace needs --cluster"),
         (stale_ms, ttl_ms, "--stale-for needs --ttl"),
@@ -111,7 +111,7 @@ def warm(
     ):
         if given and not needed:
             raise click.UsageError(message)
-    version = _version(file, asked) if file and state else None
+    version = _version(file, file_settings) if file and state else None
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
     kind = warming.DeviceWarming if devices else warming.Warming
     work = kind(rate, ttl_ms or 0, stale_ms or 0, state, repr(job) + " devices" * devices)
@@ -120,7 +120,7 @@ def warm(
     async def fill() -> None:
         size, at = work.page_rows, work.position
         if file is not None:
-            pages = sources.of_file(file, asked, start, size, at)
+            pages = sources.of_file(file, file_settings, start, size, at)
         elif cluster is not None:
             pages = sources.of_cluster(options, cluster, from_namespace or namespace, start, size, at)
         else:
@@ -150,7 +150,7 @@ def _report(options: Options, work: warming.Warming) -> None:
         click.get_current_context().exit(EXIT_ERROR)
 
 
-def _version(file: Path, asked: Asked) -> tuple[object, ...]:
+def _version(file: Path, file_settings: FileOptions) -> tuple[object, ...]:
     """Returns the values that must stay the same for a saved position in a file to be valid."""
     version = str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns
-    return version if asked == Asked() else (*version, *asked)
+    return version if file_settings == FileOptions() else (*version, *file_settings)

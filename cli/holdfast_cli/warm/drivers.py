@@ -119,20 +119,20 @@ def execute(engine: Any, query: str, take: Callable[[Result], None], *, keeps_js
         keeps_json_text: Whether to leave JSON unparsed if the driver returns it as text.
     """
 
-    def ask(connection: Any) -> None:
+    def run_query(connection: Any) -> None:
         with _started(connection, query) as result:
             take(_result(result, connection.dialect.name, keeps_json_text=keeps_json_text))
 
-    async def ask_async() -> None:
+    async def run_query_async() -> None:
         async with engine.connect() as connection:
-            await connection.run_sync(ask)
+            await connection.run_sync(run_query)
 
     try:
         if engine.dialect.is_async:
-            asyncio.run(ask_async())
+            asyncio.run(run_query_async())
         else:
             with engine.connect() as connection:
-                ask(connection)
+                run_query(connection)
     except CommandError:
         raise
     except Exception as error:  # noqa: BLE001 - drivers raise more than the errors of the DB-API

@@ -18,7 +18,7 @@ from holdfast._shared.threads import in_new_thread
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client
 from holdfast_cli.files.background import Batch, batches
-from holdfast_cli.files.opening import Asked, open_file
+from holdfast_cli.files.opening import FileOptions, open_file
 from holdfast_cli.files.problems import FileError, RowReporter
 from holdfast_cli.files.redis.keys import EXPIRED
 from holdfast_cli.files.repeats import Repeats
@@ -27,7 +27,9 @@ from holdfast_cli.files.rows import BadRow, Row
 Pages = AsyncGenerator[tuple[Batch, Any], None]
 
 
-async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int | None) -> Pages:
+async def of_file(
+    path: Path, file_settings: FileOptions, prefix: bytes, size: int, done: int | None
+) -> Pages:
     """Yields the rows of a file in pages, resuming after the position `done`.
 
     The position is the number of rows read. It counts the expired keys of a dump too, because more of them
@@ -48,7 +50,7 @@ async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int 
         with click.open_file(path, "rb") as source:
             # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: Any = getattr(source, "raw", source)
-            file = await in_new_thread(partial(open_file, raw, asked, remarks.add))
+            file = await in_new_thread(partial(open_file, raw, file_settings, remarks.add))
             async with aclosing(batches(file._replace(rows=rest(file.rows)))) as file_batches:
                 async for batch in file_batches:
                     for first in range(0, len(batch), size):

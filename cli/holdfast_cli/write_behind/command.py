@@ -147,7 +147,7 @@ def create(options: Options, **asked: Any) -> None:
 
     In a promoted mirror, the job first compares keys and rows, as `holdfast write-behind resolve` does.
     """
-    request = managing.Asked(**asked)
+    request = managing.CreateOptions(**asked)
     continues = f"if job {request.name} exists, it continues: see `holdfast job show {request.name}`"
     run(managing.create(options, request), continues=continues)
 

@@ -28,7 +28,7 @@ LINE_EVERY_S: Final = 10.0
 
 
 @dataclass(frozen=True)
-class Asked:
+class CreateOptions:
     """The options of `create`."""
 
     name: str
@@ -52,48 +52,48 @@ class Asked:
     no_wait: bool
 
 
-async def create(options: Options, asked: Asked) -> None:
+async def create(options: Options, arguments: CreateOptions) -> None:
     """Creates or replaces a write-behind job and prints it.
 
     Raises click.ClickException or HoldfastError on failure.
     """
     request = setup.Request(
-        mapping=_mapping_of(asked), prefix=parse_bytes(asked.prefix), copy=asked.copy,
-        creates_table=asked.create_table, queue_bytes=asked.queue_size, waits=not asked.no_wait,
-        takes_over=asked.take_over,
+        mapping=_mapping_of(arguments), prefix=parse_bytes(arguments.prefix), copy=arguments.copy,
+        creates_table=arguments.create_table, queue_bytes=arguments.queue_size, waits=not arguments.no_wait,
+        takes_over=arguments.take_over,
     )  # fmt: skip
-    destination = tracking.destination_name(options, asked.destination, "database")
-    job = Job(namespace=asked.namespace, name=asked.name, kind=KIND, destination=destination)
+    destination = tracking.destination_name(options, arguments.destination, "database")
+    job = Job(namespace=arguments.namespace, name=arguments.name, kind=KIND, destination=destination)
     entries.check(job)
     options.note_cluster()
     async with tracking.open_tracker(options, job.namespace) as tracker:
-        if existing := await tracker.predecessor(job, replace=asked.replace):
+        if existing := await tracker.predecessor(job, replace=arguments.replace):
             entry = await setup.replace(tracker, existing, destination, request)
         else:
             entry = await setup.create(tracker, job, request)
         await _report(options, tracker, entry, waits=request.waits and not existing)
 
 
-def _mapping_of(asked: Asked) -> mapping.Mapping:
+def _mapping_of(arguments: CreateOptions) -> mapping.Mapping:
     try:
-        schema, table = mapping.table_of(asked.table)
-        key = None if asked.key is None else mapping.key_of(asked.key)
-        whole = () if asked.value is None else (mapping.column_of(asked.value),)
-        fields = mapping.fields_of(asked.columns)
+        schema, table = mapping.table_of(arguments.table)
+        key = None if arguments.key is None else mapping.key_of(arguments.key)
+        whole = () if arguments.value is None else (mapping.column_of(arguments.value),)
+        fields = mapping.fields_of(arguments.columns)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    for field in fields if asked.devices else ():
+    for field in fields if arguments.devices else ():
         if field.path[0] not in mapping.DEVICE_FIELDS:
             known = ", ".join(mapping.DEVICE_FIELDS)
             example = f"{field.column}=reported.{field.path[0]}"
             raise click.UsageError(f"a device has only the fields {known}; try --column {example}")
-    for risk in set(asked.accepts) - {*mapping.RISKS, *mapping.FORMER_RISKS}:
+    for risk in set(arguments.accepts) - {*mapping.RISKS, *mapping.FORMER_RISKS}:
         raise click.UsageError(f"--accept {risk!r} is not one of {', '.join(mapping.RISKS)}")
-    if asked.update_only and asked.create_table:
+    if arguments.update_only and arguments.create_table:
         raise click.UsageError("a new table has no rows to update: give --update-only or --create-table")
     return mapping.Mapping(
-        table, schema, key, whole + fields, keeps_prefix=asked.keep_prefix, devices=asked.devices,
-        rounds=asked.rounds, only_updates=asked.update_only, accepts=tuple(sorted(set(asked.accepts))),
+        table, schema, key, whole + fields, keeps_prefix=arguments.keep_prefix, devices=arguments.devices,
+        rounds=arguments.rounds, only_updates=arguments.update_only, accepts=tuple(sorted(set(arguments.accepts))),
     )  # fmt: skip
 
 

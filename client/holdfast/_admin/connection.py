@@ -290,7 +290,7 @@ class Connection(Admin):
                 the request.
         """
         timeout_s = self.timeout_s if timeout_s is None else timeout_s
-        send = self._send_once if method.changes(request) else self._ask_each
+        send = self._send_once if method.changes(request) else self._send_query
         attempts = retry.Attempts(_POLICY, began=0.0, deadline=math.inf, is_write=True)
         while True:
             try:
@@ -393,7 +393,7 @@ class Connection(Admin):
         is_outage = system.monotonic() < self._no_majority_at + NO_MAJORITY_S
         return _MAJORITY if len(self.endpoints) > 1 and not is_outage else ()
 
-    async def _ask_each(
+    async def _send_query(
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
         failures, attempt = Failures(), partial(self._attempt, method, request, timeout_s)

@@ -109,10 +109,10 @@ async def _from_welcome(channel: Channel, metadata: Metadata) -> Identity:
 
 
 async def _from_queries(channel: Channel, metadata: Metadata) -> Identity:
-    known = await _ask(channel, metadata, Admin.get_map)
-    incarnation = (await _ask(channel, metadata, Admin.list_namespaces)).incarnation
+    known = await _query(channel, metadata, Admin.get_map)
+    incarnation = (await _query(channel, metadata, Admin.list_namespaces)).incarnation
     if not incarnation:  # release 0.2.0 names it only in the catalog
-        incarnation = (await _ask(channel, metadata, Admin.get_catalog)).catalog.incarnation
+        incarnation = (await _query(channel, metadata, Admin.get_catalog)).catalog.incarnation
     origin = Origin(known.cluster_id, incarnation or FIRST_INCARNATION)
     return Identity(origin, 0, _addresses(known.map), await _directories(channel, metadata, origin))
 
@@ -121,7 +121,7 @@ async def _directories(channel: Channel, metadata: Metadata, origin: Origin) -> 
     if origin.incarnation != FIRST_INCARNATION:
         return frozenset()
     try:
-        nodes = (await _ask(channel, metadata, Admin.list_nodes)).nodes
+        nodes = (await _query(channel, metadata, Admin.list_nodes)).nodes
     except TransportError as failure:
         if failure.node_error is None and not failure.lacks_method:
             raise
@@ -129,7 +129,7 @@ async def _directories(channel: Channel, metadata: Metadata, origin: Origin) -> 
     return frozenset(node.incarnation for node in nodes if node.incarnation)
 
 
-async def _ask(channel: Channel, metadata: Metadata, method: Method[Request, Response]) -> Response:
+async def _query(channel: Channel, metadata: Metadata, method: Method[Request, Response]) -> Response:
     """Sends a query with an empty request."""
     return method.response.FromString(await channel.call(method.path, b"", None, metadata))
 

@@ -128,7 +128,7 @@ def timeout_for(admin: Connection, node: pb.Node) -> float:
 
 
 async def replicas(
-    admin: Connection, asked: Iterable[pb.Node] | None = None, groups: Iterable[int] = (), *,
+    admin: Connection, targets: Iterable[pb.Node] | None = None, groups: Iterable[int] = (), *,
     is_prompt: bool = False,
 ) -> Replicas:  # fmt: skip
     """Lists the replicas of the given groups on the given nodes.
@@ -136,8 +136,8 @@ async def replicas(
     The defaults are all groups, and all nodes that have joined. Set `is_prompt` if the caller can do without
     a silent node. Even a node that is up then gets only a short timeout.
     """
-    if asked is None:
-        asked = (node for node in (await nodes(admin))[0] if not node.expected)
+    if targets is None:
+        targets = (node for node in (await nodes(admin))[0] if not node.expected)
     request = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_OMITTED, groups=groups)
 
     async def ask(node: pb.Node) -> pb.ListReplicasResponse | str:
@@ -152,7 +152,7 @@ async def replicas(
             return f"did not answer. {NEEDS_DIRECT}"
         return answer
 
-    ordered = sorted(asked, key=lambda node: node.id)
+    ordered = sorted(targets, key=lambda node: node.id)
     collected: list[NodeReplica] = []
     unanswered: dict[int, str] = {}
     reported: list[tuple[int, str]] = []

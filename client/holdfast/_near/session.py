@@ -137,12 +137,12 @@ class NearSession(Session):
         timeout_s: float,
         *,
         make: type[Call] = Call,
-        **how: bool,
+        **options: bool,
     ) -> asyncio.Future[Answer]:
         is_bounded_get = level == Level.BOUNDED and key and make is Call
         if is_bounded_get and (key.startswith(self.prefixes) or key in self._hot_until):
-            return self._get(key, _bound_of(kind), timeout_s, how)
-        call = super().submit(namespace, where, key, kind, level, timeout_s, make=make, **how)
+            return self._get(key, _bound_of(kind), timeout_s, options)
+        call = super().submit(namespace, where, key, kind, level, timeout_s, make=make, **options)
         if level == WRITE:
             keys = [key] if key else _written_by(kind)
             self._writing.update(keys)
@@ -158,7 +158,7 @@ class NearSession(Session):
                 del self._writing[key]
 
     def _get(
-        self, key: bytes, bound_ms: int, timeout_s: float, how: dict[str, Any]
+        self, key: bytes, bound_ms: int, timeout_s: float, options: dict[str, Any]
     ) -> asyncio.Future[Answer]:
         answer: asyncio.Future[Answer] = self._loop.create_future()
         if (cached := self.entries.hit(key, bound_ms)) is not None:
@@ -172,7 +172,7 @@ class NearSession(Session):
             return answer
         load, part = _Load(now, now + timeout_ms, [(answer, 0, bound_ms)]), self._part_of(key)
         level = Level.LINEARIZABLE
-        call = super().submit(self._namespace, key, key, wire.get(level), level, timeout_s, **how)
+        call = super().submit(self._namespace, key, key, wire.get(level), level, timeout_s, **options)
         if key not in self._writing and _ALL not in self._writing:
             self._loads[key] = load
         call.add_done_callback(lambda _: self._loaded(key, load, part, call))

@@ -42,26 +42,26 @@ class MapRefresh:
         self._channels = channels
         self._listener = listener
         self._loop = asyncio.get_running_loop()
-        self._is_asking = False
+        self._is_fetching = False
         self._discover_at = 0.0
         self._timeout_s = GET_MAP_S
         self.answered_at = -math.inf
         """When a node last sent its map, or refused to."""
 
-    def ask(self, address: str = "") -> None:
+    def fetch(self, address: str = "") -> None:
         """Requests the map from `address` or any connected node, unless a request is in progress."""
-        if not self._is_asking:
-            self._is_asking = True
-            self._listener.spawn(self._ask(address))
+        if not self._is_fetching:
+            self._is_fetching = True
+            self._listener.spawn(self._fetch(address))
 
-    def ask_for_new_group(self, address: str) -> None:
+    def fetch_for_new_group(self, address: str) -> None:
         """Requests the map from a node that answered for an unknown group, since its map is newer."""
         now = self._loop.time()
         if now >= self._discover_at:
             self._discover_at = now + DISCOVER_S
-            self.ask(address)
+            self.fetch(address)
 
-    async def _ask(self, address: str) -> None:
+    async def _fetch(self, address: str) -> None:
         try:
             ready = self._streams.ready()
             if not ready:
@@ -78,7 +78,7 @@ class MapRefresh:
                 self._timeout_s = min(2 * self._timeout_s, GET_MAP_S_MAX)
             self._listener.note_connection_failure(f"map: {describe(exc)}")
         finally:
-            self._is_asking = False
+            self._is_fetching = False
 
     def __repr__(self) -> str:
-        return f"<MapRefresh, {'asking' if self._is_asking else 'idle'}>"
+        return f"<MapRefresh, {'asking' if self._is_fetching else 'idle'}>"

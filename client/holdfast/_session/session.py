@@ -596,7 +596,7 @@ class Session:
     def refresh_map(self) -> None:
         """Fetches the shard map in the background."""
         if not self.closed:
-            self._map_refresh.ask()
+            self._map_refresh.fetch()
 
     def has_map_since(self, moment: float) -> bool:
         """Returns whether a node has answered a request for the map since `moment`."""
@@ -831,7 +831,7 @@ class Session:
             if level <= LINEARIZABLE:
                 self._heard_ms[group, not level] = now_ms
             if self.router.map.group(group) is None:  # it has taken over the key
-                self._map_refresh.ask_for_new_group(stream.address)
+                self._map_refresh.fetch_for_new_group(stream.address)
             self._budget.succeeded(len(answers.results))
             if stream.ready:  # after its goodbye a node still names itself as leader
                 self.router.mark_healthy(stream.node)

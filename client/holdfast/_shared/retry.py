@@ -312,7 +312,7 @@ def _by_reason(  # noqa: C901 - one case for each reason
     if failure.is_new_group:
         wait = min(wait, NEW_GROUP_WAIT_MS * (0.5 + 0.5 * jitter))
     at_once = wait if policy.always_pauses else 0.0
-    asked_for = failure.retry_after_ms * (1 + policy.busy_spread * jitter)
+    requested_ms = failure.retry_after_ms * (1 + policy.busy_spread * jitter)
     next_replica = at_once if failure.is_new_group and failure.has_untried else wait
     redirect = at_once if failure.redirects <= FREE_REDIRECTS else wait
     decision: Decision = GiveUp()
@@ -332,11 +332,11 @@ def _by_reason(  # noqa: C901 - one case for each reason
         case Reason.UNKNOWN_NAMESPACE if attempt <= NAMESPACE_ATTEMPTS:
             decision = RetryWithNewMap(wait)
         case Reason.BUSY if failure.is_changing:
-            decision = RetrySameNode(asked_for or wait)
+            decision = RetrySameNode(requested_ms or wait)
         case Reason.BUSY if policy.waits_out_busy and (
             budget is None or failure.is_of_limit or budget.spend()
         ):
-            decision = RetrySameNode(max(wait, asked_for))
+            decision = RetrySameNode(max(wait, requested_ms))
         # A defect would repeat itself. A retry is only useful to resolve an unknown outcome.
         case Reason.INTERNAL if _is_unknown_write(failure) and (budget is None or budget.spend()):
             decision = RetrySameNode(wait)

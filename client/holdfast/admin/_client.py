@@ -195,7 +195,7 @@ class AdminClient:
 
     async def _configure(
         self, method: Method[_Configure, _Configured], request: _Configure,
-        asked: pb.Namespace | pb.SetNamespaceRequest,
+        settings: pb.Namespace | pb.SetNamespaceRequest,
     ) -> Namespace:  # fmt: skip
         """Applies namespace settings, after a dry run that detects any that an older node would ignore."""
         cluster = self._connection
@@ -203,7 +203,7 @@ class AdminClient:
         for outcome in (Outcome.REFUSED, Outcome.UNKNOWN):
             request.dry_run = outcome is Outcome.REFUSED
             answer = await self._call(method, request, cluster)
-            ignored = older_nodes.ignored(asked, answer.namespace)
+            ignored = older_nodes.ignored(settings, answer.namespace)
             if ignored := ignored or older_nodes.ignored_shards(request, answer):
                 why = (
                     f"the cluster {ignored}, because it runs an older release: see `holdfast cluster upgrade`"

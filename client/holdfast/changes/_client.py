@@ -53,7 +53,7 @@ CHANGE_MEMORY_BYTES: Final = 128
 REASON_CHARACTERS_MAX: Final = 200
 SLOW_TIMEOUT_S: Final = 10.0
 """The minimum default timeout for calls that carry a page or wait for all shards."""
-_Asked = tuple[Callable[[Any], Any], Any, "asyncio.Future[Any]"]
+_CallbackRequest = tuple[Callable[[Any], Any], Any, "asyncio.Future[Any]"]
 """A function to run in the caller's thread, its argument, and the future for its result."""
 
 
@@ -487,17 +487,19 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
         The arguments, result and errors are the same as for `ChangeQueues.follow`. The callbacks must be
         plain functions, and run one at a time in the caller's thread.
         """
-        asked: asyncio.Queue[_Asked | None] = asyncio.Queue()
+        callbacks: asyncio.Queue[_CallbackRequest | None] = asyncio.Queue()
 
         def relayed(function: Callable[[Any], Any]) -> Callable[[Any], Awaitable[Any]]:
             def ask(argument: Any) -> asyncio.Future[Any]:
-                asked.put_nowait((function, argument, answer := asyncio.get_running_loop().create_future()))
+                callbacks.put_nowait(
+                    (function, argument, answer := asyncio.get_running_loop().create_future())
+                )
                 return answer
 
             return ask
 
         def ended(task: asyncio.Task[int]) -> None:
-            asked.put_nowait(None)
+            callbacks.put_nowait(None)
             if not task.cancelled():
                 task.exception()  # or asyncio would log it after `close`
 
@@ -512,7 +514,7 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
 
         task = self._call(start)
         try:
-            while (call := self._thread.run(asked.get())) is not None:
+            while (call := self._thread.run(callbacks.get())) is not None:
                 self._serve(*call)
             return task.result()
         finally:

@@ -173,31 +173,33 @@ class FakeChanges:
             return await getattr(self, f"_{name}")(request, timeout_s)
 
     async def _create(self, request: Any, _: float) -> Any:
-        asked = request.set_consumer
-        known = self._queues.get(asked.name)
-        asked.bytes_max = asked.bytes_max or (known.consumer.bytes_max if known else 64 << 20)
-        asked.copies |= asked.copy_number > 0
-        if violation := settings_error(asked):
+        requested = request.set_consumer
+        known = self._queues.get(requested.name)
+        requested.bytes_max = requested.bytes_max or (known.consumer.bytes_max if known else 64 << 20)
+        requested.copies |= requested.copy_number > 0
+        if violation := settings_error(requested):
             raise error(Reason.INVALID, violation[1], field=violation[0])
         if known:
-            if asked.copy_number > known.consumer.copy_number:
+            if requested.copy_number > known.consumer.copy_number:
                 known.consumer.copy_number, known.consumer.copies, known.copied_to = (
-                    asked.copy_number,
+                    requested.copy_number,
                     True,
                     b"",
                 )
-            asked.copy_number = known.consumer.copy_number
-            asked.copies |= asked.copy_number > 0
-            asked.id, known.consumer.bytes_max = known.consumer.id, asked.bytes_max
-            if asked != known.consumer:
-                raise invalid("set_consumer", f"consumer {asked.name} has other settings: drop it first")
+            requested.copy_number = known.consumer.copy_number
+            requested.copies |= requested.copy_number > 0
+            requested.id, known.consumer.bytes_max = known.consumer.id, requested.bytes_max
+            if requested != known.consumer:
+                raise invalid("set_consumer", f"consumer {requested.name} has other settings: drop it first")
         elif len(self._queues) >= CONSUMERS_MAX:
             raise invalid("set_consumer", f"a namespace has at most {CONSUMERS_MAX} consumers")
         else:
-            asked.id = self._created = self._created + 1
-            self._queues[asked.name] = _Queue(asked, b"" if asked.copies else None, self._revision)
+            requested.id = self._created = self._created + 1
+            self._queues[requested.name] = _Queue(
+                requested, b"" if requested.copies else None, self._revision
+            )
         return placement_pb2.SetNamespaceResponse(
-            namespace=placement_pb2.Namespace(consumers=[self._described(asked.name)]),
+            namespace=placement_pb2.Namespace(consumers=[self._described(requested.name)]),
             incarnation=self.incarnation,
         )
 

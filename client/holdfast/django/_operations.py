@@ -46,9 +46,9 @@ class Operations:
     async def get_many(self, caller: Caller, keys: Collection[bytes]) -> dict[bytes, Any]:
         """Returns the value of each key, with `MISSING` for keys that have none."""
         stored = {key: change.current for key in keys if (change := self.transactions.find(key))}
-        asked, store = [key for key in keys if key not in stored], self.store
-        for first in range(0, len(asked), AT_ONCE):
-            some = asked[first : first + AT_ONCE]
+        to_read, store = [key for key in keys if key not in stored], self.store
+        for first in range(0, len(to_read), AT_ONCE):
+            some = to_read[first : first + AT_ONCE]
             readings = await caller.run(
                 caller.cluster.read_many(some, bound_here(store.bound_ms), store.limit_s)
             )

@@ -193,11 +193,13 @@ class Rollouts:
         binding = Binding()
         with binding.applied():
             state = (await self.get(name, timeout_s=timeout_s)).state
-        asked = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)]
-        if asked != wanted:  # nodes up to 0.4.0 know only outcomes
-            asked += [each for each in Outcome if verdict_of(each, state) in wanted or each is Outcome.KEPT]
+        requested = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)]
+        if requested != wanted:  # nodes up to 0.4.0 know only outcomes
+            requested += [
+                each for each in Outcome if verdict_of(each, state) in wanted or each is Outcome.KEPT
+            ]
         while True:
-            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=asked, page=place)
+            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=requested, page=place)
             with binding.applied():
                 page = await self._call(request, timeout_s)
             for each in page.devices:

@@ -36,7 +36,7 @@ class Candidacy:
         self._me = node.me
         self._timing = node.timing
         self._clock = node.clock
-        self._has_asked = False
+        self._has_sent_pre_votes = False
         self._created_peers: dict[int, float] = {}  # peer -> when it reported its new replica
 
     # ---- the first leader ----------------------------------------------------------------------------
@@ -85,9 +85,9 @@ class Candidacy:
             return
         if now < self._created_peers.get(sender, float("-inf")) + self._timing.heartbeat:
             return
-        if self._group.members[0] == self._me or self._has_asked:
+        if self._group.members[0] == self._me or self._has_sent_pre_votes:
             self._created_peers[sender] = now
-            self.ask_for_support(now)
+            self.request_pre_votes(now)
 
     # ---- as a candidate ------------------------------------------------------------------------------
 
@@ -103,17 +103,17 @@ class Candidacy:
         if lets_others or not self._node.is_durable(self._engine.journal.hard_state_lsn):
             self.election.start(now)
         else:
-            self.ask_for_support(now)
+            self.request_pre_votes(now)
 
-    def ask_for_support(self, now: float) -> None:
+    def request_pre_votes(self, now: float) -> None:
         """Sends pre-votes."""
         if self._has_promised(now):
             self.election.wait_until(self._node.leases.promised_until(self._group.id))
             self._node.call_at(self.election.due_at, self._group.tick_now)
             return
-        self._has_asked = True
+        self._has_sent_pre_votes = True
         next_term = self._engine.term + 1
-        if self.election.ask(now, next_term):
+        if self.election.start_pre_vote(now, next_term):
             self.campaign(transfer=False)
             return
         journal = self._engine.journal

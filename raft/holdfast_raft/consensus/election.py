@@ -47,7 +47,7 @@ class Election:
         self._timing = timing
         self._rng = rng
         self._heard_at = float("-inf")
-        self._asking_term = 0  # the term for which pre-votes are being collected, or 0
+        self._pre_vote_term = 0  # the term for which pre-votes are being collected, or 0
         self._supporters: set[int] = set()
         self.due_at = float("inf")
         self.timeouts = 0  # since a leader was heard
@@ -66,7 +66,7 @@ class Election:
     def heard_leader(self, now: float) -> None:
         """Restarts the timer after a message from the current leader."""
         self._heard_at = now
-        self._asking_term = self.timeouts = self._postponed = 0
+        self._pre_vote_term = self.timeouts = self._postponed = 0
         self.due_at = now + self._patience
 
     def lost_leader(self, now: float) -> None:
@@ -93,26 +93,26 @@ class Election:
         """Returns whether a leader was heard recently enough for stickiness to apply."""
         return now - self._heard_at < self._timing.timeout_min
 
-    def ask(self, now: float, next_term: int) -> bool:
+    def start_pre_vote(self, now: float, next_term: int) -> bool:
         """Starts to collect pre-votes for `next_term`. Returns whether this replica's own is a majority."""
-        self._asking_term = next_term
+        self._pre_vote_term = next_term
         self._supporters = {self._me}
         self.due_at = now + self._timeout()
         return self._has_majority()
 
     def supported(self, voter: int, next_term: int) -> bool:
         """Records a granted pre-vote. Returns True only for the vote that completes a majority."""
-        if next_term != self._asking_term or voter not in self._members or voter in self._supporters:
+        if next_term != self._pre_vote_term or voter not in self._members or voter in self._supporters:
             return False
         self._supporters.add(voter)
         if not self._has_majority():
             return False
-        self._asking_term = 0
+        self._pre_vote_term = 0
         return True
 
     def campaigned(self, now: float) -> None:
         """Restarts the timer when a campaign starts, so that the campaign has time to finish."""
-        self._asking_term = 0
+        self._pre_vote_term = 0
         self.due_at = now + self._timeout()
 
     def supports(

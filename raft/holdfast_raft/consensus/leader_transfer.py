@@ -29,7 +29,7 @@ class LeaderTransfer:
         self._deadline = 0.0
         self._target = 0
         self._near_index = 0  # once the target has this entry, proposals are held
-        self._asked = False  # the target was asked to start an election
+        self._has_sent_timeout_now = False  # the target was asked to start an election
 
     def start(self, to_node: int | None, deadline: float, done: Done) -> None:
         """Starts a transfer, and calls done(node) once another node leads.
@@ -51,7 +51,12 @@ class LeaderTransfer:
             answer(done, Busy("another transfer of the leadership is under way", 100))
         else:
             replaced = self._done
-            self._target, self._deadline, self._done, self._asked = target, deadline, done, False
+            self._target, self._deadline, self._done, self._has_sent_timeout_now = (
+                target,
+                deadline,
+                done,
+                False,
+            )
             self.under_way = True
             self._near_index = group.commit_index
             self.holds_proposals = group.leadership.followers[target].match >= self._near_index
@@ -73,13 +78,13 @@ class LeaderTransfer:
     def advance(self) -> None:
         """Asks the target to start an election once it has the whole log."""
         group = self._group
-        if not self.under_way or self._asked or group.leadership is None:
+        if not self.under_way or self._has_sent_timeout_now or group.leadership is None:
             return
         match = group.leadership.followers[self._target].match
         self.holds_proposals = match >= self._near_index
         if match == group.journal.last_index:
             group.leadership.may_lease = False
-            self._asked = group.send(self._target, TimeoutNow())
+            self._has_sent_timeout_now = group.send(self._target, TimeoutNow())
 
     def end(self, outcome: int | RaftError) -> None:
         """Ends the transfer, and reports the new leader or the error to the caller."""

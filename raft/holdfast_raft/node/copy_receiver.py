@@ -124,7 +124,7 @@ class Copy:
         self._applied = applied
         self._behind_bytes = 0
         self._next_node = 0  # position in from_nodes
-        self._asked: int | None = None  # the node whose reply is outstanding
+        self._pending_peer: int | None = None  # the node whose reply is outstanding
         self._requests = 0
         self._next_request_at = float("-inf")  # when the rate allows another request
         self._receiving: _Receiving | None = None
@@ -165,11 +165,11 @@ class Copy:
 
     def take(self, sender: int, body: CopyChunk | CopyEntries | CopyRefused) -> None:
         """Handles the reply to the outstanding request."""
-        if self.ended or self.failed or sender != self._asked:
+        if self.ended or self.failed or sender != self._pending_peer:
             return  # a late reply of a node that was given up
-        self._asked = None
+        self._pending_peer = None
         if isinstance(body, CopyRefused):
-            self._ask_next_node(f"node {sender} refuses: {body.why}")
+            self._try_next_node(f"node {sender} refuses: {body.why}")
         elif isinstance(body, CopyChunk):
             self._note_reply(body.commit_index, body.behind_bytes, len(body.data))
             self._take_chunk(sender, body)
@@ -180,9 +180,9 @@ class Copy:
             self._take_entries(sender, body, size)
 
     def disconnected(self, peer: int) -> None:
-        if self._asked == peer:
-            self._asked = None
-            self._ask_next_node(f"node {peer} disconnected")
+        if self._pending_peer == peer:
+            self._pending_peer = None
+            self._try_next_node(f"node {peer} disconnected")
 
     def synced(self, durable_lsn: int) -> None:
         if self.journal is not None:
@@ -205,7 +205,7 @@ class Copy:
     def end(self) -> None:
         """Stops copying and abandons unfinished files."""
         self.ended = True
-        self._asked = None
+        self._pending_peer = None
         self._abort_receiving()
         self._cancel_taking()
 
@@ -218,14 +218,14 @@ class Copy:
 
     def _removed(self, error: BaseException | None) -> None:
         if error is None:
-            self._ask()
+            self._send_request()
         else:
             self.stall_reason = f"old files cannot be removed: {error}"
             self._node.call_later(REPLY_WITHIN, self._remove_old_files)
 
-    def _ask(self) -> None:
+    def _send_request(self) -> None:
         """Requests the next chunk or entries from the next connected node."""
-        if self.ended or self.failed or self._asked is not None or self._is_storing:
+        if self.ended or self.failed or self._pending_peer is not None or self._is_storing:
             return
         nodes = (*self.from_nodes[self._next_node :], *self.from_nodes[: self._next_node])
         peers = [peer for peer in nodes if self._node.is_connected(peer)]
@@ -237,10 +237,10 @@ class Copy:
             pull = CopyPull(self.group, *receiving.position, receiving.next_number, receiving.crc, 0)
         if not peers or not self._node.send(peers[0], self.source, 0, pull, 0, False):
             self.stall_reason = "none of the nodes that have the source is connected"
-            self._node.call_later(RETRY_PAUSE, self._ask)
+            self._node.call_later(RETRY_PAUSE, self._send_request)
             return
         self._next_node = self.from_nodes.index(peers[0])
-        self._asked = peers[0]
+        self._pending_peer = peers[0]
         self._requests += 1
         request = self._requests
         self._node.call_later(REPLY_WITHIN, lambda: self._time_out(request))
@@ -251,14 +251,14 @@ class Copy:
         return NO_POSITION if self._needs_snapshot else LogPosition(self.index, self.term)
 
     def _time_out(self, request: int) -> None:
-        if request == self._requests and self._asked is not None:
-            peer, self._asked = self._asked, None
-            self._ask_next_node(f"node {peer} does not reply")
+        if request == self._requests and self._pending_peer is not None:
+            peer, self._pending_peer = self._pending_peer, None
+            self._try_next_node(f"node {peer} does not reply")
 
-    def _ask_next_node(self, why: str) -> None:
+    def _try_next_node(self, why: str) -> None:
         self.stall_reason = why
         self._next_node = (self._next_node + 1) % max(1, len(self.from_nodes))
-        self._node.call_later(RETRY_PAUSE, self._ask)
+        self._node.call_later(RETRY_PAUSE, self._send_request)
 
     def _note_reply(self, commit_index: int, behind_bytes: int, size: int) -> None:
         now = self._node.clock.monotonic()
@@ -269,13 +269,13 @@ class Copy:
         self.bytes_copied += size
         self._next_request_at = max(self._next_request_at, now - BURST_SECONDS) + size / self._bytes_per_s
 
-    def _ask_at_rate(self) -> None:
+    def _request_at_rate(self) -> None:
         """Sends the next request as soon as the rate allows it."""
         pause = self._next_request_at - self._node.clock.monotonic()
         if pause > 0:
-            self._node.call_later(pause, self._ask)
+            self._node.call_later(pause, self._send_request)
         else:
-            self._ask()
+            self._send_request()
 
     # ---- the source's snapshot -----------------------------------------------------------------------
 
@@ -288,7 +288,7 @@ class Copy:
             receiving = self._receiving = _Receiving(chunk, writer, self.machine.builder(), self._node.files)
         if receiving is None or not receiving.expects(chunk):
             self._abort_receiving()
-            self._ask_next_node(f"node {sender} sent an unexpected chunk")
+            self._try_next_node(f"node {sender} sent an unexpected chunk")
             return
         try:
             receiving.take(chunk, (lambda: None) if chunk.last else lambda: self._written(receiving))
@@ -297,11 +297,11 @@ class Copy:
         except CorruptImage as error:
             logger.warning("group %d: copied snapshot of node %d refused: %s", self.group, sender, error)
             self._abort_receiving()
-            self._ask_next_node(f"the snapshot of node {sender} is refused: {error}")
+            self._try_next_node(f"the snapshot of node {sender} is refused: {error}")
 
     def _written(self, receiving: _Receiving) -> None:
         if self._receiving is receiving:
-            self._ask_at_rate()
+            self._request_at_rate()
 
     def _install(self, receiving: _Receiving) -> None:
         """Installs a complete snapshot in the state machine, and then makes its file durable."""
@@ -322,7 +322,7 @@ class Copy:
         self._receiving, self._is_storing = None, False
         if error is not None:
             logger.error("group %d: copied snapshot could not be stored: %s", self.group, error)
-            self._ask_next_node(f"the snapshot could not be stored: {error}")
+            self._try_next_node(f"the snapshot could not be stored: {error}")
             return
         if self.journal is None:
             lsn = self._wal.set_base(self.group, *position, keep_suffix=False)
@@ -333,7 +333,7 @@ class Copy:
         self._needs_snapshot = False
         self._start_log_after(self.index, lsn, receiving.writer.crc)
         self._applied(*position)
-        self._ask_at_rate()
+        self._request_at_rate()
 
     def _start_log_after(self, index: int, lsn: int, crc: int) -> None:
         """Records the log's new base, and removes older snapshots once BASE record `lsn` is durable."""
@@ -357,12 +357,12 @@ class Copy:
     def _take_entries(self, sender: int, body: CopyEntries, size: int) -> None:
         position = (body.prev_index, body.prev_term)
         if position != self._position() or (body.entries and position == NO_POSITION):
-            self._ask_next_node(f"node {sender} sent entries of another position")
+            self._try_next_node(f"node {sender} sent entries of another position")
         elif not body.entries and not body.has_leader:
-            self._ask_next_node(f"node {sender} does not know the leader")
+            self._try_next_node(f"node {sender} does not know the leader")
         elif body.entries and not self._node.entries_fit(size + 64 * len(body.entries)):
             self.stall_reason = self._node.disk.refusal or "the disk is full"
-            self._node.call_later(REPLY_WITHIN, self._ask)
+            self._node.call_later(REPLY_WITHIN, self._send_request)
         else:
             for term, command in body.entries:
                 if not self._apply(term, command):
@@ -370,7 +370,7 @@ class Copy:
             self._since_snapshot += size
             if self._since_snapshot >= self._node.log_limits.snapshot_after_bytes:
                 self.want_snapshot()
-            self._ask_at_rate()
+            self._request_at_rate()
 
     def _apply(self, term: int, command: bytes) -> bool:
         """Appends and applies the next entry. Returns whether to continue with the following one."""

@@ -453,8 +453,8 @@ class Driver:
             self.turn()
             return
         if now >= self.rounds.due_at:
-            for peer, asked in self.rounds.requests(now).items():
-                self._transport.send_round(peer, asked)
+            for peer, request in self.rounds.requests(now).items():
+                self._transport.send_round(peer, request)
         if self.rounds.due_at < self._timer_at and not self._turn_soon:
             self._arm()
 
@@ -505,8 +505,8 @@ class Driver:
     def _send(self, now: float) -> None:
         """Ends the turn by sending the queued messages and starting a WAL sync."""
         if now >= self.rounds.due_at:
-            for peer, asked in self.rounds.requests(now).items():
-                self._transport.send(peer, asked)
+            for peer, request in self.rounds.requests(now).items():
+                self._transport.send(peer, request)
         self.commits.run(now)
         self.flush()
         self._wal_sync.start(now)  # last, because its thread competes for the interpreter

@@ -95,12 +95,12 @@ class HeartbeatExchange:
             for peer in sleepers.connected if sleepers.groups else ():
                 for column, part in zip(columns[peer], sleepers.columns(now), strict=True):
                     column.extend(part)
-        for peer in self.walls.to_ask(now):
+        for peer in self.walls.peers_to_probe(now):
             columns.setdefault(peer, ([], [], [], []))
         now_ns = int(now * 1e9)
-        wanted = self._leases.ask(now_ns, now) if self._leases.wanted else None
+        wanted = self._leases.request_promises(now_ns, now) if self._leases.wanted else None
         for peer, beats in columns.items():
-            self._peers.asked(peer)
+            self._peers.heartbeat_sent(peer)
             echo_ns = self._last_reply_ns.get(peer, 0)
             leased = filter(wanted.__contains__, beats[0]) if wanted else ()
             self._post(

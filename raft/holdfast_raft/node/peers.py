@@ -56,7 +56,7 @@ class Peers:
         self._ticks += 1
         self.reached -= {peer for peer in self.reached if self.silent_s(peer) > self.timing.timeout_max}
 
-    def asked(self, peer: int) -> None:
+    def heartbeat_sent(self, peer: int) -> None:
         """Records that the peer owes a reply to a heartbeat."""
         if self._silent_since.get(peer, 0) is None:
             self._silent_since[peer] = self._ticks
@@ -85,7 +85,7 @@ class Peers:
             self.answered(peer)
 
     def disconnected(self, peer: int) -> None:
-        self.asked(peer)
+        self.heartbeat_sent(peer)
         self.reached.discard(peer)
         self._replies.pop(peer, None)
         self._round_trips.pop(peer, None)

@@ -221,9 +221,9 @@ class Replicas:
 
     # ---- barrier rounds ------------------------------------------------------------------------------
 
-    def answer_round(self, peer: int, asked: ReadRound) -> ReadRoundReply:
+    def answer_round(self, peer: int, request: ReadRound) -> ReadRoundReply:
         """Returns the reply to a peer's read round. A group whose term is not yet durable replies later."""
-        nonce, led, followed = asked
+        nonce, led, followed = request
         reply = ReadRoundReply(nonce, [], [], [])
         rows, durable_lsn = iter(led), self._wal.durable_lsn
         for number, term in zip(rows, rows, strict=True):

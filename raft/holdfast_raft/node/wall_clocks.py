@@ -20,7 +20,7 @@ from holdfast_raft.platform.clock import Clock
 
 AGING = 0.05
 """The seconds per second by which a known range widens, so that new replies replace it."""
-ASK_EVERY = 0.5
+PROBE_EVERY = 0.5
 """Seconds between heartbeats to all peers. The replies also show which are reachable (peers.py)."""
 TICK_MS = 1.0
 """The resolution of wall clocks."""
@@ -45,7 +45,7 @@ class WallClocks:
         self._ranges: dict[int, _Range] = {}
         self._jumps = JumpFilter()
         self._peers: dict[int, None] = {}
-        self._awake_since = self._ask_all_at = clock.monotonic()
+        self._awake_since = self._probe_all_at = clock.monotonic()
         self._suspended = clock.elapsed() - clock.monotonic()
 
     def connected(self, peer: int) -> None:
@@ -57,23 +57,23 @@ class WallClocks:
         self._ranges.pop(peer, None)
         self._jumps.forget(peer)
 
-    def to_ask(self, now: float) -> list[int]:
-        """Returns the peers whose clock is unknown, or all peers once every `ASK_EVERY` seconds."""
-        if now < self._ask_all_at:
+    def peers_to_probe(self, now: float) -> list[int]:
+        """Returns the peers whose clock is unknown, or all peers once every `PROBE_EVERY` seconds."""
+        if now < self._probe_all_at:
             return [peer for peer in self._peers if peer not in self._ranges]
-        self._ask_all_at = now + ASK_EVERY
+        self._probe_all_at = now + PROBE_EVERY
         self.believed_offsets_ms()  # a jump must be noticed on time even if no group asks
         return list(self._peers)
 
-    def take(self, peer: int, wall_ms: int, asked_at: float) -> None:
-        """Records the wall clock in a reply to the heartbeat sent at the monotonic time `asked_at`."""
+    def take(self, peer: int, wall_ms: int, sent_at: float) -> None:
+        """Records the wall clock in a reply to the heartbeat sent at the monotonic time `sent_at`."""
         elapsed, now = self._clock.elapsed(), self._clock.monotonic()
         if elapsed - now > self._suspended + SUSPENSION_MIN:
             self._suspended, self._awake_since = elapsed - now, now
-        if not self._awake_since <= asked_at <= now:
+        if not self._awake_since <= sent_at <= now:
             return  # the machine was suspended meanwhile, or another process asked: the delay is not known
         low_ms = wall_ms - 1000 * elapsed
-        new = _Range(low_ms, low_ms + 1000 * (now - asked_at) + TICK_MS, elapsed)
+        new = _Range(low_ms, low_ms + 1000 * (now - sent_at) + TICK_MS, elapsed)
         known = self._ranges.get(peer)
         if known is None or _replaces(new, known):
             self._ranges[peer] = new

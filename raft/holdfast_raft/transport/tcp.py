@@ -151,7 +151,7 @@ class TcpTransport:
         self._outdated: list[Link] = []  # made with earlier certificates
         self._dials = False
         self._next_check: asyncio.TimerHandle | None = None
-        self._asking: asyncio.Task[None] | None = None
+        self._query_task: asyncio.Task[None] | None = None
 
     def __repr__(self) -> str:
         return f"<TcpTransport of node {self._hello.node}: {list(self._links.values())}>"
@@ -239,7 +239,7 @@ class TcpTransport:
         for peer in self._peers:
             self._dial(peer)
         self._next_check = self._loop.call_later(CHECK_SECONDS, self._check_links)
-        self._asking = self._loop.create_task(self._ask_missing_peers(), name="ask missing peers")
+        self._query_task = self._loop.create_task(self._ask_missing_peers(), name="ask missing peers")
 
     async def find_other_process(self, *, waits_for_all: bool = False) -> str:
         """Asks all peers for another process with this node's identity. Returns a description, or ''.
@@ -285,8 +285,8 @@ class TcpTransport:
             self._next_check.cancel()
         self._acceptor.close()
         tasks = [*(task for _, task in self._dialers.values()), *self._cancelled]
-        if self._asking is not None:
-            tasks.append(self._asking)
+        if self._query_task is not None:
+            tasks.append(self._query_task)
         for task in tasks:
             task.cancel()
         for link in list(self._links.values()):
@@ -364,8 +364,8 @@ class TcpTransport:
             if not turn % ASK_FORMER_EVERY:
                 taken = {self._hello.peer_address, *self._peers.values()}
                 missing += [(address, 0) for address in self.former_peers - taken]
-            asking = (duplicate_identity.ask_peer(self._rules, address, peer) for address, peer in missing)
-            for (address, _), answer in zip(missing, await asyncio.gather(*asking), strict=True):
+            queries = (duplicate_identity.ask_peer(self._rules, address, peer) for address, peer in missing)
+            for (address, _), answer in zip(missing, await asyncio.gather(*queries), strict=True):
                 if answer is not None and answer.holder:
                     self.identity_taken(answer)
                 elif answer is not None and answer.lasting:

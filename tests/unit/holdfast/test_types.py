@@ -8,7 +8,7 @@ SERVED = Served(Level.LINEARIZABLE, 1, 1, None)
 
 
 @pytest.mark.parametrize("units", [None, Units(1, b"/", hashed=True)])
-def test_a_mark_is_asked_in_text_or_bytes(units):
+def test_a_mark_accepts_keys_as_text_or_bytes(units):
     """A key in text is no other key."""
     mark = Mark(MarkKind.CAUGHT_UP, b"", b"", units)
 

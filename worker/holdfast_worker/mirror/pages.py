@@ -112,11 +112,11 @@ class Pages:
 
         await self._run(handle, on_round=rest)
 
-    async def _run(self, handle: Callable[[ChangePage], Any], **how: Any) -> None:
+    async def _run(self, handle: Callable[[ChangePage], Any], **options: Any) -> None:
         self._set_clock((await self._mirror.status()).clock_ms)
         # A Take that waits would add its wait to the age of reads. The mirror itself refuses older pages.
         await self._source.client.changes.follow(
-            self._consumer, handle, empty=True, parallel=RANGES_MAX, wait_s=0.01, lease_s=None, **how
+            self._consumer, handle, empty=True, parallel=RANGES_MAX, wait_s=0.01, lease_s=None, **options
         )
 
     def _is_beat_due(self, page: ChangePage, beat_s: float) -> bool:
@@ -166,8 +166,8 @@ class Pages:
             self._sweep_at = now + min(SWEEP_REST * (now - began), SWEEP_REST_S_MAX)
 
     async def _apply(self, page: ChangePage) -> None:
-        asked_ms = int(1000 * page.asked_at + self._clock_offset_ms)
-        self._set_clock(await self._mirror.apply(page, asked_ms))
+        requested_ms = int(1000 * page.asked_at + self._clock_offset_ms)
+        self._set_clock(await self._mirror.apply(page, requested_ms))
         self.complete_ms = max(self.complete_ms, page.complete_ms)
         self._delivered(len(page.changes))
 

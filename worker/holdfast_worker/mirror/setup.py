@@ -33,7 +33,7 @@ The first side refuses writes by then. The other arguments are the consumer that
 """
 
 
-class Asked(NamedTuple):
+class MirrorOptions(NamedTuple):
     """The options of `create`.
 
     Attributes:
@@ -112,15 +112,15 @@ def _consumer_name(mirror: Side) -> str:
     return f"{KIND}-{cluster}-{mirror.incarnation:x}"
 
 
-async def create(clusters: Clusters, names: tuple[str, ...], asked: Asked, save: Save) -> list[Job]:
+async def create(clusters: Clusters, names: tuple[str, ...], options: MirrorOptions, save: Save) -> list[Job]:
     """Sets up a mirror of each namespace, and returns the jobs. The first copies may still be under way."""
     for name in names:
-        entries.check(Job(namespace=name, name=KIND, kind=KIND, destination=asked.destination))
+        entries.check(Job(namespace=name, name=KIND, kind=KIND, destination=options.destination))
     jobs = []
-    for pair in await for_all(_checked(clusters, name, asked) for name in names):
+    for pair in await for_all(_checked(clusters, name, options) for name in names):
         try:
-            await _make_mirror(clusters, pair, asked, save)
-            jobs.append(await _store_job(clusters, pair, asked))
+            await _make_mirror(clusters, pair, options, save)
+            jobs.append(await _store_job(clusters, pair, options))
         except HoldfastError as error:
             advice = "When that is solved, run the same command again"
             raise ProcedureError(f"{pair.here.namespace} is not set up: {error}. {advice}", error) from None
@@ -130,28 +130,30 @@ async def create(clusters: Clusters, names: tuple[str, ...], asked: Asked, save:
 # ---- checks ----
 
 
-async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
+async def _checked(clusters: Clusters, name: str, options: MirrorOptions) -> _Pair:
     """Describes a namespace on both sides, or raises ObstacleError if it cannot be mirrored."""
-    source, here = await clusters.source(asked.source, name), clusters.here(name)
+    source, here = await clusters.source(options.source, name), clusters.here(name)
     if source.is_same_cluster(here):
         raise refusal(
-            f"{asked.source} is this cluster ({here.peer}), and a namespace cannot mirror itself: choose the"
+            f"{options.source} is this cluster ({here.peer}), and a namespace cannot mirror itself: choose the"
             " cluster of the copy with --context or --endpoints"
         )
     check_level(source, "the source")
     if (theirs := await source.describe()) is None:
-        raise refusal(f"the source {asked.source} has no namespace {name}, or gives you no permission on it")
+        raise refusal(
+            f"the source {options.source} has no namespace {name}, or gives you no permission on it"
+        )
     pair = _Pair(source, here, theirs, await here.describe(), await clusters.job(name))
     if pair.stored is None and await clusters.jobs.get(name, KIND):
         raise refusal(f"another job has the mirror's name: run `holdfast job delete {name}/{KIND}`")
-    if obstacle := _source_obstacle(pair, asked) or _own_obstacle(pair, asked):
+    if obstacle := _source_obstacle(pair, options) or _own_obstacle(pair, options):
         raise refusal(obstacle)
-    if asked.needs_worker:
-        job = Job(namespace=name, name=KIND, kind=KIND, destination=_destination(pair.stored, asked))
+    if options.needs_worker:
+        job = Job(namespace=name, name=KIND, kind=KIND, destination=_destination(pair.stored, options))
         await clusters.tracker.check_can_run(job)
     consumer = Consumer(name=pair.consumer, copies=True, starts_over=True)
     await source.admin.set_namespace(SetNamespaceRequest(name=name, set_consumer=consumer, dry_run=True))
-    if pair.ours is not None and not asked.overwrite and not pair.is_following:
+    if pair.ours is not None and not options.overwrite and not pair.is_following:
         try:
             await _follow(pair, dry_run=True)
         except HoldfastError as error:
@@ -163,28 +165,28 @@ async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
     return pair
 
 
-def _source_obstacle(pair: _Pair, asked: Asked) -> str:
+def _source_obstacle(pair: _Pair, options: MirrorOptions) -> str:
     name, mirror = pair.here.namespace, pair.theirs.mirror
     if mirror.role in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
         return (
-            f"{name} at {asked.source} is itself a mirror, of {mirror.peer}. Mirrors cannot form a chain or"
+            f"{name} at {options.source} is itself a mirror, of {mirror.peer}. Mirrors cannot form a chain or"
             " a cycle: follow the primary, or promote that mirror first"
         )
     if mirror.role == Role.ROLE_SUPERSEDED:
         return (
-            f"{name} at {asked.source} is an old primary, whose successor is {mirror.peer}: follow that one"
+            f"{name} at {options.source} is an old primary, whose successor is {mirror.peer}: follow that one"
         )
-    if asked.reverses and mirror.role != Role.ROLE_PROMOTED and not pair.is_following:
+    if options.reverses and mirror.role != Role.ROLE_PROMOTED and not pair.is_following:
         return (
-            f"{name} at {asked.source} is not a promoted mirror. Run `mirror reverse` against the old"
+            f"{name} at {options.source} is not a promoted mirror. Run `mirror reverse` against the old"
             " primary, with --from the promoted side"
         )
-    if asked.fence_after_ms and mirror.role == Role.ROLE_LEASED and not pair.lease_ms:
-        return f"{name} at {asked.source} depends on {mirror.peer}: only one mirror can have --fence-after"
+    if options.fence_after_ms and mirror.role == Role.ROLE_LEASED and not pair.lease_ms:
+        return f"{name} at {options.source} depends on {mirror.peer}: only one mirror can have --fence-after"
     return ""
 
 
-def _own_obstacle(pair: _Pair, asked: Asked) -> str:
+def _own_obstacle(pair: _Pair, options: MirrorOptions) -> str:
     name, ours = pair.here.namespace, pair.ours
     if ours is None or pair.is_following:
         return ""
@@ -197,10 +199,12 @@ def _own_obstacle(pair: _Pair, asked: Asked) -> str:
     is_successor = (
         ours.mirror.role == Role.ROLE_PROMOTED and (ours.mirror.incarnation, ours.mirror.consumer_id) in known
     )
-    if asked.reverses and is_successor:
-        return f"{name} here has taken over from {asked.source}: run `mirror reverse` against {asked.source}"
-    if pair.old_consumer and not asked.overwrite:
-        return f"{name} here is the old primary of {asked.source}: use `holdfast mirror reverse`"
+    if options.reverses and is_successor:
+        return (
+            f"{name} here has taken over from {options.source}: run `mirror reverse` against {options.source}"
+        )
+    if pair.old_consumer and not options.overwrite:
+        return f"{name} here is the old primary of {options.source}: use `holdfast mirror reverse`"
     if others := [each.name for each in ours.consumers if each != pair.old_consumer]:
         return (
             f"namespace {name} here has consumers ({', '.join(others)}), and a mirror can have none: delete"
@@ -212,9 +216,9 @@ def _own_obstacle(pair: _Pair, asked: Asked) -> str:
 # ---- steps ----
 
 
-async def _make_mirror(clusters: Clusters, pair: _Pair, asked: Asked, save: Save) -> None:
+async def _make_mirror(clusters: Clusters, pair: _Pair, options: MirrorOptions, save: Save) -> None:
     source = pair.source
-    overwrites = asked.overwrite and pair.ours is not None and not pair.is_following
+    overwrites = options.overwrite and pair.ours is not None and not pair.is_following
     if pair.ours is None:
         await _create_namespace(clusters, pair)
     elif overwrites:
@@ -228,7 +232,7 @@ async def _make_mirror(clusters: Clusters, pair: _Pair, asked: Asked, save: Save
         pair.consumer,
         copies=True,
         starts_over=True,
-        bytes_max=asked.queue_bytes,
+        bytes_max=options.queue_bytes,
         timeout_s=source.at_least(STEP_S),
     )
     await _follow(pair, consumer_id=consumer.id, overwrite=overwrites)
@@ -279,27 +283,27 @@ async def _give_way(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save
         await here.client.changes.drop(old.name, discard=True, timeout_s=here.at_least(STEP_S))
 
 
-def _destination(stored: Stored | None, asked: Asked) -> str:
-    if stored and stored.settings.source == asked.source and not asked.is_destination_chosen:
+def _destination(stored: Stored | None, options: MirrorOptions) -> str:
+    if stored and stored.settings.source == options.source and not options.is_destination_chosen:
         return stored.entry.job.destination
-    return asked.destination
+    return options.destination
 
 
-async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked) -> Job:
+async def _store_job(clusters: Clusters, pair: _Pair, options: MirrorOptions) -> Job:
     mirror = (await pair.here.status()).mirror
     stored = await clusters.job(pair.here.namespace)  # creating the namespace removed any earlier job
     kept_ms = stored.settings.fence_after_ms if stored and pair.is_following else 0
     settings = Settings(
-        source=asked.source,
+        source=options.source,
         cluster_id=pair.source.cluster_id,
         consumer=pair.consumer,
         consumer_id=mirror.consumer_id,
         incarnation=mirror.incarnation,
         successor=pair.here.peer,
-        fence_after_ms=asked.fence_after_ms or kept_ms or pair.lease_ms,  # a lease must be renewed
+        fence_after_ms=options.fence_after_ms or kept_ms or pair.lease_ms,  # a lease must be renewed
         source_home=pair.theirs.home,
     )
-    fields: dict[str, Any] = {"settings": asdict(settings), "destination": _destination(stored, asked)}
+    fields: dict[str, Any] = {"settings": asdict(settings), "destination": _destination(stored, options)}
     if stored is not None:
         return (await clusters.jobs.change(stored.entry.job, paused=False, **fields)).job
     return (

@@ -120,10 +120,10 @@ class Side:
         )
         await self.admin.mirrors_set_successor(request, timeout_s=timeout_s)
 
-    async def apply(self, page: ChangePage, asked_ms: int) -> int:
+    async def apply(self, page: ChangePage, requested_ms: int) -> int:
         """Applies a page of the source. Returns the mirror's clock."""
         request = mirrors_pb2.MirrorsApplyRequest(
-            namespace=self.namespace, page=page.message, asked_ms=asked_ms
+            namespace=self.namespace, page=page.message, asked_ms=requested_ms
         )
         setattr(request, "from", page.start)  # `from` is a Python keyword
         at_leader = admin_of(self.client, place=page.places.start)

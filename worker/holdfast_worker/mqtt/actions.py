@@ -130,7 +130,7 @@ class Actions:
                 self._notices.send_delta(stored.view, stored.differing, request.token)
         elif stored.is_unfetched or (stored.differing and self._may_remind(device, stored.view.version)):
             async with self._turns:
-                await self._notices.resend(device, request.token, was_asked=True)
+                await self._notices.resend(device, request.token, was_requested=True)
         return shadows.accepted(stored.state, stored.view.version)
 
     async def _delete(self, address: Address, _request: Request) -> str:

@@ -28,18 +28,18 @@ def may_be_will(document: Document, report: Json) -> bool:
     That is so if a rollout is listening, and the report names neither its fields nor one that an undo waits
     for.
     """
-    asked, is_listening = [], False
+    awaited_paths, is_listening = [], False
     for mark in document.record.marks[:]:
         if mark.trial.away:
             is_listening = True
-            asked += marks.sent_paths(mark)
+            awaited_paths += marks.sent_paths(mark)
         elif mark.withdrawn:
-            asked += marks.paths_of(mark, marks.Holder.UNCONFIRMED)
+            awaited_paths += marks.paths_of(mark, marks.Holder.UNCONFIRMED)
         elif mark.HasField("fetched_ms") and (not mark.answered or _awaits_contact(document, mark)):
             is_listening = True
-            asked += marks.paths_of(mark)
+            awaited_paths += marks.paths_of(mark)
     return is_listening and not any(
-        marks.overlap(at, path) for at in patches.fields(report) for path in asked
+        marks.overlap(at, path) for at in patches.fields(report) for path in awaited_paths
     )
 
 
@@ -79,9 +79,9 @@ class Contacts:
         report = document.device, document.now_ms
         keep(self._doubted, thing, report)
         if self._fetches.is_connected(thing) is not None:
-            self._tasks.create_task(self._ask_log(thing, report))
+            self._tasks.create_task(self._check_log(thing, report))
 
-    async def _ask_log(self, thing: str, report: tuple[str, int]) -> None:
+    async def _check_log(self, thing: str, report: tuple[str, int]) -> None:
         await asyncio.sleep(LOG_S)
         if self._doubted.get(thing) is not report:
             return

@@ -85,8 +85,8 @@ class Fetches:
         """
         if not (match := _LINE.fullmatch(payload[:4000].decode(errors="replace"))):
             return
-        thing, how = unquote(match["came"] or match["left"] or match["broke"]), match["how"] or ""
-        kind = Event.KIND_CAME if match["came"] else _kind_of_end(how)
+        thing, ending = unquote(match["came"] or match["left"] or match["broke"]), match["how"] or ""
+        kind = Event.KIND_CAME if match["came"] else _kind_of_end(ending)
         if is_queued:
             ago_s = max(0, now_ms() / 1000 - int(match["second"]) - 1) if match["second"] else 0
             self._presence.note_event(thing, Event(kind=kind, brief=True), monotonic() - ago_s)
@@ -95,7 +95,7 @@ class Fetches:
                 thing, is_clean=match["clean"] == "1", patience_s=int(match["keepalive"]) * 3 // 2
             )
         else:
-            self._note_leaving(thing, kind, has_timed_out="timeout" in how)
+            self._note_leaving(thing, kind, has_timed_out="timeout" in ending)
 
     def _note_coming(self, thing: str, *, is_clean: bool, patience_s: int) -> None:
         if self.is_connected(thing):
@@ -150,10 +150,10 @@ class Fetches:
         """
         return document.unfetched and self.is_connected(self._settings.thing_of(document.device)) is False
 
-    def seems_subscribed(self, device: str, *, was_asked: bool, is_greeting: bool) -> bool:
+    def seems_subscribed(self, device: str, *, was_requested: bool, is_greeting: bool) -> bool:
         """Returns whether the device is online, and nothing suggests that a message would miss it."""
         line = self._log.get(self._settings.thing_of(device))
-        is_there = was_asked or (
+        is_there = was_requested or (
             line is not None and line.is_connected and not (is_greeting and line.is_clean)
         )
         return is_there and device not in self._unsubscribed
@@ -205,10 +205,10 @@ class Fetches:
                 await asyncio.gather(*[attempt(*self._due.popitem(last=False)) for _ in range(count)])
 
 
-def _kind_of_end(how: str) -> Event.Kind.ValueType:
-    if how == "disconnected.":
+def _kind_of_end(ending: str) -> Event.Kind.ValueType:
+    if ending == "disconnected.":
         return Event.KIND_GOODBYE
-    return Event.KIND_SILENT if "timeout" in how or "taken over" in how else Event.KIND_CLOSED
+    return Event.KIND_SILENT if "timeout" in ending or "taken over" in ending else Event.KIND_CLOSED
 
 
 def keep(known: OrderedDict[str, Any], name: str, value: object) -> None:

@@ -283,11 +283,11 @@ class Notices:
         self._has_gap.set()
 
     async def resend(
-        self, device: str, token: str | None = None, *, was_asked: bool = False, is_greeting: bool = False
+        self, device: str, token: str | None = None, *, was_requested: bool = False, is_greeting: bool = False
     ) -> asyncio.Future[bool] | None:
         """Sends the delta and the document, if the device has a delta or a change to fetch.
 
-        `was_asked` means that the device's own request caused the call. With `is_greeting`, only what a
+        `was_requested` means that the device's own request caused the call. With `is_greeting`, only what a
         rollout or an undo awaits is sent. Returns the future of the last message, if any, or raises
         HoldfastError.
         """
@@ -299,7 +299,7 @@ class Notices:
             document = await self._read(device, fetch=False)
         if is_offer := document is not None and document.unfetched:
             assert document is not None
-            document = await self._fetch(document, was_asked=was_asked, is_greeting=is_greeting)
+            document = await self._fetch(document, was_requested=was_requested, is_greeting=is_greeting)
         previous, version = self._untold.pop(device, (None, -1))
         if document is None:
             return None

@@ -63,7 +63,7 @@ class Revocations:
         """Refreshes the list, and returns whether the node will wait for a change on the next call."""
         if (incarnation := cluster_of(self._run.client).incarnation) != self._incarnation:
             self._version, self._incarnation = 0, incarnation  # a recovery may set the version back
-        answer = await self._ask()
+        answer = await self._fetch()
         keys = {*answer.keys, *(each.key for each in answer.revocations)}
         if not answer.version:  # from the placement leader, through a node of an older release
             self._keys, self._version = keys, 0
@@ -74,7 +74,7 @@ class Revocations:
             self._keys |= keys
         return answer.version == self._version
 
-    async def _ask(self) -> pb.ListRevocationsResponse:
+    async def _fetch(self) -> pb.ListRevocationsResponse:
         request = pb.ListRevocationsRequest(
             namespace=self._run.job.namespace, known_version=self._version, wait_ms=WAIT_MS
         )

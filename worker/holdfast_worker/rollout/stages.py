@@ -192,8 +192,10 @@ def _has_failed(state: State, plan: RolloutPlan, tally: Tally, judged: int) -> b
     failed = tally.counts[Outcome.FAILED] + refused
     if 100 * failed <= plan.max_failures_percent * (judged + refused):
         return False
-    how = "failed or were refused" if refused else "failed"
-    state.reason = f"{failed} of {judged + refused} devices {how}, more than {plan.max_failures_percent:g} %"
+    outcome = "failed or were refused" if refused else "failed"
+    state.reason = (
+        f"{failed} of {judged + refused} devices {outcome}, more than {plan.max_failures_percent:g} %"
+    )
     return True
 
 

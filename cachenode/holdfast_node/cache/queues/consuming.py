@@ -63,36 +63,38 @@ _MARKER_WITHOUT_FLAG: Final = OpResult(
 
 def take(space: QueuedKeyspace, op: Op, now_ms: int) -> OpResult:
     """Serves a Take. Changes nothing."""
-    asked = op.feature
-    assert isinstance(asked, Take), "only a Take comes here"
+    request = op.feature
+    assert isinstance(request, Take), "only a Take comes here"
     assert op.range is not None, "the decoder gives every Take a range"
-    if (queue := space.queues.get(asked.consumer)) is None or queue.consumer.copy_number < asked.copy_number:
+    if (
+        queue := space.queues.get(request.consumer)
+    ) is None or queue.consumer.copy_number < request.copy_number:
         return _NO_CONSUMER
     now_ms = now_ms or space.stamp_ms
-    if answer := _by_leases(queue, asked, op.range, space.revision, now_ms):
+    if answer := _by_leases(queue, request, op.range, space.revision, now_ms):
         return answer
-    limit = PageLimit(op.limit, min(asked.page_bytes or SCAN_BYTES_MAX, SCAN_BYTES_MAX))
-    if asked.is_set_aside:
+    limit = PageLimit(op.limit, min(request.page_bytes or SCAN_BYTES_MAX, SCAN_BYTES_MAX))
+    if request.is_set_aside:
         return OpResult(changes=queue.take_refused(op.range, limit, space.revision, now_ms))
     return OpResult(changes=queue.take(space.pages, op.range, limit, space.revision, now_ms))
 
 
 def _by_leases(
-    queue: ChangeQueue, asked: Take, span: KeyRange, revision: int, now_ms: int
+    queue: ChangeQueue, request: Take, span: KeyRange, revision: int, now_ms: int
 ) -> OpResult | None:
     """Returns the response to a Take that gets no changes because of the leases, or None."""
-    leases, reader = queue.leases, asked.reader
-    if reader and not asked.lease_ms:
+    leases, reader = queue.leases, request.reader
+    if reader and not request.lease_ms:
         is_released = leases.released(span, reader) == leases
         return OpResult(changes=ChangePage((), span, revision, False)) if is_released else NEEDS_LEASE
-    if asked.peeks or (asked.is_set_aside and not reader):
+    if request.peeks or (request.is_set_aside and not reader):
         return None
     if rival := leases.rival(span, reader, now_ms):
         return _held(queue, rival, now_ms)
-    if not reader or leases.holds(span, reader, revision, now_ms + asked.lease_ms * 3 // 4):
+    if not reader or leases.holds(span, reader, revision, now_ms + request.lease_ms * 3 // 4):
         return None
     # Idle shards get no lease entries, except the first, so that a second reader sees the consumer is in use.
-    has_page = any(queue.refused.items(*span)) if asked.is_set_aside else queue.has_page(span)
+    has_page = any(queue.refused.items(*span)) if request.is_set_aside else queue.has_page(span)
     return NEEDS_LEASE if has_page or not span.start else None
 
 

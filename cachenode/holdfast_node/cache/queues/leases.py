@@ -44,17 +44,19 @@ class Leases(tuple[Lease, ...]):
         own = (each for each in self if each.reader == reader and each.revision <= revision)
         return not Leases(each for each in own if each.until_ms >= until_ms)._gaps(span)
 
-    def granted(self, asked: Lease, now_ms: int) -> Leases:
+    def granted(self, requested: Lease, now_ms: int) -> Leases:
         """Returns the leases with the reader's part of the range renewed, and the rest added.
 
         There must be no rival.
         """
         kept = Leases(
-            each._replace(until_ms=max(each.until_ms, asked.until_ms)) if each.overlaps(asked.span) else each
-            for each in self.without_others(asked.span, asked.reader)
-            if len(self) < LEASES_MAX or each.until_ms > now_ms or each.overlaps(asked.span)
+            each._replace(until_ms=max(each.until_ms, requested.until_ms))
+            if each.overlaps(requested.span)
+            else each
+            for each in self.without_others(requested.span, requested.reader)
+            if len(self) < LEASES_MAX or each.until_ms > now_ms or each.overlaps(requested.span)
         )
-        return Leases(sorted([*kept, *(asked._replace(span=gap) for gap in kept._gaps(asked.span))]))
+        return Leases(sorted([*kept, *(requested._replace(span=gap) for gap in kept._gaps(requested.span))]))
 
     def without_others(self, span: KeyRange, reader: str) -> Leases:
         return Leases(each for each in self if each.reader == reader or not each.overlaps(span))

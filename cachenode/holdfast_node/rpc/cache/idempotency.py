@@ -21,24 +21,24 @@ from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
-from holdfast_node.requests.request import Asked
+from holdfast_node.requests.request import RequestSpec
 
 _ATTEMPT_S_MAX: Final = limits.IDEMPOTENCY_ATTEMPT_MS_MAX / 1000
 _hasher = partial(blake2b, digest_size=8)
 
 
-def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
+def identified(request: RequestSpec, call: Call, context: NodeContext) -> RequestSpec:
     """Puts the write under the call's idempotency key, and shortens the deadline. Raises HoldfastError."""
-    if asked.session:
+    if request.session:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
     if context.feature_level < IDEMPOTENCY_LEVEL:
         advice = "finish `holdfast cluster upgrade`, or send a request id"
         error = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
         # An older node ignores the key, and another one may have reached the level already.
         raise error.under(Outcome.UNKNOWN) if call.is_repeated else error
-    asked.operation.sequence = _begin(call, asked.operation.key or _first_key(asked.operation))
-    asked.session = _session_of(call.caller.name, call.caller.device)
-    return asked
+    request.operation.sequence = _begin(call, request.operation.key or _first_key(request.operation))
+    request.session = _session_of(call.caller.name, call.caller.device)
+    return request
 
 
 def _begin(call: Call, written_key: bytes) -> int:

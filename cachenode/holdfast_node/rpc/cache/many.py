@@ -230,9 +230,9 @@ class _Run:
             self._next += 1
             self._hold(-1, 0)  # the gateway counts it from here
             try:
-                asked, key = self._rows.asked(at), self._rows.keys[at] if self._rows.keys else b""
+                request, key = self._rows.request_at(at), self._rows.keys[at] if self._rows.keys else b""
                 self._under_way[at] = self._runner.gateway.submit(
-                    asked, self._call, partial(self._end_row, at), key
+                    request, self._call, partial(self._end_row, at), key
                 )
             except HoldfastError as exc:
                 self._outcomes[at] = exc.with_traceback(None)

@@ -23,7 +23,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, Asked
+from holdfast_node.requests.request import Answered, RequestSpec
 from holdfast_node.shard.origin import Origin
 
 SCAN_STEPS_MAX: Final = 64
@@ -43,11 +43,11 @@ class _Walk:
     """One call, as a series of operations."""
 
     def __init__(
-        self, context: NodeContext, gateway: Gateway, asked: Asked, call: Call, done: Finished
+        self, context: NodeContext, gateway: Gateway, request: RequestSpec, call: Call, done: Finished
     ) -> None:
         self._context = context
         self._gateway = gateway
-        self._asked = asked
+        self._request = request
         self._call = call
         self._done = done
         self._earlier: list[Origin] = []
@@ -55,7 +55,7 @@ class _Walk:
     def _submit(self, operation: pb.Operation, take: Callable[[Answered | HoldfastError], None]) -> None:
         try:
             if not self._call.is_over:
-                self._gateway.submit(replace(self._asked, operation=operation), self._call, take)
+                self._gateway.submit(replace(self._request, operation=operation), self._call, take)
         except HoldfastError as exc:
             take(exc.with_traceback(None))
 
@@ -66,7 +66,7 @@ class ScanWalk(_Walk):
     _empty: Answered | None = None
 
     def start(self) -> None:
-        self._submit(self._asked.operation, self._take)
+        self._submit(self._request.operation, self._take)
 
     def _take(self, outcome: Answered | HoldfastError) -> None:
         if isinstance(outcome, HoldfastError):  # after progress, the next call meets the error
@@ -74,14 +74,14 @@ class ScanWalk(_Walk):
             return
         call, page = self._call, outcome.result.page
         is_late = self._context.now() - call.began > SCAN_TIME_SHARE * (call.deadline - call.began)
-        is_search = self._asked.operation.scan.device_search  # its empty pages have counts
+        is_search = self._request.operation.scan.device_search  # its empty pages have counts
         if page.items or not page.next or is_search or is_late or len(self._earlier) + 1 >= SCAN_STEPS_MAX:
             self._done(outcome, self._earlier)
             return
         self._empty = outcome
         self._earlier.append(outcome.origin)
         call.is_admitted = True
-        setattr(self._asked.operation.scan, "from", page.next)
+        setattr(self._request.operation.scan, "from", page.next)
         self.start()
 
 
@@ -92,7 +92,7 @@ class DeleteWalk(_Walk):
 
     def start(self) -> None:
         """Raises HoldfastError if the range as a whole is refused."""
-        namespace, operation = self._asked.namespace, self._asked.operation
+        namespace, operation = self._request.namespace, self._request.operation
         keys = operation.delete.range
         self._is_hashed = self._context.routing.hashed_by(namespace) is not None
         # Without places, a caller of an ordered namespace retries its request, and so starts over each time.
@@ -102,7 +102,7 @@ class DeleteWalk(_Walk):
             raise messages.invalid("delete.range.places.end", "must be after start")
         if not self._is_hashed:
             keys.ClearField("places")
-        whole = self._gateway.checked(self._asked, self._call).range
+        whole = self._gateway.checked(self._request, self._call).range
         assert whole is not None, "only a range has pages"
         self._whole, self._left = whole, whole if self._is_hashed else whole.intersect(within)
         if self._left.is_empty() and not whole.is_empty():
@@ -117,11 +117,11 @@ class DeleteWalk(_Walk):
 
         `shard` is that shard's range, if another node has named it.
         """
-        entry = self._context.routing.map.at(self._asked.namespace, self._left.start)
+        entry = self._context.routing.map.at(self._request.namespace, self._left.start)
         shard = shard or (entry and entry.range)
         self._part = part = self._left.intersect(shard) if shard else self._left
         operation = pb.Operation()
-        operation.CopyFrom(self._asked.operation)
+        operation.CopyFrom(self._request.operation)
         if part != self._whole and not part.is_empty():  # else its bytes stay, as earlier releases send them
             keys = operation.delete.range
             if self._is_hashed:

@@ -42,7 +42,7 @@ from holdfast_node.requests import admission, messages, responses
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, Asked, Request, for_gets
+from holdfast_node.requests.request import Answered, Request, RequestSpec, for_gets
 from holdfast_node.requests.write_run import VERDICTS
 from holdfast_node.rpc.cache import frame_operations, ranges
 from holdfast_node.rpc.cache.device_operations import DeviceOperations
@@ -392,10 +392,10 @@ class Relay:
         if parsed.access is Access.READ:
             if message.not_after_ms:
                 raise messages.invalid("not_after_ms", "is for writes only")
-            asked = for_gets(frame.namespace, message.get, token, is_row=True)
-            operation.request = relays.gateway.submit(asked, operation, done, message.key)
+            request = for_gets(frame.namespace, message.get, token, is_row=True)
+            operation.request = relays.gateway.submit(request, operation, done, message.key)
             return
-        asked = Asked(
+        request = RequestSpec(
             frame.namespace,
             message,
             frame.session,
@@ -407,11 +407,11 @@ class Relay:
         )
         # A session knows the map, so its ranges end with their shards, as they do without `forward`.
         if parsed.access is Access.READ_RANGE and not frame.session:
-            ranges.ScanWalk(self._context, relays.gateway, asked, operation, done).start()
+            ranges.ScanWalk(self._context, relays.gateway, request, operation, done).start()
         elif parsed.access is Access.WRITE_RANGE and message.delete.paged and not frame.session:
-            ranges.DeleteWalk(self._context, relays.gateway, asked, operation, done).start()
+            ranges.DeleteWalk(self._context, relays.gateway, request, operation, done).start()
         else:
-            operation.request = relays.gateway.submit(asked, operation, done)
+            operation.request = relays.gateway.submit(request, operation, done)
 
     # ---- results in ----
 

@@ -23,7 +23,7 @@ from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
-from holdfast_node.requests.request import Answered, Asked
+from holdfast_node.requests.request import Answered, RequestSpec
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import idempotency, many, ranges, unary
 from holdfast_node.rpc.cache.device_operations import DeviceOperations
@@ -120,8 +120,8 @@ class CacheService:
         return pb.GetTimeResponse(stamp_ms=self._gateway.stamp_ms(entry.group))
 
     def _get(self, request: bytes, call: Call, done: Done) -> None:
-        asked, wants_text, key = unary.get_of(request)
-        self._gateway.submit(asked, call, partial(self._answer_get, key, wants_text, done), key)
+        decoded, wants_text, key = unary.get_of(request)
+        self._gateway.submit(decoded, call, partial(self._answer_get, key, wants_text, done), key)
 
     def _answer_get(
         self, key: bytes, wants_text: bool, done: Done, outcome: Answered | HoldfastError
@@ -138,37 +138,39 @@ class CacheService:
         done(response)
 
     def _unary(self, shape: Shape, request: Any, call: Call, done: Done) -> None:
-        asked = unary.asked(request)
+        decoded = unary.decode_request(request)
         if call.metadata and call.idempotency_key and shape is not _scan:
-            asked = idempotency.identified(asked, call, self._context)
-        if call.is_repeated and not asked.session and (refusal := unary.retry_error(asked.operation)):
+            decoded = idempotency.identified(decoded, call, self._context)
+        if call.is_repeated and not decoded.session and (refusal := unary.retry_error(decoded.operation)):
             raise refusal
-        answer = partial(self._answer, shape, request, asked, call, done)
+        answer = partial(self._answer, shape, request, decoded, call, done)
         try:
             if shape is _scan and not call.is_forwarded:
-                ranges.ScanWalk(self._context, self._gateway, asked, call, answer).start()
-            elif shape is _delete and request.delete.paged and not (asked.operation.key or call.is_forwarded):
-                self._delete_page(request, asked, call, done)
+                ranges.ScanWalk(self._context, self._gateway, decoded, call, answer).start()
+            elif (
+                shape is _delete and request.delete.paged and not (decoded.operation.key or call.is_forwarded)
+            ):
+                self._delete_page(request, decoded, call, done)
             else:
-                self._gateway.submit(asked, call, answer)
+                self._gateway.submit(decoded, call, answer)
         except HoldfastError as exc:
             answer(exc.with_traceback(None))
 
-    def _delete_page(self, request: pb.DeleteRequest, asked: Asked, call: Call, done: Done) -> None:
+    def _delete_page(self, request: pb.DeleteRequest, decoded: RequestSpec, call: Call, done: Done) -> None:
         def shape(result: Result) -> pb.DeleteResponse:
             response = _delete(result)
             response.uncounted = walk.is_uncounted
             return response
 
-        answer = partial(self._answer, shape, request, asked, call, done)
-        walk = ranges.DeleteWalk(self._context, self._gateway, asked, call, answer)
+        answer = partial(self._answer, shape, request, decoded, call, done)
+        walk = ranges.DeleteWalk(self._context, self._gateway, decoded, call, answer)
         walk.start()
 
     def _answer(
         self,
         shape: Shape,
         request: Any,
-        asked: Asked,
+        decoded: RequestSpec,
         call: Call,
         done: Done,
         outcome: Answered | HoldfastError,
@@ -184,7 +186,7 @@ class CacheService:
             return
         response = shape(outcome.raw)
         if type(request) in _WITH_TEXT and request.text:
-            add_text(response, keys_only=asked.operation.scan.keys_only)
+            add_text(response, keys_only=decoded.operation.scan.keys_only)
         if earlier:
             self._rows.merge((*earlier, outcome.origin), response.header)
         header = b"" if earlier else responses.header_field(self._context, outcome.origin)
@@ -218,8 +220,8 @@ class CacheService:
 
         rows = unary.rows_of_put(request)
         if call.idempotency_key:
-            plain = rows.asked
-            rows = rows._replace(asked=lambda at: idempotency.identified(plain(at), call, self._context))
+            plain = rows.request_at
+            rows = rows._replace(request_at=lambda at: idempotency.identified(plain(at), call, self._context))
         elif call.is_repeated and (refusal := unary.put_many_retry_error(request)):
             raise refusal
         try:
@@ -267,7 +269,7 @@ def _may_repeat(request: Any) -> bool:
     """Returns whether the node would accept the write if the gRPC client retried it automatically."""
     if isinstance(request, pb.PutManyRequest):
         return not unary.put_many_retry_error(request)
-    return request.HasField("request_id") or not unary.retry_error(unary.asked(request).operation)
+    return request.HasField("request_id") or not unary.retry_error(unary.decode_request(request).operation)
 
 
 def _status_of_write(request: Any, call: Call, exc: HoldfastError) -> StatusError:

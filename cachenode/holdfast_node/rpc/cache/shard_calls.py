@@ -11,16 +11,16 @@ from holdfast.errors import BusyError, Reason, error
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, Asked
+from holdfast_node.requests.request import Answered, RequestSpec
 
 PAUSE_S: Final = 0.025
 """The minimum pause before retrying a request to something that was not ready."""
 
 
-async def ask_patiently(
+async def request_with_retries(
     context: NodeContext,
     gateway: Gateway,
-    asked: Asked,
+    request: RequestSpec,
     call: Call,
     before_retry: Callable[[], Awaitable[object]],
 ) -> Answered:
@@ -30,11 +30,11 @@ async def ask_patiently(
     HoldfastError.
     """
     while True:
-        step = Step(call, call.caller.cleared(asked.namespace, call.clearance), context.now())
+        step = Step(call, call.caller.cleared(request.namespace, call.clearance), context.now())
         if step.deadline <= step.began:
             raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")
         try:
-            return await gateway.ask(asked, step)
+            return await gateway.ask(request, step)
         except BusyError as busy:
             pause_s = max(PAUSE_S, busy.retry_after_ms / 1000)
             if context.now() + 2 * pause_s >= call.deadline:

@@ -22,7 +22,7 @@ from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.requests import messages
-from holdfast_node.requests.request import Asked, for_gets
+from holdfast_node.requests.request import RequestSpec, for_gets
 from holdfast_node.rpc import convert
 
 _GET_BYTES_MIN = 5
@@ -53,14 +53,14 @@ def key_of(name: pb.Key) -> tuple[str, bytes]:
     return name.namespace or DEFAULT_NAMESPACE, key
 
 
-def _named(namespace: str, operation: pb.Operation, request: Any) -> Asked:
+def _named(namespace: str, operation: pb.Operation, request: Any) -> RequestSpec:
     """Wraps a write, with the request id that the caller chose, if any."""
     if not request.HasField("request_id"):
-        return Asked(namespace, operation)
+        return RequestSpec(namespace, operation)
     name: pb.RequestId = request.request_id
     check_request_id(name.session, name.sequence, name.not_after_ms, name.answered_below)
     operation.sequence, operation.not_after_ms = name.sequence, name.not_after_ms
-    return Asked(namespace, operation, name.session, answered_below=name.answered_below)
+    return RequestSpec(namespace, operation, name.session, answered_below=name.answered_below)
 
 
 def check_request_id(
@@ -112,7 +112,7 @@ def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> bytes:
     return data
 
 
-def get_of(data: bytes) -> tuple[Asked, bool, bytes]:
+def get_of(data: bytes) -> tuple[RequestSpec, bool, bytes]:
     """Parses a GetRequest into its options, whether it wants text, and its key.
 
     Most requests differ only in their keys, so the meaning of the bytes around the key is cached. Raises
@@ -124,15 +124,15 @@ def get_of(data: bytes) -> tuple[Asked, bool, bytes]:
         if start < end <= len(data) <= end + _OPTIONS_BYTES_MAX and (
             known := _around_key(data[:start], data[end:])
         ):
-            asked, wants_text, _ = known
+            options, wants_text, _ = known
             key = data[start:end]
             if data[start - 2] == _KEY_TAG or key.isascii():
-                return asked, wants_text, key
+                return options, wants_text, key
     return _parse_get(data)
 
 
 @lru_cache(maxsize=1024)
-def _around_key(before: bytes, after: bytes) -> tuple[Asked, bool, bytes] | None:
+def _around_key(before: bytes, after: bytes) -> tuple[RequestSpec, bool, bytes] | None:
     """Parses the request with a placeholder key of the same size.
 
     Returns None if these bytes do not enclose the request's key.
@@ -147,14 +147,14 @@ def _around_key(before: bytes, after: bytes) -> tuple[Asked, bool, bytes] | None
     return _parse_get(before + b"k" * key_size + after)
 
 
-def _parse_get(data: bytes) -> tuple[Asked, bool, bytes]:
+def _parse_get(data: bytes) -> tuple[RequestSpec, bool, bytes]:
     request = convert.parsed(pb.GetRequest, data)
     namespace, key = key_of(request.key)
     token = _session_token(request.get, request.token)
     return for_gets(namespace, request.get, token), request.text, key
 
 
-def _put(request: pb.PutRequest) -> Asked:
+def _put(request: pb.PutRequest) -> RequestSpec:
     namespace, key = key_of(request.key)
     operation = pb.Operation(key=key)
     (put := operation.put).CopyFrom(request.put)
@@ -162,7 +162,7 @@ def _put(request: pb.PutRequest) -> Asked:
     return _named(namespace, operation, request)
 
 
-def _delete(request: pb.DeleteRequest) -> Asked:
+def _delete(request: pb.DeleteRequest) -> RequestSpec:
     """Converts a request to delete one key or a range."""
     operation = pb.Operation(delete=request.delete)
     given = convert.range_texts(request)
@@ -181,31 +181,31 @@ def _delete(request: pb.DeleteRequest) -> Asked:
     return _named(namespace, operation, request)
 
 
-def _compare_and_set(request: pb.CompareAndSetRequest) -> Asked:
+def _compare_and_set(request: pb.CompareAndSetRequest) -> RequestSpec:
     namespace, key = key_of(request.key)
     operation = pb.Operation(key=key, compare_and_set=request.compare_and_set)
     fill_value(operation.compare_and_set, request, "compare_and_set")
     return _named(namespace, operation, request)
 
 
-def _increment(request: pb.IncrementRequest) -> Asked:
+def _increment(request: pb.IncrementRequest) -> RequestSpec:
     namespace, key = key_of(request.key)
     return _named(namespace, pb.Operation(key=key, increment=request.increment), request)
 
 
-def _touch(request: pb.TouchRequest) -> Asked:
+def _touch(request: pb.TouchRequest) -> RequestSpec:
     namespace, key = key_of(request.key)
     return _named(namespace, pb.Operation(key=key, touch=request.touch), request)
 
 
-def _scan(request: pb.ScanRequest) -> Asked:
+def _scan(request: pb.ScanRequest) -> RequestSpec:
     operation = pb.Operation(scan=request.scan)
     convert.fill_range(operation.scan.range, request, "scan.range")
     token = _session_token(operation.scan, request.token)
-    return Asked(request.namespace or DEFAULT_NAMESPACE, operation, token=token)
+    return RequestSpec(request.namespace or DEFAULT_NAMESPACE, operation, token=token)
 
 
-def _txn(request: pb.TxnRequest) -> Asked:
+def _txn(request: pb.TxnRequest) -> RequestSpec:
     operation = pb.Operation(txn=request.txn)
     if request.HasField("txn_text"):
         if request.HasField("txn"):
@@ -255,7 +255,7 @@ def _text_key(part: Any, field: str) -> bytes:
     return key
 
 
-_READERS: dict[type, Callable[[Any], Asked]] = {
+_READERS: dict[type, Callable[[Any], RequestSpec]] = {
     pb.PutRequest: _put,
     pb.DeleteRequest: _delete,
     pb.CompareAndSetRequest: _compare_and_set,
@@ -266,7 +266,7 @@ _READERS: dict[type, Callable[[Any], Asked]] = {
 }
 
 
-def asked(request: Any) -> Asked:
+def decode_request(request: Any) -> RequestSpec:
     """Converts a write or scan request of holdfast.v1.Cache for the gateway, or raises HoldfastError."""
     return _READERS[type(request)](request)
 
@@ -276,14 +276,14 @@ class Rows(NamedTuple):
 
     Attributes:
         size_bytes: The size of the request.
-        asked: Returns the request for the item at an index, or raises HoldfastError.
+        request_at: Returns the request for the item at an index, or raises HoldfastError.
         keys: The keys of a GetMany. A PutMany has its keys in its operations.
     """
 
     namespace: str
     total: int
     size_bytes: int
-    asked: Callable[[int], Asked]
+    request_at: Callable[[int], RequestSpec]
     keys: Sequence[bytes] = ()
 
 
@@ -330,7 +330,7 @@ def _checked_size(request: Any, field: str, total: int) -> int:
     return size_bytes
 
 
-def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
+def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> RequestSpec:
     row, name = request.rows[at], request.request_id
     if row.put.return_previous:
         raise messages.invalid("put.return_previous", "is not possible in a row: call Put")
@@ -338,7 +338,7 @@ def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
     fill_value(operation.put, row, "put")
     if name.session:
         operation.sequence, operation.not_after_ms = name.sequence + at, name.not_after_ms
-    return Asked(namespace, operation, name.session, answered_below=name.answered_below, is_row=True)
+    return RequestSpec(namespace, operation, name.session, answered_below=name.answered_below, is_row=True)
 
 
 def put_many_retry_error(request: pb.PutManyRequest) -> HoldfastError | None:

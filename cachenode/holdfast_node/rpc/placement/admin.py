@@ -116,7 +116,7 @@ class PlacementAdmin:
 
     async def _reshape(self, leading: Leading, request: Any) -> Any:
         desk = AdminPlanner(leading.state, leading.loads, leading.now_ms)
-        shape: Shape = placement_convert.shape_asked(desk, request)
+        shape: Shape = placement_convert.requested_shape(desk, request)
         responses = {
             pb.SplitShardRequest: pb.SplitShardResponse,
             pb.MergeShardsRequest: pb.MergeShardsResponse,
@@ -352,7 +352,7 @@ class PlacementAdmin:
         )
 
     async def _create_namespace(self, leading: Leading, request: Any) -> Any:
-        namespace = placement_convert.namespace_asked(request.namespace, leading.state.level)
+        namespace = placement_convert.requested_namespace(request.namespace, leading.state.level)
         if leading.state.level >= MIRRORS_LEVEL:
             namespace = namespace._replace(home=new_home())
         check_not_restoring(leading, namespace.name)
@@ -399,16 +399,16 @@ class PlacementAdmin:
         command = commands.SetNamespace(
             request.name,
             request.budget_bytes if request.HasField("budget_bytes") else None,
-            placement_convert.eviction_asked(request.eviction, "eviction"),
+            placement_convert.requested_eviction(request.eviction, "eviction"),
             request.strict_ttl if request.HasField("strict_ttl") else None,
             request.replicas if request.HasField("replicas") else None,
             placement_convert.limit_changes(request),
-            placement_convert.eviction_policy_asked(
+            placement_convert.requested_eviction_policy(
                 request.eviction_policy, "eviction_policy", leading.state.level
             ),
             Consumer.of(request.set_consumer) if request.HasField("set_consumer") else None,
             request.drop_consumer or None,
-            leases=placement_convert.leases_asked(request, leading.state.level),
+            leases=placement_convert.requested_leases(request, leading.state.level),
             uncompressed=request.uncompressed if request.HasField("uncompressed") else None,
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
@@ -452,7 +452,7 @@ class PlacementAdmin:
         command = commands.SetPlanning(
             placement_convert.policies(request.pause, "pause"),
             placement_convert.policies(request.resume, "resume"),
-            placement_convert.limits_asked(request.limits),
+            placement_convert.requested_limits(request.limits),
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
         planning = answer.planning or leading.state.planning

@@ -63,12 +63,12 @@ def take_text(request: Any) -> None:
         del request.cuts_text[:]
 
 
-def shape_asked(
+def requested_shape(
     desk: AdminPlanner, request: pb.SplitShardRequest | pb.MergeShardsRequest | pb.MoveShardRequest
 ) -> Shape:
     """Returns the shape of the plan that a request describes, or raises HoldfastError."""
     if isinstance(request, pb.SplitShardRequest):
-        shape = _split_asked(desk, request)
+        shape = _requested_split(desk, request)
     elif isinstance(request, pb.MergeShardsRequest):
         shape = desk.merge(request.group, request.other)
     elif request.nodes and (request.from_node or request.to_node):
@@ -86,7 +86,7 @@ def shape_asked(
     return shape
 
 
-def _split_asked(desk: AdminPlanner, request: pb.SplitShardRequest) -> Shape | Refusal:
+def _requested_split(desk: AdminPlanner, request: pb.SplitShardRequest) -> Shape | Refusal:
     where = request.WhichOneof("where")
     if where == "key":
         return desk.split_at(request.group, request.key)
@@ -179,7 +179,7 @@ def cordon_until(request: pb.SetNodeRequest, now_ms: int) -> int | None:
 # ---- namespaces ----------------------------------------------------------------------------------------
 
 
-def namespace_asked(message: pb.Namespace, level: int = 0) -> Namespace:
+def requested_namespace(message: pb.Namespace, level: int = 0) -> Namespace:
     """Converts a requested namespace for a cluster at this feature level, or raises HoldfastError."""
     if len(message.unit_separator) > 1:
         raise messages.invalid("namespace.unit_separator", "is one byte, or empty for '/'")
@@ -187,14 +187,14 @@ def namespace_asked(message: pb.Namespace, level: int = 0) -> Namespace:
     return Namespace(
         message.name,
         message.budget_bytes or usual.budget_bytes,
-        eviction_asked(message.eviction, "namespace.eviction") or usual.eviction,
+        requested_eviction(message.eviction, "namespace.eviction") or usual.eviction,
         message.strict_ttl,
         message.replicas or usual.replicas,
         message.unit_parts,
         message.unit_separator or usual.unit_separator,
         message.hashed,
         Limits(**_limits_set(message.limits, "namespace.limits")),
-        eviction_policy_asked(message.eviction_policy, "namespace.eviction_policy", level) or "",
+        requested_eviction_policy(message.eviction_policy, "namespace.eviction_policy", level) or "",
         leases=message.leases,
         uncompressed=message.uncompressed,
     )
@@ -223,7 +223,7 @@ def limit_changes(request: pb.SetNamespaceRequest) -> dict[str, int] | None:
     return changes or None
 
 
-def eviction_policy_asked(name: str, field: str, level: int) -> str | None:
+def requested_eviction_policy(name: str, field: str, level: int) -> str | None:
     """Returns the stored name of an eviction policy ('' for CLOCK), or None for no change.
 
     Raises INVALID for an unknown name.
@@ -237,16 +237,16 @@ def eviction_policy_asked(name: str, field: str, level: int) -> str | None:
     return DEFAULT if name == "default" else ""
 
 
-def leases_asked(request: pb.SetNamespaceRequest, level: int) -> bool | None:
+def requested_leases(request: pb.SetNamespaceRequest, level: int) -> bool | None:
     """Returns the requested setting for leases, or None for no change.
 
     Below their feature level, there are no leases to switch off.
     """
-    is_asked = request.HasField("leases") and (request.leases or level >= LEASES_LEVEL)
-    return request.leases if is_asked else None
+    is_requested = request.HasField("leases") and (request.leases or level >= LEASES_LEVEL)
+    return request.leases if is_requested else None
 
 
-def eviction_asked(number: int, field: str) -> Eviction | None:
+def requested_eviction(number: int, field: str) -> Eviction | None:
     """Returns the requested eviction mode, or None if it is unset. Raises INVALID for an unknown mode."""
     try:
         return Eviction(number) if number else None
@@ -294,9 +294,9 @@ def excess_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:
     ]
 
 
-def budget_notes(namespace: pb.Namespace, asked_budget: int) -> list[str]:
+def budget_notes(namespace: pb.Namespace, requested_budget: int) -> list[str]:
     """Returns a note if the requested budget has no effect."""
-    is_replaced = asked_budget and namespace.limits.bytes
+    is_replaced = requested_budget and namespace.limits.bytes
     return ["The budget of a shard has no effect while there is a limit on bytes"] if is_replaced else []
 
 
@@ -329,7 +329,7 @@ def policies(numbers: Iterable[int], field: str) -> tuple[PlannerRule, ...]:
         raise messages.invalid(field, f"names an unknown policy; there are {known}") from None
 
 
-def limits_asked(message: pb.Planning) -> Planning:
+def requested_limits(message: pb.Planning) -> Planning:
     """Returns the planner limits that a request sets. A value of 0 leaves a limit unchanged."""
     return Planning(frozenset(), *(getattr(message, name) for name in LIMITS))
 

@@ -124,7 +124,7 @@ class PolledDigests:
 
     def __init__(self, computer: DigestComputer) -> None:
         self._computer = computer
-        self._asked_at = 0.0
+        self._requested_at = 0.0
         self._ready: dict[int, tuple[int, str]] = {}  # group -> index, digest
         self._task: asyncio.Task[None] | None = None
 
@@ -134,8 +134,8 @@ class PolledDigests:
         `replicas` pairs each replica's status with a function that freezes its state.
         """
         now = system.monotonic()
-        is_polling = now - self._asked_at < POLL_S
-        self._asked_at = now
+        is_polling = now - self._requested_at < POLL_S
+        self._requested_at = now
         if not is_polling:
             for ended in self._ready.keys() - {message.shard.group for message, _ in replicas}:
                 del self._ready[ended]
@@ -162,4 +162,4 @@ class PolledDigests:
                 image.release()
 
     def _is_wanted(self) -> bool:
-        return system.monotonic() - self._asked_at < 2 * POLL_S
+        return system.monotonic() - self._requested_at < 2 * POLL_S

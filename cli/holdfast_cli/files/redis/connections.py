@@ -62,11 +62,11 @@ class Connection:
 
     def check(self) -> None:
         """Raises FileError if the server may lack keys, or has been restarted or replaced."""
-        self.ask([])
+        self.pipeline([])
 
     def one(self, *command: str | bytes | int) -> Any:
         """Sends a command that must succeed, and returns its reply."""
-        return self.sure(self.ask([command])[0])
+        return self.sure(self.pipeline([command])[0])
 
     def sure(self, reply: Any) -> Any:
         """Returns the reply, or raises FileError if it is an error."""
@@ -77,7 +77,7 @@ class Connection:
             raise FileError(f"{self.address} answers {self._without_secrets(reply)!r}{advice}")
         return reply
 
-    def ask(self, commands: Sequence[Command]) -> list[Any]:
+    def pipeline(self, commands: Sequence[Command]) -> list[Any]:
         """Sends the commands in one round trip, and returns their replies.
 
         The error of an individual command is returned as an exception, not raised.

@@ -63,8 +63,8 @@ def read(server: Connection, names: list[bytes]) -> Iterator[Value]:
         yield from _fetch(server, group)
 
 
-def _ask(server: Connection, commands: list[Command]) -> list[Any]:
-    return server.ask(commands) if commands else []
+def _pipeline(server: Connection, commands: list[Command]) -> list[Any]:
+    return server.pipeline(commands) if commands else []
 
 
 def _has_other_type(server: Connection, reply: Any) -> bool:
@@ -77,7 +77,7 @@ def _has_other_type(server: Connection, reply: Any) -> bool:
 
 def _plans(server: Connection, names: list[bytes]) -> Iterator[_Plan | Value]:
     others = []
-    for name, size in zip(names, _ask(server, [("STRLEN", name) for name in names]), strict=True):
+    for name, size in zip(names, _pipeline(server, [("STRLEN", name) for name in names]), strict=True):
         if _has_other_type(server, size):
             others.append(name)
         elif size > VALUE_BYTES_MAX:
@@ -85,14 +85,14 @@ def _plans(server: Connection, names: list[bytes]) -> Iterator[_Plan | Value]:
         else:
             yield _Plan(name, "string", size)
     stored = []
-    for name, reply in zip(others, _ask(server, [("TYPE", name) for name in others]), strict=True):
+    for name, reply in zip(others, _pipeline(server, [("TYPE", name) for name in others]), strict=True):
         kind = server.sure(reply).decode(errors="replace")
         if kind in _LENGTH:
             stored.append((name, kind))
         else:
             yield Value(name, kind, RowError(_CHANGED) if kind == "string" else None)
-    lengths = _ask(server, [(_LENGTH[kind], name) for name, kind in stored])
-    usages = _ask(server, [("MEMORY", "USAGE", name) for name, _ in stored])
+    lengths = _pipeline(server, [(_LENGTH[kind], name) for name, kind in stored])
+    usages = _pipeline(server, [("MEMORY", "USAGE", name) for name, _ in stored])
     for (name, kind), length, usage in zip(stored, lengths, usages, strict=True):
         if _has_other_type(server, length):
             yield Value(name, kind, RowError(_CHANGED))
@@ -118,7 +118,7 @@ def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
     In this order, a key that expires in between is not stored forever.
     """
     values = []
-    for plan, reply in zip(group, server.ask([_page(plan, 0) for plan in group]), strict=True):
+    for plan, reply in zip(group, server.pipeline([_page(plan, 0) for plan in group]), strict=True):
         try:
             values.append(Value(plan.name, plan.kind, _content(server, plan, reply)))
         except RowError as error:
@@ -126,8 +126,8 @@ def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
     hashes = [value for value in values if value.kind == "hash" and isinstance(value.content, dict)]
     commands: list[Command] = [("PTTL", value.name) for value in values]
     commands += [("HPTTL", value.name, "FIELDS", len(value.content), *value.content) for value in hashes]
-    asked_ms = now_ms()  # Relative times make Redis's clock irrelevant.
-    replies = server.ask(commands)
+    requested_ms = now_ms()  # Relative times make Redis's clock irrelevant.
+    replies = server.pipeline(commands)
     of_fields = {value.name: reply for value, reply in zip(hashes, replies[len(values) :], strict=True)}
     for value, reply in zip(values, replies, strict=False):
         left_ms, content = server.sure(reply), value.content
@@ -136,7 +136,7 @@ def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
         if content is None or left_ms == _NO_KEY:
             yield Value(value.name, "none")
         else:
-            yield Value(value.name, value.kind, content, None if left_ms < 0 else asked_ms + left_ms)
+            yield Value(value.name, value.kind, content, None if left_ms < 0 else requested_ms + left_ms)
 
 
 def _content(server: Connection, plan: _Plan, reply: Any) -> Any:
@@ -168,7 +168,7 @@ def _content(server: Connection, plan: _Plan, reply: Any) -> Any:
             raise RowError(TOO_LARGE, f"this {plan.kind} has more")
         if not position:
             return collection(plan.kind, list(items.values()) if plan.kind == "list" else items) or None
-        reply = server.ask([_page(plan, position)])[0]
+        reply = server.pipeline([_page(plan, position)])[0]
     raise RowError(_CHANGED)
 
 

@@ -60,14 +60,14 @@ class Program:
         self._pass_on_terminal_signals()
         try:
             while self.status is None:
-                pid, how = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)  # noqa: ASYNC222
+                pid, wait_status = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)  # noqa: ASYNC222
                 if not pid:
                     await changed.wait()
                     changed.clear()
-                elif os.WIFSTOPPED(how):
-                    self._follow_stop(os.WSTOPSIG(how))
+                elif os.WIFSTOPPED(wait_status):
+                    self._follow_stop(os.WSTOPSIG(wait_status))
                 else:
-                    self._finish(how)
+                    self._finish(wait_status)
         finally:
             if self.status is None:
                 self._send(signal.SIGKILL)
@@ -90,10 +90,10 @@ class Program:
         except OSError as error:
             raise CommandError(f"cannot run {self._words[0]!r}: {error.strerror}", CANNOT_RUN) from None
 
-    def _finish(self, how: int) -> None:
+    def _finish(self, wait_status: int) -> None:
         _move_terminal(self._group, os.getpgrp())
         self._send(signal.SIGKILL)
-        code = os.waitstatus_to_exitcode(how)
+        code = os.waitstatus_to_exitcode(wait_status)
         self.died_of_ctrl_c = code == -signal.SIGINT
         self.status = (code if code >= 0 else 128 - code) or self._status_if_cancelled
 

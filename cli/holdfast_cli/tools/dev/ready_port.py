@@ -10,7 +10,7 @@ import asyncio
 import json
 from typing import Final
 
-from holdfast._shared.http.pages import Asked, Page, PageServer, text
+from holdfast._shared.http.pages import Page, PageRequest, PageServer, text
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.tools.dev.supervisor import Supervisor
@@ -27,8 +27,8 @@ async def serve(host: str, port: int, processes: Supervisor) -> None:
     """
     not_ready: dict[int, str] = {}
 
-    def page_of(asked: Asked) -> Page:
-        if asked.path != "/readyz":
+    def page_of(request: PageRequest) -> Page:
+        if request.path != "/readyz":
             return text(404, "this port serves only /readyz")
         has_majority = 2 * len(not_ready) < len(processes.node_ids)
         body = json.dumps({"problems": [f"node {node}: {cause}" for node, cause in not_ready.items()]})

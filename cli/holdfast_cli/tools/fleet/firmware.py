@@ -81,12 +81,12 @@ class Firmware:
 
     def fetch(self) -> None:
         """Requests the device's shadow, as after a reboot."""
-        self._ask("get", {})
+        self._send_request("get", {})
 
     def report(self, fields: dict[str, Any]) -> None:
         """Sends the values, plus any report that is not accepted yet. Does nothing while offline."""
         earlier = self._open["update"].body["state"]["reported"] if "update" in self._open else {}
-        self._ask("update", {"state": {"reported": earlier | fields}})
+        self._send_request("update", {"state": {"reported": earlier | fields}})
 
     async def _serve(self, client: Client) -> None:
         """Drives the MQTT client until the connection is lost."""
@@ -134,7 +134,7 @@ class Firmware:
         elif not self._open:
             self.settled.set()
 
-    def _ask(self, verb: str, body: dict[str, Any], token: str = "") -> None:
+    def _send_request(self, verb: str, body: dict[str, Any], token: str = "") -> None:
         if self._client is None:
             return
         if not token:
@@ -146,7 +146,7 @@ class Firmware:
     def _repeat(self) -> None:
         for verb, (token, body, sent) in list(self._open.items()):
             if time.monotonic() > sent + REPEAT_S:
-                self._ask(verb, body, token)
+                self._send_request(verb, body, token)
 
     def _received(self, _client: Client, _data: object, message: MQTTMessage) -> None:
         verb, _, kind = message.topic.removeprefix(self._topic).partition("/")

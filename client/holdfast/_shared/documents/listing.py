@@ -22,28 +22,28 @@ SCAN_KEYS, SEARCH_KEYS = 100, 500
 """How many keys one scan returns, and how many it examines at a shard. Other work runs between two scans."""
 
 
-async def _search_of(store: Store, asked: DeviceSearch) -> Search:
+async def _search_of(store: Store, query: DeviceSearch) -> Search:
     """Builds the search for a query, and fills in the query's `run` if it reads connections."""
-    if not (search := Search(asked)).reads_connections:
+    if not (search := Search(query)).reads_connections:
         return search
     if not store.has_connections:
-        raise connections.unfinished_upgrade("where" if asked.selection.where else "by")
-    asked.run = await store.bridge_run()
-    return Search(asked)
+        raise connections.unfinished_upgrade("where" if query.selection.where else "by")
+    query.run = await store.bridge_run()
+    return Search(query)
 
 
 async def _scan(
-    store: Store, asked: DeviceSearch, search: Search, start: bytes, tally: Tally
+    store: Store, query: DeviceSearch, search: Search, start: bytes, tally: Tally
 ) -> tuple[list[cache.KeyValue], bytes]:
     """Examines the next documents, and returns the matches and a cursor, which is empty at the end.
 
     The cursor is a place in the namespace rather than in a shard, so no split, merge or retry makes a key
     count twice.
     """
-    scan: Any = {"range": {"prefix": asked.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
+    scan: Any = {"range": {"prefix": query.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
     if is_at_shard := store.searches_at_shards:
-        scan["device_search"] = asked.SerializeToString()
-        scan["limit"] = SCAN_KEYS if asked.limit and search.selection.is_open else SEARCH_KEYS
+        scan["device_search"] = query.SerializeToString()
+        scan["limit"] = SCAN_KEYS if query.limit and search.selection.is_open else SEARCH_KEYS
     try:
         page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
     except InvalidError as exc:
@@ -54,7 +54,7 @@ async def _scan(
     if is_at_shard:
         tally.add(pb.DevicesCountResponse.FromString(page.device_tally))
         return items, page.next
-    result = search.run([(item.key, item.value) for item in items], store.now_ms, asked.limit)
+    result = search.run([(item.key, item.value) for item in items], store.now_ms, query.limit)
     tally.add(result.tally)
     rest = items[result.examined :]
     return [items[at] for at in result.matches], store.place_of(rest[0].key) if rest else page.next
@@ -63,11 +63,11 @@ async def _scan(
 async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindResponse:
     if request.limit > PAGE_MAX:
         raise invalid("limit", f"may be {PAGE_MAX}, is {request.limit}")
-    search, tally = await _search_of(store, asked := DeviceSearch(selection=request.selection)), Tally()
+    search, tally = await _search_of(store, query := DeviceSearch(selection=request.selection)), Tally()
     response, size, limit = pb.DevicesFindResponse(next=request.page), 0, request.limit or PAGE_DEFAULT
     for scans in itertools.count(1):
-        asked.limit = min(SCAN_KEYS, limit - len(response.documents))
-        items, response.next = await _scan(store, asked, search, response.next, tally)
+        query.limit = min(SCAN_KEYS, limit - len(response.documents))
+        items, response.next = await _scan(store, query, search, response.next, tally)
         for item in items:
             if size >= 2 * PAGE_BYTES:  # with their fields, documents can be far larger than they are stored
                 response.next = store.place_of(item.key)
@@ -97,11 +97,11 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
 
 
 async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:
-    search = await _search_of(store, asked := DeviceSearch(selection=request.selection, by=request.by))
+    search = await _search_of(store, query := DeviceSearch(selection=request.selection, by=request.by))
     start, tally = request.page, Tally()
     while True:
         try:
-            _, start = await _scan(store, asked, search, start, tally)
+            _, start = await _scan(store, query, search, start, tally)
         except DeadlineError:
             if request.paged or start == request.page:
                 raise

@@ -26,7 +26,7 @@ METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _T = TypeVar("_T")
 
 
-class Asked(NamedTuple):
+class PageRequest(NamedTuple):
     """A request for a page.
 
     Attributes:
@@ -57,7 +57,9 @@ def text(status: int, body: str) -> Page:
 class PageServer:
     """Answers the connections that its owner accepts."""
 
-    def __init__(self, page_of: Callable[[Asked], Page], connections_max: int, request_s: float) -> None:
+    def __init__(
+        self, page_of: Callable[[PageRequest], Page], connections_max: int, request_s: float
+    ) -> None:
         """Creates a server that allows `request_s` each for the TLS handshake, the head and the body."""
         self._page_of = page_of
         self._connections_max = connections_max
@@ -153,7 +155,7 @@ class PageServer:
         peer, *_ = writer.get_extra_info("peername") or ("",)
         is_tls = writer.get_extra_info("ssl_object") is not None
         try:
-            return await _completed(self._page_of(Asked(path, headers, peer, is_tls)))
+            return await _completed(self._page_of(PageRequest(path, headers, peer, is_tls)))
         except Exception:
             log.exception("http.page_failed path=%s", path)
             return text(500, "this page failed; see the log")

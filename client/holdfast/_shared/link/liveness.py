@@ -66,7 +66,7 @@ class PeerLiveness:
         """Whether a pong is outstanding although no answer is."""
         self.round_trip_s = 0.0
         """The node's shortest response time, at most `PATIENCE_S_MAX`, or 0 if it has never answered."""
-        self._asked_at: float | None = None
+        self._requested_at: float | None = None
         self._answered_at = 0.0
         self._pinged_at: float | None = None
         self._checked_at = 0.0
@@ -82,7 +82,7 @@ class PeerLiveness:
 
     def start_round_trip(self, now: float) -> None:
         """Starts measuring a round trip, which ends with the next answer."""
-        self._asked_at = now
+        self._requested_at = now
 
     def start_probe(self, now: float) -> None:
         """Records a ping to a node that has no outstanding answers."""
@@ -99,9 +99,9 @@ class PeerLiveness:
         self.slack = 1.0
         if is_answer:
             self._answered_at = now
-            if self._asked_at is not None:
-                self.round_trip_s = min(now - self._asked_at, self.round_trip_s or PATIENCE_S_MAX)
-                self._asked_at = None
+            if self._requested_at is not None:
+                self.round_trip_s = min(now - self._requested_at, self.round_trip_s or PATIENCE_S_MAX)
+                self._requested_at = None
 
     def continue_after(self, given_up: PeerLiveness) -> None:
         """Carries over the longest gap, including the final silence, from an abandoned connection.

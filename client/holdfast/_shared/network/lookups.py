@@ -45,7 +45,7 @@ def without_localhost(hosts: tuple[str, ...]) -> tuple[str, ...]:
     return ("127.0.0.1", "::1") if hosts == ("localhost",) else hosts
 
 
-def _ask(server: str, host: str) -> tuple[str, ...]:
+def _query_name_server(server: str, host: str) -> tuple[str, ...]:
     """Asks the name server at HOST or HOST:PORT, in place of the system's. Blocks. Raises socket.gaierror.
 
     Some servers refuse or ignore one type of query, so the addresses of either type are enough.
@@ -112,7 +112,11 @@ class _Name:
     def _look_up(self, lookup: Future[None]) -> None:
         trouble = ""
         try:
-            self.addresses = _ask(self._server, self._host) if self._server else _system_addresses(self._host)
+            self.addresses = (
+                _query_name_server(self._server, self._host)
+                if self._server
+                else _system_addresses(self._host)
+            )
         except UnicodeError:
             self.failure = socket.EAI_NONAME, "not a valid name"
         except OSError as error:

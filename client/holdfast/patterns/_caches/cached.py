@@ -381,9 +381,9 @@ class Cached(Generic[K, V]):
         name, caller = self._row_key(key, "remove"), self._caller()
         await caller.run(writer.write_behind(caller.cluster, name, None, wait=wait))
 
-    def _row_key(self, key: K, asked: str) -> bytes:
+    def _row_key(self, key: K, field: str) -> bytes:
         if not self._settings.write_behind:
-            raise invalid(asked, "is for a cache with `write_behind=True`; this one changes no rows")
+            raise invalid(field, "is for a cache with `write_behind=True`; this one changes no rows")
         return self._settings.key_of(key)
 
     async def write(self, key: K, value: V) -> None:

@@ -75,9 +75,9 @@ class Reader:
 
         Every read after the first of a call is linearizable, because it decides who loads.
         """
-        asked = [each for each in wanted if not transactions.invalidated(each.key, loader.arguments)]
-        readings = await self._read_keys(caller, [each.key for each in asked], is_first)
-        return dict.fromkeys(wanted) | dict(zip(asked, readings, strict=True))
+        to_read = [each for each in wanted if not transactions.invalidated(each.key, loader.arguments)]
+        readings = await self._read_keys(caller, [each.key for each in to_read], is_first)
+        return dict.fromkeys(wanted) | dict(zip(to_read, readings, strict=True))
 
     async def _read_keys(self, caller: Caller, keys: list[bytes], is_first: bool) -> list[Reading | None]:
         bound_ms, limit_s = bound_here(self._settings.bound_ms) if is_first else None, self._settings.limit_s
@@ -117,9 +117,9 @@ class Reader:
         """Returns the values that these readings can serve, and starts any refreshes that are due."""
         entries = {each: entry for each, reading in readings.items() if (entry := entry_of(reading))}
         names = list({tag for entry in entries.values() for tag in entry.tags})
-        asked = [tag for tag in names if not transactions.invalidated(tags.key_of(tag), loader.arguments)]
-        current = await self._read_keys(caller, [*map(tags.key_of, asked)], is_first)
-        versions = dict(zip(asked, map(tags.version_of, current), strict=True))
+        to_read = [tag for tag in names if not transactions.invalidated(tags.key_of(tag), loader.arguments)]
+        current = await self._read_keys(caller, [*map(tags.key_of, to_read)], is_first)
+        versions = dict(zip(to_read, map(tags.version_of, current), strict=True))
         fetched, due = {}, []
         for wanted, entry in entries.items():
             reading = readings[wanted]

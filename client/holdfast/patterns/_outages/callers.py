@@ -70,16 +70,16 @@ class Caller:
         cluster = self.cluster
         if bound_ms and (cached := cluster.from_memory(key, bound_ms)) is not None:
             return cached
-        if (how := cluster.read_options(key, bound_ms)) is None:
+        if (options := cluster.read_options(key, bound_ms)) is None:
             return None
         began_ms = elapsed_ms()
         try:
-            return if_current(await self._get(key, cluster.first_try_s(limit_s), how))
+            return if_current(await self._get(key, cluster.first_try_s(limit_s), options))
         except HoldfastError as error:
-            return await self.run(cluster.read_again(key, how, began_ms, limit_s, error))
+            return await self.run(cluster.read_again(key, options, began_ms, limit_s, error))
 
-    async def _get(self, key: bytes, limit_s: float, how: dict[str, Any]) -> Reading:
-        return await self.run(self.cluster.client.get(key, timeout_s=limit_s, **how))
+    async def _get(self, key: bytes, limit_s: float, options: dict[str, Any]) -> Reading:
+        return await self.run(self.cluster.client.get(key, timeout_s=limit_s, **options))
 
 
 class OtherLoopCaller(Caller):
@@ -128,8 +128,8 @@ class ThreadCaller(OtherLoopCaller):
     async def in_background(self, work: Coroutine[Any, Any, T]) -> T:
         return await self.run(work)
 
-    async def _get(self, key: bytes, limit_s: float, how: dict[str, Any]) -> Reading:
-        return self._client.get(key, timeout_s=limit_s, **how)
+    async def _get(self, key: bytes, limit_s: float, options: dict[str, Any]) -> Reading:
+        return self._client.get(key, timeout_s=limit_s, **options)
 
 
 def finished(work: Coroutine[Any, Any, T]) -> T:

@@ -82,25 +82,27 @@ class Cluster:
         self, keys: Sequence[bytes], bound_ms: int | None, limit_s: float
     ) -> list[Reading | None]:
         readings: dict[bytes, Any] = {key: self.from_memory(key, bound_ms) for key in keys}
-        asked = {
-            key: how for key in keys if readings[key] is None and (how := self.read_options(key, bound_ms))
+        to_read = {
+            key: options
+            for key in keys
+            if readings[key] is None and (options := self.read_options(key, bound_ms))
         }
-        if asked:
-            how = min(asked.values(), key=len)  # linearizable, if one of them must be
+        if to_read:
+            options = min(to_read.values(), key=len)  # linearizable, if one of them must be
             began_ms = elapsed_ms()
             outcomes: Sequence[Any]
             try:
-                outcomes = await self.client.get_many(asked, timeout_s=self.first_try_s(limit_s), **how)
+                outcomes = await self.client.get_many(to_read, timeout_s=self.first_try_s(limit_s), **options)
             except SomeFailedError as some:
                 outcomes = some.outcomes
-            readings.update(zip(asked, outcomes, strict=True))
+            readings.update(zip(to_read, outcomes, strict=True))
             failed = {key: each for key, each in readings.items() if isinstance(each, HoldfastError)}
-            again = [self.read_again(key, how, began_ms, limit_s, each) for key, each in failed.items()]
+            again = [self.read_again(key, options, began_ms, limit_s, each) for key, each in failed.items()]
             readings.update(zip(failed, await asyncio.gather(*again), strict=True))
         return [if_current(readings[key]) for key in keys]
 
     async def read_again(
-        self, key: bytes, how: dict[str, Any], began_ms: float, limit_s: float, error: HoldfastError
+        self, key: bytes, options: dict[str, Any], began_ms: float, limit_s: float, error: HoldfastError
     ) -> Reading | None:
         """Continues a read whose first try has failed, unless its shard has refused it and answers nobody."""
         if not is_outage(error):
@@ -108,11 +110,11 @@ class Cluster:
         shards, first_try_s = self.shards, self.first_try_s(limit_s)
         spent_s, silent_s = (elapsed_ms() - began_ms) / 1000, shards.silent_s(key)
         if error.field == MIRROR:  # the shard answers, but is too far behind its primary
-            shards.lost(key, error, how)
+            shards.lost(key, error, options)
             return None
         was_slow = spent_s >= first_try_s or error.reason is Reason.BUSY
         if (was_slow or silent_s < shards.limit_s(limit_s)) and not shards.is_down(key):
-            task = shards.start(self.client.get(key, **how))
+            task = shards.start(self.client.get(key, **options))
             if not await shards.wait(key, task, limit_s, silent_s=min(spent_s, silent_s, first_try_s)):
                 return None
             try:

@@ -259,10 +259,10 @@ class Shards:
 
     # ---- the beginning and the end of an outage ----
 
-    def lost(self, key: bytes, why: object, how: dict[str, Any] | None = None) -> None:
+    def lost(self, key: bytes, why: object, options: dict[str, Any] | None = None) -> None:
         """Marks the key's shard as down and starts probing it.
 
-        For a lagging mirror, `how` holds the options of the read that must succeed to end the outage.
+        For a lagging mirror, `options` holds the options of the read that must succeed to end the outage.
         """
         group, now_ms = self.group_of(key), elapsed_ms()
         self._answering.discard(group)
@@ -272,15 +272,15 @@ class Shards:
             log.warning("the cache does not answer for %r (%s); it is bypassed until it does", key, why)
         self._recent = 1 + self._recent * (now_ms < self._recent_until_ms)
         self._recent_until_ms = now_ms + RECENT_MS
-        probe = self.start_chore(self._probe(key, group, now_ms, how or {"level": Level.LINEARIZABLE}))
+        probe = self.start_chore(self._probe(key, group, now_ms, options or {"level": Level.LINEARIZABLE}))
         probe.add_done_callback(lambda _: self._ended(group))
-        self.down[group] = _Outage(now_ms, probe, is_of_mirror=how is not None)
+        self.down[group] = _Outage(now_ms, probe, is_of_mirror=options is not None)
 
-    async def _probe(self, key: bytes, group: int, since_ms: float, how: dict[str, Any]) -> None:
+    async def _probe(self, key: bytes, group: int, since_ms: float, options: dict[str, Any]) -> None:
         while group not in self._answering:
             try:
                 async with self._probes:
-                    await self._client.get(key, timeout_s=PROBE_S, **how)
+                    await self._client.get(key, timeout_s=PROBE_S, **options)
             except HoldfastError as error:
                 if not is_outage(error):
                     raise  # the next caller gets it too

@@ -30,7 +30,7 @@ HEARTBEATS_KEPT: Final = 16
 _NEVER: Final = float("-inf")
 
 
-class _Asked(NamedTuple):
+class _PromiseRequest(NamedTuple):
     """The heartbeats of one tick, with the time of their sending by each clock."""
 
     groups: frozenset[int]
@@ -60,7 +60,7 @@ class Leases:
         self.wanted: set[int] = set()
         self._clock = clock
         self._promised_until: dict[int, float] = {}  # by group
-        self._asked: dict[int, _Asked] = {}  # by `sent_at_ns`, the oldest first
+        self._requests: dict[int, _PromiseRequest] = {}  # by `sent_at_ns`, the oldest first
         self._granted: dict[int, _Granted] = {}  # by peer
 
     # ---- as a follower ----
@@ -79,25 +79,25 @@ class Leases:
 
     # ---- as a leader ----
 
-    def ask(self, sent_at_ns: int, now: float) -> frozenset[int]:
+    def request_promises(self, sent_at_ns: int, now: float) -> frozenset[int]:
         """Records that heartbeats are about to be sent, and returns the groups that request a promise."""
         groups, clock = frozenset(self.wanted), self._clock
-        self._asked.setdefault(sent_at_ns, _Asked(groups, now, clock.elapsed(), clock.wall_ms()))
-        if len(self._asked) > HEARTBEATS_KEPT:
-            del self._asked[next(iter(self._asked))]
+        self._requests.setdefault(sent_at_ns, _PromiseRequest(groups, now, clock.elapsed(), clock.wall_ms()))
+        if len(self._requests) > HEARTBEATS_KEPT:
+            del self._requests[next(iter(self._requests))]
         return groups
 
     def take_reply(self, peer: int, sent_at_ns: int, accepted: Iterable[int], promise_ms: int) -> None:
         """Records the promises in a peer's reply to the heartbeat sent at `sent_at_ns`."""
-        asked, known = self._asked.get(sent_at_ns), self._granted.get(peer)
-        if asked is not None and (known is None or asked.monotonic > known.sent_at):
+        request, known = self._requests.get(sent_at_ns), self._granted.get(peer)
+        if request is not None and (known is None or request.monotonic > known.sent_at):
             lease_ms = promise_ms / (1 + DRIFT)
             self._granted[peer] = _Granted(
-                asked.groups.intersection(accepted),
-                asked.monotonic,
-                asked.elapsed + lease_ms / 1000,
-                asked.wall_ms,
-                asked.wall_ms + lease_ms,
+                request.groups.intersection(accepted),
+                request.monotonic,
+                request.elapsed + lease_ms / 1000,
+                request.wall_ms,
+                request.wall_ms + lease_ms,
             )
 
     def holds(self, group: int, others: tuple[int, ...], led_since: float) -> bool:

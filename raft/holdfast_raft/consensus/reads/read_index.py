@@ -89,7 +89,7 @@ class Member:
     Attributes:
         waiting: The reads for the group's next attempt.
         peer: The peer in whose queue the group is, or 0.
-        asking: The reads of the running attempt. It is empty if there is no attempt.
+        in_flight: The reads of the running attempt. It is empty if there is no attempt.
         since: The nonce of the attempt's first round.
         leader: The node that the attempt asks for an index, or 0 if this replica leads and `index` is its own
             commit index.
@@ -98,8 +98,21 @@ class Member:
     """
 
     __slots__ = (
-        "asked_at", "asking", "attempts", "group", "has_asked_all", "index", "leader", "needed", "others",
-        "peer", "since", "started_at", "term", "voters", "waiting",
+        "attempts",
+        "group",
+        "has_asked_all",
+        "in_flight",
+        "index",
+        "leader",
+        "needed",
+        "others",
+        "peer",
+        "requested_at",
+        "since",
+        "started_at",
+        "term",
+        "voters",
+        "waiting",
     )  # fmt: skip
 
     def __init__(self, group: Replica) -> None:
@@ -107,16 +120,16 @@ class Member:
         self.others = group.others()
         self.needed = (len(self.others) + 1) // 2  # besides this node
         self.waiting: list[Waiter] = []
-        self.asking: list[Waiter] = []
+        self.in_flight: list[Waiter] = []
         self.voters: tuple[int, ...] = ()
         self.peer = self.leader = 0
         self.since = self.term = self.index = 0
-        self.started_at = self.asked_at = 0.0
+        self.started_at = self.requested_at = 0.0
         self.has_asked_all = False
         self.attempts = 0
 
     def __bool__(self) -> bool:
-        return bool(self.waiting or self.asking)
+        return bool(self.waiting or self.in_flight)
 
 
 class ReadRounds:
@@ -164,7 +177,7 @@ class ReadRounds:
         if waiter.deadline < self._expire_at:
             self._expire_at = waiter.deadline
             self._plan(waiter.deadline)
-        if not (member.peer or member.asking):
+        if not (member.peer or member.in_flight):
             self.schedule(member)
 
     def schedule(self, member: Member) -> None:
@@ -235,10 +248,10 @@ class ReadRounds:
             group = member.group
             engine = group.engine
             member.peer = 0
-            member.asking, member.waiting = member.waiting, []
+            member.in_flight, member.waiting = member.waiting, []
             member.since = nonce
             member.term = engine.term
-            member.started_at = member.asked_at = now
+            member.started_at = member.requested_at = now
             member.attempts += 1
             if group.is_leader and engine.is_leader:
                 member.leader = 0
@@ -270,17 +283,17 @@ class ReadRounds:
         times = [peer.late_at for peer in self._peers.values()]
         self._active = {number: member for number, member in self._active.items() if member}
         for member in self._active.values():
-            if member.asking:
+            if member.in_flight:
                 if now >= self._ask_again_at(member):
                     self._ask_again(member, now)
                 times.append(self._ask_again_at(member))
         self._review_at = min(times, default=_NEVER)
 
     def _ask_again_at(self, member: Member) -> float:
-        return member.asked_at + (self._retry_s if member.has_asked_all else LATE_AFTER)
+        return member.requested_at + (self._retry_s if member.has_asked_all else LATE_AFTER)
 
     def _ask_again(self, member: Member, now: float) -> None:
-        member.asked_at = now
+        member.requested_at = now
         member.has_asked_all = True
         row = (member.group.id, member.term)
         if member.leader:
@@ -303,12 +316,12 @@ class ReadRounds:
                 self._plan(0.0)
         for group in reply.confirmed:
             member = self._active.get(group)
-            if member is not None and member.asking and nonce >= member.since:
+            if member is not None and member.in_flight and nonce >= member.since:
                 self._confirmed(member, number)
         rows = iter(reply.indexes)
         for group, _, index in zip(rows, rows, rows, strict=True):
             member = self._active.get(group)
-            if member is not None and member.asking and nonce >= member.since:
+            if member is not None and member.in_flight and nonce >= member.since:
                 if member.group.engine.applied_index < index:
                     member.group.advance()
                 self._end_attempt(member, index or NotLeader(member.group.leader))
@@ -331,7 +344,7 @@ class ReadRounds:
         self._ranked.clear()
 
     def _end_attempt(self, member: Member, outcome: int | RaftError) -> None:
-        waiters, member.asking = member.asking, []
+        waiters, member.in_flight = member.in_flight, []
         if member.waiting and not member.peer:
             self.schedule(member)
         for waiter in waiters:
@@ -351,20 +364,20 @@ class ReadRounds:
     def fail_all(self, member: Member, error: RaftError) -> None:
         """Ends all reads of a group."""
         self._active.pop(member.group.id, None)
-        member.waiting[:0], member.asking = member.asking, []
+        member.waiting[:0], member.in_flight = member.in_flight, []
         self._end_waiting(member, error)
 
     def _expire(self, now: float) -> None:
         late: list[Waiter] = []
         self._expire_at = _NEVER
         for member in list(self._active.values()):
-            for waiters in (member.asking, member.waiting):
+            for waiters in (member.in_flight, member.waiting):
                 late += [waiter for waiter in waiters if waiter.deadline <= now]
                 waiters[:] = [waiter for waiter in waiters if waiter.deadline > now]
                 self._expire_at = min([self._expire_at, *[waiter.deadline for waiter in waiters]])
             if not member.waiting:
                 member.peer = 0
-            elif not (member.peer or member.asking):
+            elif not (member.peer or member.in_flight):
                 self.schedule(member)
         for waiter in late:
             waiter.done(DeadlinePassed("the deadline passed before the read was confirmed"))

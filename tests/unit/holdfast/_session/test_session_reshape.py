@@ -113,8 +113,8 @@ def test_an_older_map_does_not_undo_a_split():
             cluster.split(b"m", aware=(2,))
             await client.put("a", "1")
             session = client._backend
-            session._map_refresh.ask(cluster.nodes[0].address)
-            await until(lambda: not session._map_refresh._is_asking)
+            session._map_refresh.fetch(cluster.nodes[0].address)
+            await until(lambda: not session._map_refresh._is_fetching)
             return cluster.nodes[0].maps_asked, session.map.locate("default", b"z").group
 
     assert asyncio.run(run()) == (1, 11)

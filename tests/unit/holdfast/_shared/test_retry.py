@@ -242,7 +242,7 @@ def test_a_node_that_forwards_hands_overload_to_its_caller():
         (Reason.STOPPED, "silence_patience_ms"),
     ],
 )
-def test_without_patience_each_node_is_asked_once(reason, field):
+def test_with_a_zero_retry_timeout_each_node_is_tried_once(reason, field):
     """Untried nodes of a later round do not prolong the call."""
     attempts, failure = attempts_of(Policy(**{field: 0.0})), error(reason, "no")
     assert GiveUp() != attempts.failed(failure, 0.0, 0.0, has_untried=True)

@@ -83,7 +83,7 @@ class World:
 
     async def cut_off(self, act: Any, monkeypatch: pytest.MonkeyPatch) -> FaultContext:
         """Runs a fault for one move, with constant traffic on all links."""
-        monkeypatch.setattr(interrupted_moves, "ASKED_S", 0.0)
+        monkeypatch.setattr(interrupted_moves, "CUT_DELAY_MAX_S", 0.0)
         monkeypatch.setattr(interrupted_moves, "ALONE_S", (0.0, 0.0))
         cut = self.links.cut
 

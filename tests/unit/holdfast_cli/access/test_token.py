@@ -12,7 +12,7 @@ from tests.unit.holdfast_cli.console import Console
 @pytest.mark.parametrize(("expires_ms", "is_expired"), [(1000, True), (2**42, False), (0, False)])
 def test_only_an_expired_token_is_marked(monkeypatch, expires_ms, is_expired):
     answer = pb.ListTokensResponse(tokens=[{"id": "a", "expires_ms": expires_ms}])
-    monkeypatch.setattr(token, "ask", lambda *_: answer)
+    monkeypatch.setattr(token, "call_admin", lambda *_: answer)
     console = Console()
 
     assert ("(expired)" in console.run("token", "list").stdout) is is_expired

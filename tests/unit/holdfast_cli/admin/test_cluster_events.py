@@ -14,7 +14,7 @@ def test_a_text_steers_no_terminal_and_what_is_not_known_is_said(monkeypatch):
     storm = {"kind": "election", "text": "won", "last_ms": 60_000, "count": 40}
     missing = [{"node": 2, "problem": "runs an earlier release"}]
     answer = ListEventsResponse(events=[storm, finding], missing_nodes=missing, now_ms=70_000)
-    monkeypatch.setattr(cluster_events, "ask", lambda *_: answer)
+    monkeypatch.setattr(cluster_events, "call_admin", lambda *_: answer)
 
     shown = CliRunner().invoke(root, ["cluster", "events"])
 

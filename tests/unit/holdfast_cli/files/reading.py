@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 from typing import Any
 
-from holdfast_cli.files.opening import Asked, open_file
+from holdfast_cli.files.opening import FileOptions, open_file
 from holdfast_cli.files.rows import BadRow, Row
 
 
@@ -15,7 +15,9 @@ class Read:
     def __init__(self, data: str | bytes, **asked: Any) -> None:
         self.remarks: list[str] = []
         source = io.BytesIO(data.encode() if isinstance(data, str) else data)
-        self.file = open_file(source, Asked(**asked), lambda line, cause, text: self.remarks.append(text))
+        self.file = open_file(
+            source, FileOptions(**asked), lambda line, cause, text: self.remarks.append(text)
+        )
         found = list(self.file.rows)
         self.rows = [row for row in found if isinstance(row, Row)]
         self.bad = {row.line: row.message for row in found if isinstance(row, BadRow)}

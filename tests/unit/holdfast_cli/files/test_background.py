@@ -8,7 +8,7 @@ import threading
 
 import pytest
 from holdfast_cli.files.background import batches
-from holdfast_cli.files.opening import Asked, open_file
+from holdfast_cli.files.opening import FileOptions, open_file
 
 
 @pytest.mark.parametrize("rows", [1, 4000])
@@ -20,7 +20,7 @@ def test_an_abandoned_load_stops_reading(rows):
         before = set(threading.enumerate())
 
         async def take_one() -> set[threading.Thread]:
-            found = batches(open_file(pipe, Asked(), lambda *_: None))
+            found = batches(open_file(pipe, FileOptions(), lambda *_: None))
             await anext(found)
             started = set(threading.enumerate()) - before
             await found.aclose()

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 from holdfast._shared.text_files import TextLines
-from holdfast_cli.files.opening import Asked, open_file
+from holdfast_cli.files.opening import FileOptions, open_file
 from holdfast_cli.files.problems import FileError
 from hypothesis import given
 from hypothesis import strategies as st
@@ -188,6 +188,6 @@ def test_json_in_one_line_is_recognised_by_its_start(start, encoding):
     """The copies of a first block of 8 MiB would take more memory than the whole load."""
     file = io.BytesIO((start + '{"key":"YQ==","value":"YQ=="},' * 50_000).encode(encoding))
 
-    open_file(file, Asked(), lambda *_: None)
+    open_file(file, FileOptions(), lambda *_: None)
 
     assert file.tell() <= 64 << 10

@@ -52,7 +52,7 @@ class Node:
         if isinstance(request, pb.GetRequest):
             asked, _, key = unary.get_of(request.SerializeToString())
             return await self.gateway.ask(asked, call or self.call(), key)
-        return await self.gateway.ask(unary.asked(request), call or self.call())
+        return await self.gateway.ask(unary.decode_request(request), call or self.call())
 
     async def commit(self) -> None:
         """Commits the writes that have been asked for. Needs simulated time."""

@@ -99,7 +99,7 @@ def test_pre_votes_complete_a_majority_once_and_only_for_the_requested_term() ->
     """Votes of non-members, repeated votes and those for other terms do not count."""
     made = election()
 
-    assert not made.ask(200.0, 6)
+    assert not made.start_pre_vote(200.0, 6)
     assert not made.supported(2, 5)
     assert not made.supported(9, 6)
     assert not made.supported(1, 6)
@@ -112,7 +112,7 @@ def test_pre_votes_that_were_not_requested_do_not_count() -> None:
     made = election()
     assert not made.supported(2, 6)
 
-    made.ask(200.0, 6)
+    made.start_pre_vote(200.0, 6)
     made.campaigned(200.1)
 
     assert not made.supported(2, 6)
@@ -122,7 +122,7 @@ def test_pre_votes_are_requested_again_after_a_timeout() -> None:
     """Missing replies neither block the next request nor cause one immediately."""
     made = election(patience=0.0)
 
-    made.ask(200.0, 6)
+    made.start_pre_vote(200.0, 6)
 
     assert 200.0 + TIMING.timeout_min <= made.due_at <= 200.0 + TIMING.timeout_max
 
@@ -130,7 +130,7 @@ def test_pre_votes_are_requested_again_after_a_timeout() -> None:
 def test_a_candidate_of_five_members_needs_two_others() -> None:
     """The support of the first one is kept until the second arrives."""
     made = Election(frozenset({1, 2, 3, 4, 5}), 1, TIMING, random.Random(1))
-    made.ask(200.0, 6)
+    made.start_pre_vote(200.0, 6)
 
     assert not made.supported(2, 6)
     assert not made.supported(2, 6)
@@ -141,7 +141,7 @@ def test_a_candidate_of_five_members_needs_two_others() -> None:
 def test_a_message_of_a_leader_ends_the_pre_vote() -> None:
     """A pre-vote that arrives later starts no campaign."""
     made = election()
-    made.ask(200.0, 6)
+    made.start_pre_vote(200.0, 6)
 
     made.heard_leader(200.01)
 
@@ -151,7 +151,7 @@ def test_a_message_of_a_leader_ends_the_pre_vote() -> None:
 def test_a_group_of_one_supports_itself() -> None:
     made = Election(frozenset({1}), 1, TIMING, random.Random(1))
 
-    assert made.ask(1.0, 1)
+    assert made.start_pre_vote(1.0, 1)
 
 
 def test_a_campaign_has_a_timeout_before_the_next_pre_vote() -> None:

@@ -118,17 +118,17 @@ def test_the_known_clock_of_a_peer_ends_with_its_connection() -> None:
     node.walls.disconnected(2)
 
     assert node.peer_error_ms() is None
-    assert node.walls.to_ask(node.now) == []
+    assert node.walls.peers_to_probe(node.now) == []
 
 
 def test_a_peer_is_asked_until_it_replies_and_then_twice_a_second() -> None:
     """Also if it follows none of this node's groups."""
     node = Node()
-    unknown = [node.walls.to_ask(node.now), node.walls.to_ask(node.now + 0.1)]
+    unknown = [node.walls.peers_to_probe(node.now), node.walls.peers_to_probe(node.now + 0.1)]
     node.ask()
 
     assert unknown == [[2], [2]]
-    assert [node.walls.to_ask(node.now + later) for later in (0.4, 0.5, 0.6)] == [[], [2], []]
+    assert [node.walls.peers_to_probe(node.now + later) for later in (0.4, 0.5, 0.6)] == [[], [2], []]
 
 
 @pytest.mark.parametrize("error_ms", [-20, 20])

@@ -95,27 +95,27 @@ class Comparison:
                     return
 
     def _to_look_up(self, changes: Sequence[Change]) -> list[tuple[Change, Current]]:
-        asked: list[tuple[Change, Current]] = []
+        lookups: list[tuple[Change, Current]] = []
         for change in changes:
             place = self._units.placed(change.key)
             if _is_queued(change):
                 self._queued.add(change.key)
                 current = self._ages.of_queued(place, change)
                 if current is not Current.KEY or self._may_be_stale(change) or self._may_be_renewed(change):
-                    asked.append((change, current))
+                    lookups.append((change, current))
             elif (current := self._ages.of_key(place, change)) is not Current.BOTH:
-                asked.append((change, current))
+                lookups.append((change, current))
             elif not (self._ages.is_whole or change.ttl_ms):
                 self.is_whole = False
-        return asked
+        return lookups
 
     async def _compare(self, changes: Sequence[Change]) -> None:
-        if not (asked := self._to_look_up(changes)):
+        if not (lookups := self._to_look_up(changes)):
             return
         matches = await self._storing.call(
-            partial(likenesses, self._storing.table, [each for each, _ in asked])
+            partial(likenesses, self._storing.table, [each for each, _ in lookups])
         )
-        for (change, current), likeness in zip(asked, matches, strict=True):
+        for (change, current), likeness in zip(lookups, matches, strict=True):
             verdict = self._verdict(change, current, likeness)
             if verdict == "store":
                 self.newer[change.key] = change.revision

@@ -109,7 +109,7 @@ def test_a_transaction_carries_every_part():
     assert found.otherwise[1].touch.ttl_ms == 10
 
 
-def test_a_session_read_can_be_asked_linearizable():
+def test_a_session_read_can_be_upgraded_to_linearizable():
     """The stronger form of a read keeps everything but its level."""
     kind = wire.scan(KeyRange(b"a", b"z"), 7, False, Level.SESSION, 0, False)
 

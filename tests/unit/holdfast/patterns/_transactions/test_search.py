@@ -136,7 +136,7 @@ def test_lazy_objects_are_not_evaluated(db):
 
 
 @in_loop
-async def test_aiosqlite_is_asked(path):
+async def test_aiosqlite_transactions_are_detected(path):
     """Its connection belongs to another thread."""
     async with aiosqlite.connect(path) as db:
         assert not look(db).has_written
@@ -145,7 +145,7 @@ async def test_aiosqlite_is_asked(path):
         assert look(cursor).has_written
 
 
-def test_peewee_is_asked_through_its_models(path):
+def test_peewee_transactions_are_detected_through_models(path):
     """The function names neither the database nor its connection."""
     db = peewee.SqliteDatabase(path)
     product = type("Product", (peewee.Model,), {"price": peewee.IntegerField()})

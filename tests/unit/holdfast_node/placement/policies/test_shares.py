@@ -18,6 +18,6 @@ def test_shares_add_up_to_the_limit_and_only_the_largest_fall_short(limit, deman
     assert all(share >= max(shares.values()) - 1 for share in short)
 
 
-def test_what_nobody_asks_for_is_spread_evenly():
+def test_unrequested_capacity_is_spread_evenly():
     """So each can grow before the next division."""
     assert divide(100, {"a": 0, "b": 10, "c": 60}) == {"a": 10, "b": 20, "c": 70}

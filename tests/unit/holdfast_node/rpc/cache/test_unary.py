@@ -67,8 +67,8 @@ def text_txn(**fields: Any) -> pb.TxnRequest:
 def test_text_makes_the_same_operation_as_bytes(text: Any, plain: Any) -> None:
     """Other nodes and the log get the same bytes either way."""
     assert (
-        requests.asked(text).operation.SerializeToString()
-        == requests.asked(plain).operation.SerializeToString()
+        requests.decode_request(text).operation.SerializeToString()
+        == requests.decode_request(plain).operation.SerializeToString()
     )
 
 
@@ -122,19 +122,19 @@ def test_missing_and_duplicate_fields_are_named(request_message: Any, field: str
 
 def asked_of(request: Any) -> Any:
     is_get = isinstance(request, pb.GetRequest)
-    return requests.get_of(request.SerializeToString())[0] if is_get else requests.asked(request)
+    return requests.get_of(request.SerializeToString())[0] if is_get else requests.decode_request(request)
 
 
 def test_a_range_delete_takes_the_namespace_of_its_key() -> None:
     """The key itself is absent; its namespace still counts."""
-    asked = requests.asked(pb.DeleteRequest(key=pb.Key(namespace="a"), prefix_text="p"))
+    asked = requests.decode_request(pb.DeleteRequest(key=pb.Key(namespace="a"), prefix_text="p"))
 
     assert (asked.namespace, asked.operation.key, asked.operation.delete.range.prefix) == ("a", b"", b"p")
 
 
 def test_a_request_id_names_the_operation() -> None:
     """Session, sequence and time are the caller's, so a repeat by any node is the same bytes."""
-    asked = requests.asked(pb.IncrementRequest(key=KEY, request_id=NAME))
+    asked = requests.decode_request(pb.IncrementRequest(key=KEY, request_id=NAME))
 
     assert (asked.session, asked.operation.sequence, asked.operation.not_after_ms) == (bytes(16), 3, 9)
 

@@ -63,13 +63,13 @@ def test_missing_and_conflicting_fields_are_refused(request_: Any, field: str) -
     """They are refused before the state is read."""
     desk = AdminPlanner(state(), Loads(), 0)
 
-    assert refusal(lambda: convert.shape_asked(desk, request_)).field == field
+    assert refusal(lambda: convert.requested_shape(desk, request_)).field == field
 
 
 def test_a_split_at_a_key_becomes_a_shape() -> None:
     """Refusals of the planner become errors."""
     desk = AdminPlanner(state(), Loads(), 0)
-    shape = convert.shape_asked(desk, pb.SplitShardRequest(group=2, key=b"m"))
+    shape = convert.requested_shape(desk, pb.SplitShardRequest(group=2, key=b"m"))
 
     assert (shape.kind, shape.sources, [part.start for part in shape.targets]) == (
         Kind.SPLIT,
@@ -77,7 +77,8 @@ def test_a_split_at_a_key_becomes_a_shape() -> None:
         [b"", b"m"],
     )
     assert (
-        refusal(lambda: convert.shape_asked(desk, pb.SplitShardRequest(group=9, key=b"m"))).field == "group"
+        refusal(lambda: convert.requested_shape(desk, pb.SplitShardRequest(group=9, key=b"m"))).field
+        == "group"
     )
 
 
@@ -132,8 +133,8 @@ def test_a_cordon_has_an_end() -> None:
 def test_a_new_namespace_has_defaults() -> None:
     """Given values replace them."""
     usual = Namespace("jobs")
-    assert convert.namespace_asked(pb.Namespace(name="jobs")) == usual
-    asked = convert.namespace_asked(
+    assert convert.requested_namespace(pb.Namespace(name="jobs")) == usual
+    asked = convert.requested_namespace(
         pb.Namespace(name="jobs", budget_bytes=5 << 20, eviction=2, strict_ttl=True, replicas=1, unit_parts=2,
                      unit_separator=b":", hashed=True)
     )  # fmt: skip
@@ -143,7 +144,7 @@ def test_a_new_namespace_has_defaults() -> None:
     message = convert.namespace_message(asked, shards, {5: ShardLoad(1, 3, 4)})
     assert (message.name, message.keys, message.bytes, message.shards) == ("jobs", 3, 4, 2)
     assert message.uncounted_shards == 1
-    assert convert.namespace_asked(message) == asked
+    assert convert.requested_namespace(message) == asked
 
 
 @pytest.mark.parametrize(
@@ -155,7 +156,7 @@ def test_a_new_namespace_has_defaults() -> None:
 )
 def test_an_invalid_namespace_is_refused(fields: dict[str, Any], field: str) -> None:
     """The error names the field, and nothing is proposed."""
-    error = refusal(lambda: convert.namespace_asked(pb.Namespace(name="jobs", **fields)))
+    error = refusal(lambda: convert.requested_namespace(pb.Namespace(name="jobs", **fields)))
 
     assert (error.reason, error.field) == (Reason.INVALID, field)
 
@@ -177,7 +178,7 @@ def test_planning_is_converted_in_both_directions() -> None:
     message = convert.planning_message(planning)
 
     assert list(message.paused) == [int(PlannerRule.SPLIT_BY_SIZE), int(PlannerRule.MERGE)]
-    assert convert.limits_asked(message) == planning._replace(paused=frozenset())
+    assert convert.requested_limits(message) == planning._replace(paused=frozenset())
     assert set(PLANNING_BOUNDS) == {field.name for field in pb.Planning.DESCRIPTOR.fields} - {"paused"}
     assert convert.policies((1, 3), "pause") == (PlannerRule.SPLIT_BY_SIZE, PlannerRule.MERGE)
     assert refusal(lambda: convert.policies((99,), "pause")).field == "pause"
@@ -215,7 +216,9 @@ def test_the_default_policy_is_clock_below_its_feature_level() -> None:
     """A name is kept, so that the request is refused for its level. An unknown one lists the known."""
 
     def stored(name: str, level: int) -> str:
-        return convert.namespace_asked(pb.Namespace(name="jobs", eviction_policy=name), level).eviction_policy
+        return convert.requested_namespace(
+            pb.Namespace(name="jobs", eviction_policy=name), level
+        ).eviction_policy
 
     assert [stored(name, 4) for name in ("default", "clock", "", "lru")] == ["adaptive", "", "", "lru"]
     assert [stored(name, 3) for name in ("default", "clock", "", "lru")] == ["", "", "", "lru"]

@@ -20,7 +20,7 @@ def asked() -> tuple[World, Leases]:
     world = World(1)
     leases = Leases(SimClock(world, 1))
     leases.wanted.add(2)
-    leases.ask(1, world.now)
+    leases.request_promises(1, world.now)
     return world, leases
 
 
@@ -66,7 +66,7 @@ def test_a_reply_to_an_older_or_forgotten_heartbeat_changes_nothing() -> None:
     world, leases = asked()
     for number in range(2, HEARTBEATS_KEPT + 2):
         world.run_for(0.001)
-        leases.ask(number, world.now)
+        leases.request_promises(number, world.now)
     leases.take_reply(2, 1, [2], PROMISE_MS)
     assert not leases.holds(2, (2, 3), 0)
 
