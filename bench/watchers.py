@@ -23,7 +23,7 @@ from typing import Any
 import holdfast
 import uvloop
 from grpc import aio
-from holdfast._shared.network.channels import PATIENCE
+from holdfast._shared.network.channels import TIMEOUTS
 from holdfast._shared.network.direct import EOF
 from holdfast._shared.protocol import wire
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange, prefix_end
@@ -117,7 +117,7 @@ async def run(options: Asked) -> None:
         followers = []
         channels = []
         for low in range(0, options.count, WATCHES_A_STREAM):
-            channel = aio.insecure_channel(options.address, list(options_of(PATIENCE).items()))
+            channel = aio.insecure_channel(options.address, list(options_of(TIMEOUTS).items()))
             channels.append(channel)
             watchers = range(low, min(options.count, low + WATCHES_A_STREAM))
             followers.append(tasks.create_task(follow(channel, options, watchers, seen)))

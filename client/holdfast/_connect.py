@@ -16,7 +16,7 @@ from holdfast._process import fork_locks
 from holdfast._process.not_waiting import waits_by_default
 from holdfast._session.session import Session
 from holdfast._shared.network.api_token import ApiToken
-from holdfast._shared.network.channels import SESSION_PATIENCE, Channels
+from holdfast._shared.network.channels import SESSION_TIMEOUTS, Channels
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.settings import Tls
@@ -209,7 +209,7 @@ async def open_client(settings: Settings, *, wait: bool) -> Client:
     """Opens a client with a new session on the running loop. With `wait`, it waits for a node to respond."""
     name, namespace = settings.name, settings.namespace
     channels = Channels(
-        settings.credentials, settings.api_token, direct=settings.direct, patience=SESSION_PATIENCE
+        settings.credentials, settings.api_token, direct=settings.direct, timeouts=SESSION_TIMEOUTS
     )
     near = (
         None if settings.near_cache is None else NearSession(name, channels, namespace, settings.near_cache)

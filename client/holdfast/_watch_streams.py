@@ -304,13 +304,13 @@ class WatchSubscriptions:
             if watch is not None:
                 self._resubscribe(part, watch, error(Reason.STOPPED, stream.why))
 
-    def ask_for_proofs(self, now_ms: float, patience_ms: float) -> None:
+    def ask_for_proofs(self, now_ms: float, timeout_ms: float) -> None:
         """Asks the replicas to prove that they are up to date, which advances each part's `proven_ms`.
 
-        A part that has had no proof for `patience_ms` moves to another replica.
+        A part that has had no proof for `timeout_ms` moves to another replica.
         """
         for stream in list(self._streams.values()):
-            for part in stream.ask_for_proofs(now_ms, patience_ms):
+            for part in stream.ask_for_proofs(now_ms, timeout_ms):
                 stream.cancel(part)
                 behind = error(Reason.LAGGING, "its replica cannot prove that it is up to date")
                 self._resubscribe(part, part.watch, behind)
@@ -454,7 +454,7 @@ class WatchStream:
         if number:
             self._requests.put_nowait(wire.watch_cancel(number))
 
-    def ask_for_proofs(self, now_ms: float, patience_ms: float) -> list[WatchPart]:
+    def ask_for_proofs(self, now_ms: float, timeout_ms: float) -> list[WatchPart]:
         """Sends a probe. Returns the parts that have had no proof here for too long."""
         if not (self.can_prove and self._parts and self._requests.empty()):
             return []
@@ -463,7 +463,7 @@ class WatchStream:
         return [
             p
             for p in self._numbers
-            if now_ms - max(p.proven_ms, first_probed.setdefault(p, now_ms)) > patience_ms
+            if now_ms - max(p.proven_ms, first_probed.setdefault(p, now_ms)) > timeout_ms
         ]
 
     def end_if_token_changed(self) -> bool:

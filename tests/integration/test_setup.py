@@ -207,7 +207,7 @@ def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
 @pytest.mark.slow
 def test_empty_nodes_never_take_the_place_of_a_cluster(tmp_path, caplog, monkeypatch):
     """Init goes through admin.sock. Then a majority of disks is missing, then all, and then they return."""
-    monkeypatch.setattr(joining, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(joining, "JOIN_TIMEOUT_S", 0.5)
     hosts = Hosts(tmp_path)
 
     async def init(*words):

@@ -220,7 +220,7 @@ class VirtualThread:
         if self._jobs:
             self._jobs.popleft()()
 
-    def close(self, patience_s: float | None) -> bool:
+    def close(self, timeout_s: float | None) -> bool:
         while self._jobs:
             self._run_next()
         return True

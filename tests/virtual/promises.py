@@ -18,7 +18,7 @@ import holdfast.admin
 from holdfast import HoldfastError, Mark, MarkKind
 from holdfast._admin.methods import Admin as Rpc
 from holdfast.patterns._outages import cluster as outages
-from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, Patience
+from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, WaitPolicy
 from holdfast.v1 import cache_pb2, placement_pb2
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
@@ -109,7 +109,7 @@ class Users:
         call = partial(client.put, key, "logged in") if saves else partial(client.get, key)
         with self.promise(SESSION, despite=ONE_NODE_FAILS):
             known = outages.Cluster.of(client)
-            answer = await known.attempt(key, call, CACHE_TIMEOUT_S, patience=Patience.INSIST)
+            answer = await known.attempt(key, call, CACHE_TIMEOUT_S, wait_policy=WaitPolicy.INSIST)
             demand(answer is not None, f"it has given up {'saving' if saves else 'loading'} {key}")
 
     # ---- impatient callers, who give a write up and then write a newer value elsewhere ----

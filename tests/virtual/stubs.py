@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import grpc
 import pytest
 from holdfast._shared import system
-from holdfast._shared.network.channels import PATIENCE
+from holdfast._shared.network.channels import TIMEOUTS
 from holdfast._shared.network.lookups import Lookups
 from holdfast._shared.network.python_channel import PythonChannel
 from holdfast._shared.network.transport_error import TransportError
@@ -40,7 +40,7 @@ class StubChannel:
     """The SDK's channel with those methods of `grpc.aio.Channel` that a stub needs."""
 
     def __init__(self, address: str) -> None:
-        self._channel = PythonChannel(address, None, Lookups(), PATIENCE)
+        self._channel = PythonChannel(address, None, Lookups(), TIMEOUTS)
 
     async def __aenter__(self):
         return self

@@ -20,7 +20,7 @@ from holdfast.v1 import types_pb2 as types
 from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_node import limits
 from holdfast_node.quotas.tenants.rates import Bucket
-from holdfast_node.shard.reads import PATIENCE_S_MAX
+from holdfast_node.shard.reads import CATCH_UP_S_MAX
 from holdfast_node.v1.frame_pb2 import RawStreamRequest
 from holdfast_raft.consensus.reads.read_index import ReadRounds
 
@@ -355,7 +355,7 @@ def within_patience():
     now = asyncio.get_running_loop().time
     began = now()
     yield
-    assert now() - began < 1.75 * PATIENCE_S_MAX
+    assert now() - began < 1.75 * CATCH_UP_S_MAX
 
 
 def frame_at(level):

@@ -410,7 +410,7 @@ async def test_a_small_call_does_not_wait_for_the_node_that_stays_frozen(cluster
 
 
 @with_cluster()
-async def test_the_patience_for_a_large_value_ends_with_its_call(cluster):
+async def test_the_extra_time_for_a_large_value_ends_with_its_call(cluster):
     client = await cluster.client(timeout_s=60)
     await client.put("k", "v")
     for source, target in between([CLIENTS], cluster.numbers):

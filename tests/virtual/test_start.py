@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 from holdfast import Level
-from holdfast_node.process.readiness import PATIENCE_S, HostStart, Stage
+from holdfast_node.process.readiness import STAGE_WAIT_S, HostStart, Stage
 from holdfast_node.process.systemd import Reporter
 
 from tests.virtual.scenarios import with_cluster
@@ -61,7 +61,7 @@ async def return_behind(cluster, values: int, bytes_per_s: int) -> Service:
 @with_cluster()
 async def test_a_node_that_cannot_catch_up_lets_the_start_time_out(cluster):
     service = await return_behind(cluster, 25, 20_000)
-    await asyncio.sleep(PATIENCE_S[Stage.LIMITED] + 10)
+    await asyncio.sleep(STAGE_WAIT_S[Stage.LIMITED] + 10)
 
     assert "catching up" in service.status
     assert service.times("READY=1") == service.times("EXTEND_TIMEOUT_USEC=") == []
@@ -83,7 +83,7 @@ async def test_a_node_that_is_behind_starts_when_it_has_caught_up(
     assert await service.started() == "STATUS=caught up and serving"
 
     moments = [began, *service.times("EXTEND_TIMEOUT_USEC="), *service.times("READY=1")]
-    assert moments[-1] - began > (PATIENCE_S[Stage.LIMITED] if is_by_snapshot else 5)
+    assert moments[-1] - began > (STAGE_WAIT_S[Stage.LIMITED] if is_by_snapshot else 5)
     assert max(later - earlier for earlier, later in itertools.pairwise(moments)) < 10
     assert ("installed the leader's snapshot" in cluster.log_of(3)) == is_by_snapshot
     for node in cluster.others(3):

@@ -38,7 +38,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import RequestSpec, for_gets
 from holdfast_node.shard.origin import Origin
 
-RUN_VALID_S, RUN_PATIENCE_S, RUN_RETRY_S = 0.5, 1.0, 5.0
+RUN_VALID_S, RUN_TIMEOUT_S, RUN_RETRY_S = 0.5, 1.0, 5.0
 """The cache lifetime, timeout and retry delay for reading a bridge's run.
 
 The bridge's key may be in another shard, whose failure must not hold up reads of documents.
@@ -249,7 +249,7 @@ class ClusterStore:
         now, (until, run) = self._context.now(), self._runs.get(self._namespace, (0.0, 0))
         if now >= until:
             try:
-                async with asyncio.timeout(RUN_PATIENCE_S):
+                async with asyncio.timeout(RUN_TIMEOUT_S):
                     until, run = now + RUN_VALID_S, await read_bridge_run(self)
             except TimeoutError:
                 until, run = now + RUN_RETRY_S, 0

@@ -88,7 +88,7 @@ class AccessSync:
         core.metadata_listeners.add(self._poll)
         self._has_tls = has_tls
         self._doubted_at = math.inf  # when the wait for confirmation began, or inf if not waiting
-        self._patience_s = 0.0
+        self._doubt_left_s = 0.0
         self._has_given_up = False  # the placement group is out of reach, so a pause changes nothing
         self._doubt()
 
@@ -130,7 +130,7 @@ class AccessSync:
 
     def _doubt(self) -> None:
         if self._can_miss and not self._gate.awaits_leader:
-            self._doubted_at, self._patience_s, self._has_given_up = system.monotonic(), DOUBT_S, False
+            self._doubted_at, self._doubt_left_s, self._has_given_up = system.monotonic(), DOUBT_S, False
             self._gate.trust_until(-math.inf)
 
     def _trust(self) -> None:
@@ -147,8 +147,8 @@ class AccessSync:
         """
         gate = self._gate
         if gate.awaits_leader:
-            self._patience_s -= interval_s
-            if self._patience_s <= 0:
+            self._doubt_left_s -= interval_s
+            if self._doubt_left_s <= 0:
                 log.warning(
                     "access.unconfirmed: no answer from the placement leader for %g s; serving with"
                     " permissions of version %d",

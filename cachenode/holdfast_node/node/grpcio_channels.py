@@ -27,7 +27,7 @@ from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials, Pem
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
 from holdfast._shared.network.lookups import Lookups
-from holdfast._shared.network.python_channel import IDLE_S, RECONNECT_S, Patience, PythonChannel
+from holdfast._shared.network.python_channel import IDLE_S, RECONNECT_S, PythonChannel, Timeouts
 from holdfast._shared.network.transport_error import TransportError
 from holdfast_raft.platform import operating_system
 
@@ -55,7 +55,7 @@ class GrpcioChannel:
     """A channel of grpcio with the methods of `channel_pool.Channel`."""
 
     def __init__(
-        self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
+        self, address: str, credentials: Credentials | None, lookups: Lookups, timeouts: Timeouts
     ) -> None:
         self.may_connect = True
         self._host = address.rpartition(":")[0]
@@ -64,9 +64,9 @@ class GrpcioChannel:
         self._fallback = lookups.fallback(self._host)  # the IP addresses that it uses in place of the name
         self._created_at = asyncio.get_running_loop().time()
         self._connecting = asyncio.Lock()  # calls that wait for the connection queue here
-        self._new_python_channel = partial(PythonChannel, address, credentials, lookups, patience)
+        self._new_python_channel = partial(PythonChannel, address, credentials, lookups, timeouts)
         # The stubs of grpc.aio require serializers. Without one, bytes are sent as they are.
-        self._channel: Any = _open(address, self._fallback, credentials, patience)
+        self._channel: Any = _open(address, self._fallback, credentials, timeouts)
 
     def is_stuck(self) -> bool:
         state = self._channel.get_state()
@@ -177,21 +177,21 @@ class _Stream:
         return bool(self._call.cancel())
 
 
-def options_of(patience: Patience) -> dict[str, int | str]:
+def options_of(timeouts: Timeouts) -> dict[str, int | str]:
     """Returns grpcio's channel options for the given timeouts."""
     return {
         **_OPTIONS,
-        "grpc.keepalive_time_ms": round(1000 * patience.silence_s),
-        "grpc.keepalive_timeout_ms": round(1000 * patience.ping_s),  # in fact the wait for the peer's kernel
-        "grpc.http2.ping_timeout_ms": round(1000 * patience.ping_s),  # not documented; by default a minute
-        "grpc.min_reconnect_backoff_ms": round(1000 * patience.connect_s),  # in fact an attempt's timeout
+        "grpc.keepalive_time_ms": round(1000 * timeouts.silence_s),
+        "grpc.keepalive_timeout_ms": round(1000 * timeouts.ping_s),  # in fact the wait for the peer's kernel
+        "grpc.http2.ping_timeout_ms": round(1000 * timeouts.ping_s),  # not documented; by default a minute
+        "grpc.min_reconnect_backoff_ms": round(1000 * timeouts.connect_s),  # in fact an attempt's timeout
     }
 
 
 def _open(
-    address: str, fallback: tuple[str, ...], credentials: Credentials | None, patience: Patience
+    address: str, fallback: tuple[str, ...], credentials: Credentials | None, timeouts: Timeouts
 ) -> grpc.aio.Channel:
-    target, options = address, options_of(patience)
+    target, options = address, options_of(timeouts)
     if fallback:  # a target has addresses of one family, so those of IPv4 are mapped to IPv6
         port = address.rpartition(":")[2]
         target = "ipv6:" + ",".join(f"[{ip if ':' in ip else '::ffff:' + ip}]:{port}" for ip in fallback)

@@ -44,13 +44,13 @@ from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 
 log = logging.getLogger(__name__)
 
-PATIENCE_S = 10.0
+JOIN_TIMEOUT_S = 10.0
 """How long a join waits for a node to start, or for the placement group to elect a leader."""
 TIMEOUT_S = 5.0
 CONFIRM_PAUSE_S: Final = 0.2
 UNCONFIRMED: Final = "confirms_address"
 """The field of the refusal that a node gets until the placement leader has reached it at its address."""
-_POLICY = Policy(no_quorum_patience_ms=math.inf, pause_ms_max=500)
+_POLICY = Policy(no_quorum_timeout_ms=math.inf, pause_ms_max=500)
 
 
 class JoinRefusedError(Exception):
@@ -195,7 +195,7 @@ async def _request_join(
     await channels.lookups.wait_for(config.join)
     try:
         answer = await _until_confirmed(
-            partial(call_any, [config.join], send, _POLICY, PATIENCE_S), open_port
+            partial(call_any, [config.join], send, _POLICY, JOIN_TIMEOUT_S), open_port
         )
     except HoldfastError as error:
         why = str(error)
@@ -219,7 +219,7 @@ async def _until_confirmed(
 
     The port is opened only when nothing else blocks the join, because clients would prefer it to the members.
     """
-    deadline = system.monotonic() + PATIENCE_S
+    deadline = system.monotonic() + JOIN_TIMEOUT_S
     while True:
         try:
             return await join()

@@ -255,8 +255,8 @@ class NodeParts:
 
     def _hears(self, node: int) -> bool:
         driver = self._driver
-        patience_s = SILENT_TIMEOUTS * driver.timing.timeout_max
-        return driver.is_connected(node) and driver.peers.silent_s(node) < patience_s
+        timeout_s = SILENT_TIMEOUTS * driver.timing.timeout_max
+        return driver.is_connected(node) and driver.peers.silent_s(node) < timeout_s
 
     def _open_gate(self) -> None:
         """Loads the permissions, and starts the audit log. Raises DirectoryRefusedError."""

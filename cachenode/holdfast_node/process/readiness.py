@@ -36,7 +36,7 @@ class Stage(enum.Enum):
     SERVING = enum.auto()
 
 
-PATIENCE_S: Final = {Stage.SIDELINED: 0.0, Stage.EMPTY: 5.0, Stage.LIMITED: 20.0, Stage.SERVING: 0.0}
+STAGE_WAIT_S: Final = {Stage.SIDELINED: 0.0, Stage.EMPTY: 5.0, Stage.LIMITED: 20.0, Stage.SERVING: 0.0}
 """How long a node in each stage delays the host's readiness. Other stages delay it until they end."""
 
 
@@ -116,8 +116,8 @@ class HostStart:
         self._notify("STOPPING=1")
 
     def _is_settled(self, process: int) -> bool:
-        patience_s = PATIENCE_S.get(self._reports[process].stage)
-        return patience_s is not None and self._now() - self._since[process] >= patience_s
+        wait_s = STAGE_WAIT_S.get(self._reports[process].stage)
+        return wait_s is not None and self._now() - self._since[process] >= wait_s
 
     def _describe(self) -> str:
         process, report = min(self._reports.items(), key=lambda item: item[1].stage.value)

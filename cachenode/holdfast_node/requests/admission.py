@@ -163,8 +163,8 @@ class Queue:
         If `reserves` is true, a refusal reserves a retry time. Otherwise it suggests a short delay.
         """
         self._arrivals += 1
-        patience_s = limits.WAIT_SHARE * (ticket.call.deadline - self._now())
-        room = min(WAITING_MAX, max(BATCH_MAX, patience_s / self._call_s))
+        wait_s_max = limits.WAIT_SHARE * (ticket.call.deadline - self._now())
+        room = min(WAITING_MAX, max(BATCH_MAX, wait_s_max / self._call_s))
         if len(self._waiting) > room or self._started[ticket.group] >= SLOW_MAX:
             raise self._refusal() if reserves else _busy(random.uniform(1, 3))
         if not self._waiting and 0 < len(self._working) < FEW:

@@ -59,8 +59,8 @@ from holdfast_node.shard.shard import Shard
 
 log = logging.getLogger(__name__)
 
-POLICY: Final = retry.Policy(waits_out_busy=False, lagging_patience_ms=0, silence_patience_ms=2000)
-_SESSION_POLICY: Final = retry.Policy(waits_out_busy=False, silence_patience_ms=2000)
+POLICY: Final = retry.Policy(waits_out_busy=False, lagging_timeout_ms=0, silence_timeout_ms=2000)
+_SESSION_POLICY: Final = retry.Policy(waits_out_busy=False, silence_timeout_ms=2000)
 """The retry policy for SESSION reads, which waits for lagging replicas.
 
 Every replica eventually catches up with a token, whereas a staleness bound may stay out of reach.

@@ -20,7 +20,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.peer_links import PeerLinks
 
 CHECK_S: Final = 0.25
-PATIENCE_TIMEOUTS, PATIENCE_ROUND_TRIPS = 1.5, 8
+WAIT_ELECTION_TIMEOUTS, WAIT_ROUND_TRIPS = 1.5, 8
 """How long to wait for a node: this many election timeouts, plus this many round trips to reconnect."""
 
 
@@ -60,8 +60,8 @@ class Reachability:
                 continue
             self._unanswered[node] = 0 if links.take_contact(address) else before.get(node, 0) + 1
             links.probe(address)
-            patience_s = PATIENCE_TIMEOUTS * timeout_s + PATIENCE_ROUND_TRIPS * peers.round_trip_s(node)
-            if CHECK_S * self._unanswered[node] >= patience_s:
+            silence_s_max = WAIT_ELECTION_TIMEOUTS * timeout_s + WAIT_ROUND_TRIPS * peers.round_trip_s(node)
+            if CHECK_S * self._unanswered[node] >= silence_s_max:
                 lost.add(node)
         has_grown = not lost <= self._context.unreachable
         self._context.unreachable = lost

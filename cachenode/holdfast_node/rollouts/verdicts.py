@@ -159,8 +159,8 @@ class Judge:
 
         Such a device never counts as bad, but holds up its stage for a while.
         """
-        patience_ms = max(self._plan.deadline_ms, 0 if self._mark.withdrawn else signs.BRIEF_MS)
-        return Judgment(Outcome.TRYING if self._now_ms < since_ms + patience_ms else Outcome.PENDING, detail)
+        timeout_ms = max(self._plan.deadline_ms, 0 if self._mark.withdrawn else signs.BRIEF_MS)
+        return Judgment(Outcome.TRYING if self._now_ms < since_ms + timeout_ms else Outcome.PENDING, detail)
 
 
 def undo_soak_ms(plan: pb.RolloutPlan) -> int:

@@ -41,7 +41,7 @@ STEER_RETRY = 0.02
 EXPIRE_EVERY = 0.02
 RETRY_AFTER = 0.1
 # How long an entry may wait for its outcome before another of its kind is proposed.
-PATIENCE = 5.0
+PROPOSAL_TIMEOUT = 5.0
 _NEVER = float("inf")
 _POLICY, _EXPIRE, _LEVEL = "policy", "expire", "level"
 
@@ -263,7 +263,7 @@ class LeaderTasks:
                 else:
                     self._shard.request_turn()
 
-        self._group.propose(encode(self.estimated_ms()), None, now + PATIENCE, done)
+        self._group.propose(encode(self.estimated_ms()), None, now + PROPOSAL_TIMEOUT, done)
         return True
 
     def _steer(self, elapsed: float) -> None:

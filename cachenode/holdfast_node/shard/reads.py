@@ -60,8 +60,8 @@ logger = logging.getLogger(__name__)
 
 # A read that another replica could serve waits here for at most this share of its time, and for at most this
 # many seconds. A replica that keeps up is milliseconds behind; one that does not will not catch up in time.
-PATIENCE_SHARE = 0.25
-PATIENCE_S_MAX = 0.2
+CATCH_UP_SHARE = 0.25
+CATCH_UP_S_MAX = 0.2
 # The age of the state is checked again when the values of a BOUNDED read are taken later than this.
 AGE_CHECK_VALID_S = 0.01
 # On a busy node, each retry of a read that has failed that check would fail it again. So for this long, reads
@@ -79,9 +79,9 @@ _DELETED = OpResult(deleted=1)
 Results = list[OpResult | HoldfastError]
 
 
-def patience_until(now: float, deadline: float) -> float:
+def catch_up_deadline(now: float, deadline: float) -> float:
     """Returns the time at which a lagging replica stops waiting and passes a read on."""
-    return now + min(PATIENCE_S_MAX, (deadline - now) * PATIENCE_SHARE)
+    return now + min(CATCH_UP_S_MAX, (deadline - now) * CATCH_UP_SHARE)
 
 
 class PrecedingWrites(Protocol):
@@ -176,7 +176,7 @@ class Reads:
             elif group.is_leader or group.leader == shard.node:
                 group.join_round(read)
             elif group.keeps_up() if read.ops else group.has_quorum():
-                read.deadline = patience_until(now, read.ends_at) if read.ops else read.ends_at
+                read.deadline = catch_up_deadline(now, read.ends_at) if read.ops else read.ends_at
                 group.join_round(read)
             else:
                 self.refuse(read, self._circuit.refusal())
@@ -299,7 +299,7 @@ class Reads:
             self.refuse(read, self._lagging(needed))
             return
         self._under_way.add(read)
-        patience = patience_until(self._clock.monotonic(), read.deadline)
+        wait_until = catch_up_deadline(self._clock.monotonic(), read.deadline)
 
         def applied(exc: RaftError | None) -> None:
             if exc is None:
@@ -309,7 +309,7 @@ class Reads:
             else:
                 self.refuse(read, from_raft(exc, self._shard.entry, read=True))
 
-        self._group.wait_applied(needed, patience, applied)
+        self._group.wait_applied(needed, wait_until, applied)
 
     def _ready(self, read: Read) -> None:
         """Settles a read as soon as the preceding writes of its own frame have settled."""

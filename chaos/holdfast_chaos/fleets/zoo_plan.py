@@ -141,5 +141,5 @@ def _plan_of(seed: int) -> Plan:
         devices.append(
             Device(f"s{seed}-{number}", number, frozenset(own), harm, is_desired, is_away, forgets)
         )
-    patience_s = rng.uniform(0, 3) if rng.random() < 0.25 else 35 if purpose == "good" else 25
-    return Plan(seed, purpose, tuple(devices), rng.randint(1, 4), heard_again, patience_s, rng.random() < 0.7)
+    timeout_s = rng.uniform(0, 3) if rng.random() < 0.25 else 35 if purpose == "good" else 25
+    return Plan(seed, purpose, tuple(devices), rng.randint(1, 4), heard_again, timeout_s, rng.random() < 0.7)

@@ -19,12 +19,12 @@ from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_cli.commands import note
 
-PATIENCE_TIMEOUTS = 6
+RETRY_TIMEOUT_FACTOR = 6
 """How long a step is retried, as a multiple of --timeout."""
 ELECTION_S = 3.0
 """How long a step may keep failing before the user is told that it is being retried."""
 POLICY = replace(
-    retry.PERSISTENT, disk_full_patience_ms=retry.DEFAULT.disk_full_patience_ms, pause_ms_max=500.0
+    retry.PERSISTENT, disk_full_timeout_ms=retry.DEFAULT.disk_full_timeout_ms, pause_ms_max=500.0
 )
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, i
     the endpoints have responded before, so they may do so again.
     """
     attempts: retry.Attempts | None = None  # the timeout starts at the first failure
-    explain_at, patience_s = math.inf, PATIENCE_TIMEOUTS * admin.timeout_s
+    explain_at, timeout_s = math.inf, RETRY_TIMEOUT_FACTOR * admin.timeout_s
     while True:
         try:
             return await step(attempts.count if attempts else 0)
@@ -48,14 +48,14 @@ async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, i
             failure = refusal
         now = time.monotonic()
         if attempts is None:
-            attempts = retry.Attempts(POLICY, began=now, deadline=now + patience_s, is_write=True)
+            attempts = retry.Attempts(POLICY, began=now, deadline=now + timeout_s, is_write=True)
             explain_at = now + min(admin.timeout_s, ELECTION_S)
         decision = attempts.failed(failure, now, random.random())
         if isinstance(decision, retry.GiveUp):
             raise attempts.error()
         if now >= explain_at:
             explain_at = math.inf
-            note(f"still trying, for {seconds_text(patience_s)} in all: {attempts.error().message}")
+            note(f"still trying, for {seconds_text(timeout_s)} in all: {attempts.error().message}")
         await asyncio.sleep(decision.after_ms / 1000)
 
 

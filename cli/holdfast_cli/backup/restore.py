@@ -31,7 +31,7 @@ from holdfast_node.backup.refusals import not_empty
 
 from holdfast_cli.backup import jobs, limits, rights
 from holdfast_cli.backup.manifest import Manifest, pieces
-from holdfast_cli.backup.patience import PATIENCE_TIMEOUTS, patiently, repeatable
+from holdfast_cli.backup.patience import RETRY_TIMEOUT_FACTOR, patiently, repeatable
 from holdfast_cli.backup.store import Folder
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError
 from holdfast_cli.progress_display import Show
@@ -334,15 +334,15 @@ class _Steps:
                 return keys
 
     async def _write(self, name: str, records: pb.Records, stamp_ms: int, revision: int) -> None:
-        patience_s = PATIENCE_TIMEOUTS * self._admin.timeout_s
+        remaining_s = RETRY_TIMEOUT_FACTOR * self._admin.timeout_s
         while records.places:
             send = partial(self._send, name, records.places[0], records, stamp_ms, revision)
             try:
                 end, _ = await patiently(self._admin, send)
             except HoldfastError as exc:
-                if exc.reason is not Reason.OUT_OF_SPACE or patience_s <= 0:
+                if exc.reason is not Reason.OUT_OF_SPACE or remaining_s <= 0:
                     raise
-                patience_s -= FULL_PAUSE_S
+                remaining_s -= FULL_PAUSE_S
                 await asyncio.sleep(FULL_PAUSE_S)
                 continue
             records = _within(records, KeyRange(end, b"")) if end else pb.Records()

@@ -56,7 +56,7 @@ from holdfast_cli.output import count_text, print_json, print_table
 
 CALLS_IN_FLIGHT: Final = 256
 BYTES_IN_FLIGHT: Final = 2 << 20
-PATIENCE_S: Final = 30.0
+CALL_TIMEOUT_S: Final = 30.0
 """The default timeout of a call, long enough to outlast an election or a busy node."""
 SHOWN: Final = 10
 MISTAKES_MAX: Final = 1000
@@ -82,7 +82,7 @@ class Import:
     ) -> None:
         self._options, self._namespace = options, namespace
         self._merge, self._overwrite, self._dry_run = merge, overwrite, dry_run
-        self._timeout_s = max(options.timeout_s, 0 if "timeout_s" in options.given else PATIENCE_S)
+        self._timeout_s = max(options.timeout_s, 0 if "timeout_s" in options.given else CALL_TIMEOUT_S)
         self._sources: Sources
         self._remarks: Counter[str] = Counter()
         self._first_places: dict[str, str] = {}

@@ -98,7 +98,7 @@ class _ValueReader:
         self._depth = 0  # the number of arrays around the rows
         self._column = 0
         self._waiting: list[str] = []  # chunks not yet appended to the text
-        self._patience = 0  # characters that may still be buffered while an object is open
+        self._buffer_budget = 0  # characters that may still be buffered while an object is open
         self._open = 0  # objects that are open at the end of the buffered chunks
         self._resume: re.Pattern[str] | None = None  # finds the end of a broken row
 
@@ -109,15 +109,15 @@ class _ValueReader:
         time is linear. Braces are counted in whole lines only, which begin outside a string.
         """
         self._waiting.append(piece)
-        self._patience -= len(piece)
-        if self._patience > 0 and piece.endswith(("\n", "\r")):
+        self._buffer_budget -= len(piece)
+        if self._buffer_budget > 0 and piece.endswith(("\n", "\r")):
             self._open += _opened(piece)
             if self._open > 0:
                 return
         yield from self.values()
         rest = self._text[self._at :]
         self._open = _opened(rest)
-        self._patience = max(len(rest), 256) if rest.endswith(("\n", "\r")) else 0
+        self._buffer_budget = max(len(rest), 256) if rest.endswith(("\n", "\r")) else 0
 
     def values(self) -> Iterator[Parsed]:
         """Yields the values that are complete."""

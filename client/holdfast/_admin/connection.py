@@ -51,7 +51,7 @@ PROXY_CHECK_S: Final = 0.5
 MOVES_MAX: Final = 2
 """How often a query or an unsent change is retried on a new connection after its own has closed."""
 # Nodes wait for an election themselves.
-_POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
+_POLICY: Final = retry.Policy(repeats_unknown=False, election_wait_ms=0.0)
 
 _MAJORITY: Final = ((wire.MAJORITY_METADATA, "1"),)
 T = TypeVar("T")

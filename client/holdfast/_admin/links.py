@@ -19,7 +19,7 @@ from holdfast._shared.network.api_token import ApiToken
 from holdfast._shared.network.channel_pool import ChannelPool
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.lookups import Lookups
-from holdfast._shared.network.python_channel import Patience, PythonChannel
+from holdfast._shared.network.python_channel import PythonChannel, Timeouts
 from holdfast._shared.network.transport_error import TransportError
 
 REDIAL_S: Final = 2.0
@@ -91,8 +91,8 @@ class Links:
         self._credentials = credentials
         self._token = token
         self._identifies = identifies
-        patience = Patience(connect_s=self._timeout_s, ping_s=max(timeout_s, PING_S))
-        self._pool = ChannelPool(_channel, patience, credentials)
+        timeouts = Timeouts(connect_s=self._timeout_s, ping_s=max(timeout_s, PING_S))
+        self._pool = ChannelPool(_channel, timeouts, credentials)
         self.lookups = self._pool.lookups
         self._numbers = itertools.count()
         self._links: dict[str, Link] = {}
@@ -217,10 +217,10 @@ class Links:
 
 
 def _channel(
-    key: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
+    key: str, credentials: Credentials | None, lookups: Lookups, timeouts: Timeouts
 ) -> PythonChannel:
     """Creates the channel for a pool key, which consists of a serial number and an address.
 
     The pool keeps one channel for each key, and an address may need several.
     """
-    return PythonChannel(key.partition(" ")[2], credentials, lookups, patience)
+    return PythonChannel(key.partition(" ")[2], credentials, lookups, timeouts)

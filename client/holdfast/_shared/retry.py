@@ -43,13 +43,13 @@ class Policy:
             forwards must not hold calls that an overloaded node has refused. A merge is always waited out.
         repeats_unknown: Whether a write may be retried after an attempt with an unknown outcome. This is safe
             if the shard recognises the write, or if applying it twice does no harm.
-        no_quorum_patience_ms: The timeout for NO_QUORUM. It is longer than an election, after which the
+        no_quorum_timeout_ms: The timeout for NO_QUORUM. It is longer than an election, after which the
             majority is really lost.
-        disk_full_patience_ms: The timeout for DISK_FULL, which gives a leader with a full disk time to
+        disk_full_timeout_ms: The timeout for DISK_FULL, which gives a leader with a full disk time to
             transfer its leadership.
-        lagging_patience_ms: The timeout for replicas that are behind.
-        election_patience_ms: The timeout for nodes that know no leader.
-        silence_patience_ms: The timeout for nodes that do not answer, counted from the first such failure in
+        lagging_timeout_ms: The timeout for replicas that are behind.
+        election_wait_ms: The timeout for nodes that know no leader.
+        silence_timeout_ms: The timeout for nodes that do not answer, counted from the first such failure in
             a row. The call then fails with NO_QUORUM.
         pause_ms_max: The longest pause between two attempts, unless a node asks for more.
         always_pauses: Whether every retry starts with a pause. Callers need this if they have no deadline
@@ -60,11 +60,11 @@ class Policy:
 
     waits_out_busy: bool = True
     repeats_unknown: bool = True
-    no_quorum_patience_ms: float = 2000.0
-    disk_full_patience_ms: float = 1000.0
-    lagging_patience_ms: float = math.inf
-    election_patience_ms: float = math.inf
-    silence_patience_ms: float = math.inf
+    no_quorum_timeout_ms: float = 2000.0
+    disk_full_timeout_ms: float = 1000.0
+    lagging_timeout_ms: float = math.inf
+    election_wait_ms: float = math.inf
+    silence_timeout_ms: float = math.inf
     pause_ms_max: float = BACKOFF_MS_MAX
     always_pauses: bool = False
     busy_spread: float = 0.5
@@ -83,7 +83,7 @@ A caller keeps waiting for such a change.
 """
 
 DEFAULT: Final = Policy()
-PERSISTENT: Final = Policy(no_quorum_patience_ms=math.inf, disk_full_patience_ms=math.inf, always_pauses=True)
+PERSISTENT: Final = Policy(no_quorum_timeout_ms=math.inf, disk_full_timeout_ms=math.inf, always_pauses=True)
 """The policy for work that outlasts an outage, such as a watch."""
 DEVICE: Final = replace(PERSISTENT, pause_ms_max=5000.0, busy_spread=0.0)
 """The policy for a device that stays in sync. It pauses longer, as a whole fleet fails together."""
@@ -279,7 +279,7 @@ def decide(
     """
     if _is_unknown_write(failure) and not policy.repeats_unknown:
         return GiveUp()
-    if _patience_is_over(failure, elapsed_ms, policy):
+    if _has_timed_out(failure, elapsed_ms, policy):
         return GiveUp()
     decision = _by_reason(failure, attempt, jitter, budget, policy)
     if failure.reason is Reason.BUSY and failure.is_write and not failure.is_changing:
@@ -289,20 +289,20 @@ def decide(
     return decision
 
 
-def _patience_is_over(failure: FailedAttempt, elapsed_ms: float, policy: Policy) -> bool:
+def _has_timed_out(failure: FailedAttempt, elapsed_ms: float, policy: Policy) -> bool:
     if failure.in_first_round or _is_unknown_write(failure):  # another attempt may resolve the doubt
         return False
     elapsed_ms -= failure.stalled_ms
     match failure.reason:
         case Reason.NO_QUORUM:
-            return elapsed_ms >= policy.no_quorum_patience_ms and not failure.lacks_replica
+            return elapsed_ms >= policy.no_quorum_timeout_ms and not failure.lacks_replica
         case Reason.DISK_FULL:
-            return elapsed_ms >= policy.disk_full_patience_ms
+            return elapsed_ms >= policy.disk_full_timeout_ms
         case Reason.LAGGING:
-            return elapsed_ms >= policy.lagging_patience_ms
+            return elapsed_ms >= policy.lagging_timeout_ms
         case Reason.NOT_LEADER if not failure.has_hint or failure.redirects > FREE_REDIRECTS:
-            return elapsed_ms >= policy.election_patience_ms
-    return failure.reason in SILENCE and failure.silent_ms >= policy.silence_patience_ms
+            return elapsed_ms >= policy.election_wait_ms
+    return failure.reason in SILENCE and failure.silent_ms >= policy.silence_timeout_ms
 
 
 def _by_reason(  # noqa: C901 - one case for each reason
@@ -424,7 +424,7 @@ class Attempts:
 
         Nodes that wake from a stall need an election first, so the timeout must start only then.
         """
-        waits_out_silence = self._policy.silence_patience_ms == math.inf
+        waits_out_silence = self._policy.silence_timeout_ms == math.inf
         if failure.reason not in (Reason.NO_QUORUM, Reason.DISK_FULL) or not waits_out_silence:
             return 0.0
         if self._stalled_ms is None:
@@ -448,7 +448,7 @@ class Attempts:
             best = copy.copy(best)  # several calls may have failed with the same object
             best.message += f" (last attempt: {last})"
             best.args = (best.message,)
-        elif best.reason in SILENCE and self._silent_ms >= self._policy.silence_patience_ms:
+        elif best.reason in SILENCE and self._silent_ms >= self._policy.silence_timeout_ms:
             best = error(Reason.NO_QUORUM, f"no replica answers (last attempt: {last})")
         return best.under(Outcome.UNKNOWN if self.in_doubt else Outcome.REFUSED)
 

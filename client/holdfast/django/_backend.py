@@ -47,7 +47,7 @@ from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
 from holdfast.patterns._loading.loader import bound_here
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, caller_of, finished
-from holdfast.patterns._outages.shards import Patience
+from holdfast.patterns._outages.shards import WaitPolicy
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -409,7 +409,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         keys = []
         head, searches = await self._searches(caller, search, version)
         for operations, start, matches in searches:
-            names = await operations.scan(caller, start, matches, Patience.NONE) or {}
+            names = await operations.scan(caller, start, matches, WaitPolicy.NONE) or {}
             skipped = len(operations.store.prefix) + len(head)
             keys += [name[skipped:].decode(errors="replace") for name in names if names[name]]
         return keys
@@ -425,7 +425,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         count = 0
         _, searches = await self._searches(caller, pattern, version)
         for operations, start, matches in searches:
-            names = await operations.scan(caller, start, matches, Patience.ELECTION)
+            names = await operations.scan(caller, start, matches, WaitPolicy.ELECTION)
             if names is not None:
                 operations.protections.deleted_range(caller, start, matches)
                 await operations.delete(caller, names)

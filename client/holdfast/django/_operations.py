@@ -20,7 +20,7 @@ from holdfast.django._values import INT64, MISSING, NEVER_MS, all_unpickled, dat
 from holdfast.patterns._loading.loader import bound_here, enclosing_keys
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
-from holdfast.patterns._outages.shards import Patience
+from holdfast.patterns._outages.shards import WaitPolicy
 
 
 class Operations:
@@ -65,10 +65,10 @@ class Operations:
         return reading.ttl_ms if 0 < reading.ttl_ms <= NEVER_MS else None
 
     async def scan(
-        self, caller: Caller, prefix: bytes, matches: Matches, patience: Patience
+        self, caller: Caller, prefix: bytes, matches: Matches, wait_policy: WaitPolicy
     ) -> dict[bytes, bool] | None:
         """Lists keys like `Store.scan`, including the buffered changes of the caller's transactions."""
-        keys = await caller.run(self.store.scan(caller.cluster, prefix, matches, patience))
+        keys = await caller.run(self.store.scan(caller.cluster, prefix, matches, wait_policy))
         if keys is not None:
             for changes in self.transactions.known():
                 own = changes.by_key.items()

@@ -16,7 +16,7 @@ from holdfast.django._store import Store, together
 from holdfast.patterns._outages.callers import Caller, from_anywhere
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
-from holdfast.patterns._outages.shards import Patience
+from holdfast.patterns._outages.shards import WaitPolicy
 from holdfast.patterns._transactions.records import INVALIDATIONS_MAX, Invalidation, Transaction, warn_once
 
 Matches = Callable[[bytes], object]
@@ -42,7 +42,7 @@ class Deletes:
         keys, spared, scopes = set(self.keys), self.stored | self.locks, []
         for prefix, matches in self.ranges:
             must_scan = matches or spared
-            scanned = await store.scan(cluster, prefix, matches, Patience.ELECTION) if must_scan else None
+            scanned = await store.scan(cluster, prefix, matches, WaitPolicy.ELECTION) if must_scan else None
             if scanned is None:
                 scopes.append(Scope(prefix))
             else:

@@ -18,7 +18,7 @@ from holdfast.patterns._caching import caching
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
-from holdfast.patterns._outages.shards import Patience
+from holdfast.patterns._outages.shards import WaitPolicy
 from holdfast.types import Outcome, Reading
 
 SESSION: Final = "django.contrib.sessions.cache"  # how the keys of both engines begin
@@ -52,7 +52,7 @@ def _is_alive(seen: Reading) -> bool:
 class SessionCopies(Store):
     """The store for the `cached_db` session engine. The database has the session, so a miss is harmless."""
 
-    patience = Patience.INSIST
+    wait_policy = WaitPolicy.INSIST
 
     def __init__(self, prefix: bytes, options: Options) -> None:
         super().__init__(prefix, options)
@@ -61,7 +61,7 @@ class SessionCopies(Store):
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)
-        return bool(await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience))
+        return bool(await cluster.write(self.prefix, key, put, self.limit_s, wait_policy=self.wait_policy))
 
     async def fill(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         """Caches a session after a miss, without waiting for an election or overwriting a save or logout."""
@@ -77,8 +77,8 @@ class SessionCopies(Store):
 
     async def _end(self, cluster: Cluster, key: bytes, may_raise: bool) -> int:
         put = partial(caching(cluster.client).put, key, ENDED, ttl_ms=ENDED_MS, return_previous=True)
-        patience = self.patience_of_delete(may_raise)
-        done = await cluster.write(self.prefix, key, put, self.limit_s, patience=patience)
+        wait_policy = self.delete_wait_policy(may_raise)
+        done = await cluster.write(self.prefix, key, put, self.limit_s, wait_policy=wait_policy)
         if done is None:
             return await super().delete(cluster, Scope(self.prefix, frozenset([key])), may_raise=may_raise)
         return done.previous is not None and not done.previous.startswith(RESERVED)
@@ -103,7 +103,9 @@ class Sessions(SessionCopies):
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)
-        revision = await cluster.attempt(key, put, self.limit_s, patience=self.patience, raises_limits=True)
+        revision = await cluster.attempt(
+            key, put, self.limit_s, wait_policy=self.wait_policy, raises_limits=True
+        )
         if revision is None:
             raise not_saved()
         return bool(revision)

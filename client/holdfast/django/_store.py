@@ -24,7 +24,7 @@ from holdfast.patterns._loading.loader import bound_here
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
-from holdfast.patterns._outages.shards import Patience, is_outage
+from holdfast.patterns._outages.shards import WaitPolicy, is_outage
 from holdfast.types import Level, Reading
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ NOT_AN_INT64: Final = object()
 class Store:
     """The keys at one prefix. A `ttl_ms` of None means no expiry."""
 
-    patience = Patience.ELECTION  # how long writes wait for the cluster
+    wait_policy = WaitPolicy.ELECTION  # how long writes wait for the cluster
     raises_limits = False  # `add` raises if the namespace is full or beyond its rate
 
     def __init__(self, prefix: bytes, options: Options, bound_ms: int | None = None) -> None:
@@ -51,18 +51,20 @@ class Store:
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(caching(cluster.client).put, key, data, ttl_ms=ttl_ms)
-        return await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience) is not None
+        return (
+            await cluster.write(self.prefix, key, put, self.limit_s, wait_policy=self.wait_policy) is not None
+        )
 
     async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> int:
         """Deletes a scope and returns how many keys are known to have existed.
 
         May raise InvalidationError.
         """
-        patience = self.patience_of_delete(may_raise)
-        return await cluster.invalidations.invalidate(scope, self.limit_s, patience)
+        wait_policy = self.delete_wait_policy(may_raise)
+        return await cluster.invalidations.invalidate(scope, self.limit_s, wait_policy)
 
-    def patience_of_delete(self, may_raise: bool) -> Patience:
-        return Patience.INSIST if self.confirms and may_raise else Patience.ELECTION
+    def delete_wait_policy(self, may_raise: bool) -> WaitPolicy:
+        return WaitPolicy.INSIST if self.confirms and may_raise else WaitPolicy.ELECTION
 
     async def remove(self, cluster: Cluster, key: bytes, revision: int) -> None:
         """Deletes a value unless it has been replaced.
@@ -71,7 +73,7 @@ class Store:
         """
         delete = partial(cluster.client.delete, key, if_revision=revision or None)
         with contextlib.suppress(ConditionFailedError):
-            await cluster.write(self.prefix, key, delete, self.limit_s, patience=self.patience)
+            await cluster.write(self.prefix, key, delete, self.limit_s, wait_policy=self.wait_policy)
 
     async def add(
         self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None, *, is_of_read: bool = False
@@ -81,7 +83,7 @@ class Store:
         Returns the new revision, 0 if the key already has a value, or None if the cluster did not respond.
         With `is_of_read`, the value was loaded by a read, so the call does not wait for an election.
         """
-        patience = Patience.NONE if is_of_read else self.patience
+        wait_policy = WaitPolicy.NONE if is_of_read else self.wait_policy
         client, is_abandoned = cluster.client, False
 
         async def add() -> int:
@@ -92,7 +94,7 @@ class Store:
 
         try:
             return await cluster.attempt(
-                key, add, self.limit_s, patience=patience, raises_limits=self.raises_limits
+                key, add, self.limit_s, wait_policy=wait_policy, raises_limits=self.raises_limits
             )
         finally:
             is_abandoned = True
@@ -103,12 +105,12 @@ class Store:
         Returns NOT_AN_INT64, and changes nothing, if the value or the sum is not a 64-bit integer.
         """
         incr = partial(_incr, cluster.client, key, delta)
-        return await cluster.attempt(key, incr, self.limit_s, patience=self.patience)
+        return await cluster.attempt(key, incr, self.limit_s, wait_policy=self.wait_policy)
 
     async def read_for_update(self, cluster: Cluster, key: bytes) -> Reading | None:
         """Reads the latest value, waiting as long as a write would. Returns None if there is no response."""
         read = partial(latest, cluster.client, key)
-        return await cluster.attempt(key, read, self.limit_s, patience=self.patience)
+        return await cluster.attempt(key, read, self.limit_s, wait_policy=self.wait_policy)
 
     async def update(self, cluster: Cluster, key: bytes, seen: Reading, data: bytes) -> bool | None:
         """Replaces a value and keeps its timeout.
@@ -124,7 +126,7 @@ class Store:
                 return False
             return True
 
-        return await cluster.attempt(key, update, self.limit_s, patience=self.patience)
+        return await cluster.attempt(key, update, self.limit_s, wait_policy=self.wait_policy)
 
     async def touch(self, cluster: Cluster, key: bytes, ttl_ms: int | None) -> bool:
         async def touch() -> bool:
@@ -136,7 +138,7 @@ class Store:
                     return True
             return False
 
-        return bool(await cluster.attempt(key, touch, self.limit_s, patience=self.patience))
+        return bool(await cluster.attempt(key, touch, self.limit_s, wait_policy=self.wait_policy))
 
     # ---- a `set` in two steps ----
 
@@ -147,20 +149,24 @@ class Store:
             marked = await put_if(cluster.client, key, LOADING, PLACEHOLDER_MS, lambda seen: not seen)
             return marked or (await latest(cluster.client, key)).revision
 
-        return await cluster.attempt(key, reserve, self.limit_s, patience=self.patience) or 0
+        return await cluster.attempt(key, reserve, self.limit_s, wait_policy=self.wait_policy) or 0
 
     async def publish(self, cluster: Cluster, key: bytes, mark: int, data: bytes, ttl_ms: int | None) -> None:
         """Stores a reserved value. If the key has changed, it is deleted, since either value may be newer."""
         put = partial(caching(cluster.client).compare_and_set, key, mark, data, ttl_ms=ttl_ms)
         try:
-            await cluster.write(self.prefix, key, put, self.limit_s, patience=self.patience)
+            await cluster.write(self.prefix, key, put, self.limit_s, wait_policy=self.wait_policy)
         except ConditionFailedError:
             await self.delete(cluster, Scope(self.prefix, frozenset([key])), may_raise=False)
 
     # ---- ranges ----
 
     async def scan(
-        self, cluster: Cluster, prefix: bytes, matches: Callable[[bytes], object] | None, patience: Patience
+        self,
+        cluster: Cluster,
+        prefix: bytes,
+        matches: Callable[[bytes], object] | None,
+        wait_policy: WaitPolicy,
     ) -> dict[bytes, bool] | None:
         """Returns the matching keys and whether each has a value, or None if the cluster did not respond.
 
@@ -173,7 +179,7 @@ class Store:
             page = shards.start(
                 client.scan_page(prefix=prefix, from_=cursor, limit=PAGE_KEYS, keys_only=True)
             )
-            if not await shards.wait(prefix, page, self.limit_s, is_range=True, patience=patience):
+            if not await shards.wait(prefix, page, self.limit_s, is_range=True, wait_policy=wait_policy):
                 return None
             try:
                 listed, cursor, _ = page.result()

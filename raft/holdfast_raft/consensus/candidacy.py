@@ -14,7 +14,7 @@ from holdfast_raft.consensus.election import Election
 from holdfast_raft.status import Role
 from holdfast_raft.transport.messages import PreVote, PreVoteReply, Vote, VoteReply
 
-FIRST_LEADER_PATIENCE = 2.0
+FIRST_LEADER_TIMEOUT = 2.0
 """Seconds that the other members of a new, empty group wait for the first member to lead it."""
 SLOW_DISK_PASSES = 8
 """How many consecutive timeouts a replica on a slow disk skips, so that it leads only if no other can."""
@@ -43,7 +43,7 @@ class Candidacy:
 
     def start(self) -> None:
         """Starts the election timer for the first time in this process."""
-        self.election.start(self._clock.monotonic(), patience=self._first_patience())
+        self.election.start(self._clock.monotonic(), delay=self._first_timeout())
 
     def keep_earlier_promise(self) -> None:
         """Honours a lease promise that the previous process may have made before a restart."""
@@ -52,9 +52,9 @@ class Candidacy:
 
     def leads_without_delay(self) -> bool:
         """Returns whether this replica should ask for votes as soon as it can reach other members."""
-        return self._first_patience() == 0.0
+        return self._first_timeout() == 0.0
 
-    def _first_patience(self) -> float | None:
+    def _first_timeout(self) -> float | None:
         """Returns the seconds to wait before this process's first election, or None for a random time.
 
         The first member leads a new, empty group, which spreads the leaders over the nodes. The other members
@@ -65,7 +65,7 @@ class Candidacy:
             return 0.0
         if self._engine.term > group.created.base_term:
             return None
-        return 0.0 if group.members[0] == self._me else FIRST_LEADER_PATIENCE
+        return 0.0 if group.members[0] == self._me else FIRST_LEADER_TIMEOUT
 
     def lead_first_term(self) -> None:
         """Becomes the first leader, now that the creation record, which counts as all votes, is durable."""

@@ -52,12 +52,12 @@ class Election:
         self.due_at = float("inf")
         self.timeouts = 0  # since a leader was heard
         self._postponed = 0  # stalls since a leader was heard, or the timer was set
-        self._patience = timing.timeout_max  # the latest random timeout
+        self._latest_timeout = timing.timeout_max  # the latest random timeout
 
-    def start(self, now: float, *, patience: float | None = None) -> None:
-        """Starts the timer with `patience` seconds, or with a random timeout."""
+    def start(self, now: float, *, delay: float | None = None) -> None:
+        """Starts the timer with `delay` seconds, or with a random timeout."""
         timeout = self._timeout()
-        self.due_at = now + (timeout if patience is None else patience)
+        self.due_at = now + (timeout if delay is None else delay)
 
     def wait_until(self, when: float) -> None:
         """Sets the timer to the end of a promise, plus jitter because other followers wait as long."""
@@ -67,7 +67,7 @@ class Election:
         """Restarts the timer after a message from the current leader."""
         self._heard_at = now
         self._pre_vote_term = self.timeouts = self._postponed = 0
-        self.due_at = now + self._patience
+        self.due_at = now + self._latest_timeout
 
     def lost_leader(self, now: float) -> None:
         """Ends stickiness and shortens the timer after the leader's process closed its connection.
@@ -133,5 +133,5 @@ class Election:
     def _timeout(self) -> float:
         self._postponed = 0
         low, high = self._timing.timeout_min, self._timing.timeout_max
-        self._patience = low + (high - low) * self._rng.random()
-        return self._patience
+        self._latest_timeout = low + (high - low) * self._rng.random()
+        return self._latest_timeout

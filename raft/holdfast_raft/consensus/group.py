@@ -419,7 +419,7 @@ class Group:
             self._replication.reconnected(peer)
         elif self._candidacy.leads_without_delay():  # votes requested before the connection were lost
             now = self._node.clock.monotonic()
-            self._election.start(now, patience=0.0)
+            self._election.start(now, delay=0.0)
             self._node.call_at(now, self.tick_now)
         self._node.mark(self)
 

@@ -55,9 +55,9 @@ class AsyncioRunner:
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(done, error)
 
-    def close(self, patience_s: float | None = None) -> bool:
-        """Waits for the remaining jobs. Returns False if none finishes for `patience_s` seconds.
+    def close(self, timeout_s: float | None = None) -> bool:
+        """Waits for the remaining jobs. Returns False if none finishes for `timeout_s` seconds.
 
         Close the driver first.
         """
-        return self._wal.close(patience_s) and self._files.close(patience_s)
+        return self._wal.close(timeout_s) and self._files.close(timeout_s)

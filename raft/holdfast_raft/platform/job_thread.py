@@ -20,8 +20,8 @@ class JobThread(Protocol):
         """Queues a job without blocking. The job must not raise."""
         ...
 
-    def close(self, patience_s: float | None) -> bool:
-        """Ends the thread after its remaining jobs. Returns False if none finishes for `patience_s`."""
+    def close(self, timeout_s: float | None) -> bool:
+        """Ends the thread after its remaining jobs. Returns False if none finishes for `timeout_s`."""
         ...
 
 
@@ -44,10 +44,10 @@ class SystemThread:
         while (job := self._jobs.get()) is not None:
             job()
 
-    def close(self, patience_s: float | None) -> bool:
+    def close(self, timeout_s: float | None) -> bool:
         self._jobs.put(None)
         left = None
         while self._thread.is_alive() and left != self._jobs.qsize():
             left = self._jobs.qsize()
-            self._thread.join(patience_s)
+            self._thread.join(timeout_s)
         return not self._thread.is_alive()

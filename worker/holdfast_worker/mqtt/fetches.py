@@ -47,13 +47,13 @@ _LINE: Final = re.compile(
 class _Line(NamedTuple):
     """The latest log entry about a thing.
 
-    `patience_s` is how long the broker tolerates a silent connection.
+    `timeout_s` is how long the broker tolerates a silent connection.
     """
 
     kind: Event.Kind.ValueType
     at: float
     is_clean: bool = False
-    patience_s: int = 0
+    timeout_s: int = 0
 
     @property
     def is_connected(self) -> bool:
@@ -92,15 +92,15 @@ class Fetches:
             self._presence.note_event(thing, Event(kind=kind, brief=True), monotonic() - ago_s)
         elif match["came"]:
             self._note_coming(
-                thing, is_clean=match["clean"] == "1", patience_s=int(match["keepalive"]) * 3 // 2
+                thing, is_clean=match["clean"] == "1", timeout_s=int(match["keepalive"]) * 3 // 2
             )
         else:
             self._note_leaving(thing, kind, has_timed_out="timeout" in ending)
 
-    def _note_coming(self, thing: str, *, is_clean: bool, patience_s: int) -> None:
+    def _note_coming(self, thing: str, *, is_clean: bool, timeout_s: int) -> None:
         if self.is_connected(thing):
             self._note_leaving(thing, Event.KIND_SILENT, has_timed_out=False)
-        keep(self._log, thing, _Line(Event.KIND_CAME, monotonic(), is_clean, patience_s))
+        keep(self._log, thing, _Line(Event.KIND_CAME, monotonic(), is_clean, timeout_s))
         self._presence.note_connection(thing, Event(kind=Event.KIND_CAME))
         if is_clean:
             asyncio.get_running_loop().call_later(SUBSCRIBE_S, self._greet, thing)
@@ -109,7 +109,7 @@ class Fetches:
 
     def _note_leaving(self, thing: str, kind: Event.Kind.ValueType, *, has_timed_out: bool) -> None:
         before = self._log.get(thing, self._before_log)
-        silent_s = before.patience_s if kind == Event.KIND_SILENT else 0
+        silent_s = before.timeout_s if kind == Event.KIND_SILENT else 0
         event = Event(kind=kind, brief=1000 * (monotonic() - before.at - silent_s) < BRIEF_MS)
         if has_timed_out and not event.brief:  # for a device that sleeps, no soak time would ever pass
             event.unnoticed_ms = 1000 * silent_s

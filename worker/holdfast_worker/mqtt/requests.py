@@ -30,7 +30,7 @@ LINE_MAX, LINE_BYTES_MAX = 1000, 1 << 20
 WAITING_MAX: Final = 2 * UNACKNOWLEDGED_MAX
 """The limit on all waiting requests. The broker holds back QoS 1 requests before it is reached."""
 WAITING_BYTES_MAX: Final = 64 << 20
-PATIENCE_S: Final = 45.0
+TIMEOUT_S: Final = 45.0
 """How long a request is retried while the cluster is unavailable.
 
 A document recognizes a retry for a minute.
@@ -119,7 +119,7 @@ class Requests:
             self._turn_away(message, address, Rejected(429, "Too Many Requests", "the bridge is overloaded"))
         else:
             self._fetches.note_arrival(address.thing)
-            self._enter(_Waiting(message, address, self._now() + PATIENCE_S))
+            self._enter(_Waiting(message, address, self._now() + TIMEOUT_S))
 
     async def _drop_when_alone(self, message: Message) -> None:
         message.payload = b""

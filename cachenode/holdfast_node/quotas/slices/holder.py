@@ -3,7 +3,7 @@
 Invariants:
 - Nothing here decides whether a write takes effect: the state machine does, by the slice in its policy.
   Waiting only avoids refusals and evictions while the namespace has capacity.
-- Writes wait at most `PATIENCE` seconds for an answer. After that they do not wait until an order arrives.
+- Writes wait at most `WAIT_TIMEOUT` seconds for an answer. After that they do not wait until an order arrives.
 - One order is followed at a time, and only if it has the ticket of the current reports. The ticket changes
   when an order has taken effect and when the leader changes, so a late or retried order does nothing.
 - An order takes away no capacity that is in use, unless it says that keys are to be evicted.
@@ -29,7 +29,7 @@ from holdfast_node.placement.node_messages import SliceOrder, SliceReport
 from holdfast_node.raft_group import Driver, RaftGroup
 
 # All times are in seconds.
-PATIENCE = 2.0
+WAIT_TIMEOUT = 2.0
 FULL_FOR = 1.5
 """How long a shard believes that its namespace is full: three reports, each of which renews it."""
 IDLE_AFTER = 2.0
@@ -179,7 +179,7 @@ class SliceHolder:
             claim.waiting, claim.needed = growth + claim.under_way, largest
         if self._wait is None:
             self._wait = object()
-            shard.driver.call_later(PATIENCE, partial(self._give_up, self._wait))
+            shard.driver.call_later(WAIT_TIMEOUT, partial(self._give_up, self._wait))
         return True
 
     def _give_up(self, wait: object) -> None:

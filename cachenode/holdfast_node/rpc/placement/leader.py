@@ -134,13 +134,13 @@ class LeaderCalls:
             return await (self._while_alive(address, answer, is_write=is_write) if may_repeat else answer)
 
         # Ends well before the caller's deadline, so that the caller receives the reason.
-        patience_ms = 1000 * waits * min(ELECTION_S, (call.timeout_s or math.inf) / 2)
+        timeout_ms = 1000 * waits * min(ELECTION_S, (call.timeout_s or math.inf) / 2)
         policy = Policy(
             waits_out_busy=False,
             repeats_unknown=may_repeat,
-            no_quorum_patience_ms=0,
-            election_patience_ms=patience_ms,
-            silence_patience_ms=patience_ms,
+            no_quorum_timeout_ms=0,
+            election_wait_ms=timeout_ms,
+            silence_timeout_ms=timeout_ms,
         )
         left_s = call.deadline - self._context.now()
         try:

@@ -60,7 +60,7 @@ MAJORITY_S: Final = 1.0
 """How long a part looks for a current snapshot. One more proof must fit into the timeout of POLICY."""
 GIVE_UP_S: Final = 15.0
 """The feed ends if a part gets nothing for this long. Another node may have better connections."""
-POLICY: Final = replace(retry.PERSISTENT, no_quorum_patience_ms=4000.0)
+POLICY: Final = replace(retry.PERSISTENT, no_quorum_timeout_ms=4000.0)
 RESPONSE_BYTES: Final = 128 * limits.KIB
 """While this much waits for the readers, no replica is read. The last batch in it may exceed the size."""
 REST_S: Final = 5e-6

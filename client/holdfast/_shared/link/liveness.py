@@ -31,7 +31,7 @@ LATE_CHECK_S: Final = 0.18  # a longer gap between two checks means that this pr
 HEDGE_AFTER_S: Final = 0.2
 PING_AFTER_S: Final = 0.12
 PONG_S: Final = 0.16
-PATIENCE_S_MAX: Final = 1.0  # upper bound of the two above, however slow the node was
+TIMEOUT_S_MAX: Final = 1.0  # upper bound of the two above, however slow the node was
 IDLE_PONG_S: Final = 0.6
 HANG_S: Final = 1.0  # almost twice the longest election timeout of the default configuration
 SLACK_MAX: Final = 4.0
@@ -65,7 +65,7 @@ class PeerLiveness:
         self.is_probed = False
         """Whether a pong is outstanding although no answer is."""
         self.round_trip_s = 0.0
-        """The node's shortest response time, at most `PATIENCE_S_MAX`, or 0 if it has never answered."""
+        """The node's shortest response time, at most `TIMEOUT_S_MAX`, or 0 if it has never answered."""
         self._requested_at: float | None = None
         self._answered_at = 0.0
         self._pinged_at: float | None = None
@@ -100,7 +100,7 @@ class PeerLiveness:
         if is_answer:
             self._answered_at = now
             if self._requested_at is not None:
-                self.round_trip_s = min(now - self._requested_at, self.round_trip_s or PATIENCE_S_MAX)
+                self.round_trip_s = min(now - self._requested_at, self.round_trip_s or TIMEOUT_S_MAX)
                 self._requested_at = None
 
     def continue_after(self, given_up: PeerLiveness) -> None:
@@ -143,15 +143,15 @@ class PeerLiveness:
             limit = HANG_S * self.slack
             return LivenessAction(hedge, failure=f"no answer for {limit:.1f} s" if unanswered > limit else "")
         if self._pinged_at is None:
-            ping = now - self.heard_at > self._patience(PING_AFTER_S)
+            ping = now - self.heard_at > self._timeout_s(PING_AFTER_S)
             self._pinged_at = now if ping else None
             return LivenessAction(hedge, ping)
-        limit = self._patience(IDLE_PONG_S if self.is_probed else PONG_S) * self.slack
+        limit = self._timeout_s(IDLE_PONG_S if self.is_probed else PONG_S) * self.slack
         is_lost = now - self._pinged_at > limit and now >= max(self._kept_until.values(), default=now)
         if not is_lost:
             return LivenessAction(hedge)
         self._longest_gap = max(self._longest_gap, now - self.heard_at)
         return LivenessAction(hedge, failure=f"no message and no pong for {now - self.heard_at:.1f} s")
 
-    def _patience(self, usual_s: float) -> float:
-        return max(usual_s, min(2 * max(self._longest_gap, self.round_trip_s), PATIENCE_S_MAX))
+    def _timeout_s(self, usual_s: float) -> float:
+        return max(usual_s, min(2 * max(self._longest_gap, self.round_trip_s), TIMEOUT_S_MAX))

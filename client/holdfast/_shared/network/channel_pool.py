@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.lookups import Lookups
-from holdfast._shared.network.python_channel import Patience
+from holdfast._shared.network.python_channel import Timeouts
 
 DRAIN_S: Final = 30.0
 
@@ -57,7 +57,7 @@ class Channel(Protocol):
         """Closes the connection. Calls that have not ended after `grace` seconds raise TransportError."""
 
 
-ChannelFactory = Callable[[str, Credentials | None, Lookups, Patience], Channel]
+ChannelFactory = Callable[[str, Credentials | None, Lookups, Timeouts], Channel]
 """Makes the channel to an address, as the class PythonChannel does."""
 
 
@@ -72,12 +72,12 @@ class ChannelPool:
     """Keeps one channel for each address, and replaces it when the credentials change."""
 
     def __init__(
-        self, factory: ChannelFactory, patience: Patience, credentials: Callable[[], Credentials] | None
+        self, factory: ChannelFactory, timeouts: Timeouts, credentials: Callable[[], Credentials] | None
     ) -> None:
         """Creates an empty pool. `credentials` returns the current credentials, or is None for plaintext."""
         self.lookups = Lookups()
         self._factory = factory
-        self._patience = patience
+        self._timeouts = timeouts
         self._is_closed = False
         self._credentials = credentials
         self._open: dict[str, _OpenChannel] = {}
@@ -98,19 +98,19 @@ class ChannelPool:
                 return known.channel
             self.drain(address)
         named = credentials._replace(server_name=server_name) if credentials and server_name else credentials
-        channel = self._new_channel(address, named, self._patience)
+        channel = self._new_channel(address, named, self._timeouts)
         self._open[address] = _OpenChannel(channel, credentials)
         return channel
 
-    def _new_channel(self, address: str, credentials: Credentials | None, patience: Patience) -> Channel:
-        channel = self._factory(address, credentials, self.lookups, patience)
+    def _new_channel(self, address: str, credentials: Credentials | None, timeouts: Timeouts) -> Channel:
+        channel = self._factory(address, credentials, self.lookups, timeouts)
         channel.may_connect = not self._is_closed
         return channel
 
     @contextlib.asynccontextmanager
-    async def separate_channel(self, address: str, patience: Patience) -> AsyncIterator[Channel]:
+    async def separate_channel(self, address: str, timeouts: Timeouts) -> AsyncIterator[Channel]:
         """Provides a channel that no other call uses, and that `drain` leaves alone."""
-        channel = self._new_channel(address, self._credentials() if self._credentials else None, patience)
+        channel = self._new_channel(address, self._credentials() if self._credentials else None, timeouts)
         self._separate[channel] = None
         try:
             yield channel

@@ -15,12 +15,12 @@ from holdfast._shared.network.api_token import ApiToken, Metadata
 from holdfast._shared.network.channel_pool import BytesStream, Channel, ChannelFactory, ChannelPool
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import OPENING
-from holdfast._shared.network.python_channel import Patience, PythonChannel
+from holdfast._shared.network.python_channel import PythonChannel, Timeouts
 from holdfast._shared.protocol import wire
 from holdfast.shardmap import ShardMap
 
-PATIENCE: Final = Patience(connect_s=1.0, ping_s=5.0)
-SESSION_PATIENCE: Final = PATIENCE._replace(connect_s=4.0)
+TIMEOUTS: Final = Timeouts(connect_s=1.0, ping_s=5.0)
+SESSION_TIMEOUTS: Final = TIMEOUTS._replace(connect_s=4.0)
 """A session's channel timeouts, which are long enough for TLS over a satellite link.
 
 The session does not rely on them, because its streams have their own timeouts.
@@ -41,18 +41,18 @@ class Channels(ChannelPool):
         token: ApiToken | None = None,
         *,
         direct: bool = True,
-        patience: Patience | None = None,
+        timeouts: Timeouts | None = None,
         factory: ChannelFactory = PythonChannel,
     ) -> None:
         self.may_go_direct = direct
         self.check_peer: Callable[[str, BytesStream], Awaitable[None]] | None = None
-        super().__init__(factory, patience or PATIENCE, credentials)
+        super().__init__(factory, timeouts or TIMEOUTS, credentials)
         self._token = token or ApiToken()
         # the metadata of the latest stream, by method and address
         self._sent: dict[tuple[str, str], Metadata] = {}
 
-    def _new_channel(self, address: str, credentials: Credentials | None, patience: Patience) -> Channel:
-        channel = super()._new_channel(address, credentials, patience)
+    def _new_channel(self, address: str, credentials: Credentials | None, timeouts: Timeouts) -> Channel:
+        channel = super()._new_channel(address, credentials, timeouts)
         if self.check_peer is not None and isinstance(channel, PythonChannel):
             channel.check = partial(self._check, self.check_peer, address)
         return channel
@@ -121,6 +121,6 @@ class Channels(ChannelPool):
         self, address: str, method: str, request: bytes, timeout_s: float, headers: Metadata, connect_s: float
     ) -> bytes:
         """Makes a call that cannot be repeated, on a connection that is never given up for its silence."""
-        patience = self._patience._replace(connect_s=connect_s, silence_s=math.inf)
-        async with self.separate_channel(address, patience) as channel:
+        timeouts = self._timeouts._replace(connect_s=connect_s, silence_s=math.inf)
+        async with self.separate_channel(address, timeouts) as channel:
             return await channel.call(method, request, timeout_s, self._token.metadata() + headers)

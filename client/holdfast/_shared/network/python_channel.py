@@ -60,7 +60,7 @@ It receives a function that starts Cache.Stream on the connection.
 """
 
 
-class Patience(NamedTuple):
+class Timeouts(NamedTuple):
     """How long a channel waits for its peer.
 
     Attributes:
@@ -116,11 +116,11 @@ class PythonChannel:
     """A pure-Python gRPC channel to one address, which connects when a call needs it."""
 
     def __init__(
-        self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
+        self, address: str, credentials: Credentials | None, lookups: Lookups, timeouts: Timeouts
     ) -> None:
         self.may_connect = True
         self.check: PeerCheck | None = None
-        self._new_connection = partial(_Connection, address, credentials, lookups, patience)
+        self._new_connection = partial(_Connection, address, credentials, lookups, timeouts)
         self._connection: _Connection | None = None
         self._retired: list[_Connection] = []  # they finish their calls
 
@@ -221,7 +221,7 @@ class _Connection(asyncio.Protocol):
     """
 
     def __init__(
-        self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
+        self, address: str, credentials: Credentials | None, lookups: Lookups, timeouts: Timeouts
     ) -> None:
         self.state = ChannelConnectivity.CONNECTING
         self.calls: dict[_Call, None] = {}
@@ -244,10 +244,10 @@ class _Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._changed = asyncio.Event()
         self._idle_timer: asyncio.TimerHandle | None = None
-        self._patience = patience
+        self._timeouts = timeouts
         self._heard_at = 0.0
         self._ping_timer: asyncio.TimerHandle | None = None
-        self._race = Race(self, self.h2.data_to_send(), patience.connect_s)
+        self._race = Race(self, self.h2.data_to_send(), timeouts.connect_s)
         self._dialling = self._loop.create_task(self._dial(lookups))
 
     @property
@@ -261,7 +261,7 @@ class _Connection(asyncio.Protocol):
     async def _dial(self, lookups: Lookups) -> None:
         try:
             await self._race.run(await self._dials(lookups))
-            async with asyncio.timeout(self._patience.connect_s):  # the answer may be incomplete
+            async with asyncio.timeout(self._timeouts.connect_s):  # the answer may be incomplete
                 await self.attempt_ended()
             self._keep_alive()
         except OSError as error:
@@ -310,16 +310,16 @@ class _Connection(asyncio.Protocol):
     def _keep_alive(self, pinged_at: float = -math.inf) -> None:
         """Pings a silent peer. Keepalives of TCP are not enough: the kernel of a hung proxy answers them."""
         now = self._loop.time()
-        if self.failure or self._patience.silence_s == math.inf:
+        if self.failure or self._timeouts.silence_s == math.inf:
             return
         if self._heard_at < pinged_at:
             self._end("no answer to a ping")
-        elif (left_s := self._heard_at + self._patience.silence_s - now) > 0:
+        elif (left_s := self._heard_at + self._timeouts.silence_s - now) > 0:
             self._ping_timer = self._loop.call_later(left_s, self._keep_alive)
         else:
             self.h2.ping(bytes(8))
             self.flush()
-            self._ping_timer = self._loop.call_later(self._patience.ping_s, self._keep_alive, now)
+            self._ping_timer = self._loop.call_later(self._timeouts.ping_s, self._keep_alive, now)
 
     def _retire(self, last_stream: int) -> None:
         """Handles a GOAWAY by refusing the calls after `last_stream`, which the peer has not processed.
@@ -436,7 +436,7 @@ class _Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         if self.failure:
             self._transport.abort()
-        elif self._patience.silence_s == math.inf:
+        elif self._timeouts.silence_s == math.inf:
             with contextlib.suppress(OSError):
                 transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
 

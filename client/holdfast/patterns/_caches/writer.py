@@ -36,7 +36,7 @@ from holdfast.patterns._loading.source import Source
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhere
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
-from holdfast.patterns._outages.shards import Patience, log
+from holdfast.patterns._outages.shards import WaitPolicy, log
 from holdfast.patterns._values import django_zone, unloaded
 from holdfast.patterns._values.codec import Codec
 
@@ -57,8 +57,8 @@ class Writer:
         await caller.call(partial(self._begin, caller, scope, must_confirm))
 
     def _begin(self, caller: Caller, scope: Scope, must_confirm: bool) -> asyncio.Future[int]:
-        patience = Patience.INSIST if must_confirm else Patience.NONE
-        return caller.cluster.invalidations.invalidate(scope, self._settings.limit_s, patience)
+        wait_policy = WaitPolicy.INSIST if must_confirm else WaitPolicy.NONE
+        return caller.cluster.invalidations.invalidate(scope, self._settings.limit_s, wait_policy)
 
     def _at_commit(self, caller: Caller, scope: Scope) -> Awaitable[None] | None:
         """Repeats an invalidation after a commit, which may run in any thread, not only the caller's."""

@@ -27,7 +27,7 @@ from holdfast.patterns._locks.awaited import must_be_awaited
 from holdfast.patterns._locks.leases import check_never_evicts
 from holdfast.patterns._outages.callers import AnyClient, caller_of, check_client, finished
 from holdfast.patterns._outages.cluster import Cluster
-from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, Patience, is_outage, log
+from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, WaitPolicy, is_outage, log
 from holdfast.types import Level, Outcome
 
 T = TypeVar("T")
@@ -174,8 +174,8 @@ class _RateLimit:
         shards = cluster.shards
         task = shards.start(work)
         try:
-            patience = Patience.INSIST if insists else Patience.NONE
-            await shards.wait(name, task, self._timeout_s, is_write=True, patience=patience)
+            wait_policy = WaitPolicy.INSIST if insists else WaitPolicy.NONE
+            await shards.wait(name, task, self._timeout_s, is_write=True, wait_policy=wait_policy)
             if task.done() and not task.cancelled():
                 return task.result()
             # For a shard that is known to be down nothing has waited, so nothing was sent.

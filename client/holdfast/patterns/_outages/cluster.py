@@ -11,7 +11,7 @@ from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError
 from holdfast.patterns._outages.invalidations import Invalidations, Scope
-from holdfast.patterns._outages.shards import PAUSE_S, Patience, Shards, is_outage, log
+from holdfast.patterns._outages.shards import PAUSE_S, Shards, WaitPolicy, is_outage, log
 from holdfast.types import Level, Reading
 
 T = TypeVar("T")
@@ -137,7 +137,7 @@ class Cluster:
         operation: Callable[[], Coroutine[Any, Any, T]],
         limit_s: float,
         *,
-        patience: Patience = Patience.NONE,
+        wait_policy: WaitPolicy = WaitPolicy.NONE,
     ) -> T | None:
         """Runs an operation that replaces a key's value, and invalidates the key if it fails or is late.
 
@@ -145,10 +145,10 @@ class Cluster:
         """
         shards, task, has_settled = self.shards, None, False
         try:
-            if not await self._may_write(key, limit_s, patience):
+            if not await self._may_write(key, limit_s, wait_policy):
                 return None
             task = shards.start(operation())
-            if not await shards.wait(key, task, limit_s, is_write=True, patience=patience):
+            if not await shards.wait(key, task, limit_s, is_write=True, wait_policy=wait_policy):
                 return None
             result = task.result()
         except HoldfastError as error:
@@ -171,7 +171,7 @@ class Cluster:
         operation: Callable[[], Coroutine[Any, Any, T]],
         limit_s: float,
         *,
-        patience: Patience = Patience.NONE,
+        wait_policy: WaitPolicy = WaitPolicy.NONE,
         raises_limits: bool = False,
     ) -> T | None:
         """Runs a write for a lock or counter. Unlike `write`, it invalidates nothing and may apply late.
@@ -179,11 +179,11 @@ class Cluster:
         With `raises_limits`, it also raises if the namespace is full or over its rate limit.
         """
         shards = self.shards
-        if not await self._may_write(key, limit_s, patience):
+        if not await self._may_write(key, limit_s, wait_policy):
             return None
         task = shards.start(operation())
         task.add_done_callback(lambda _: self.invalidations.written(key))
-        has_ended = await shards.wait(key, task, limit_s, is_write=True, patience=patience)
+        has_ended = await shards.wait(key, task, limit_s, is_write=True, wait_policy=wait_policy)
         try:
             return task.result() if has_ended else None
         except HoldfastError as error:
@@ -203,15 +203,17 @@ class Cluster:
             self._warn_at_ms = elapsed_ms() + WARN_EVERY_MS
             log.warning("%s: %s", effect, refusal)
 
-    async def _may_write(self, key: bytes, limit_s: float, patience: Patience) -> bool:
+    async def _may_write(self, key: bytes, limit_s: float, wait_policy: WaitPolicy) -> bool:
         """Waits for an earlier invalidation of the key, which would undo the write."""
         began_ms = elapsed_ms()
-        while self.shards.may_wait(key, limit_s, patience, is_write=True):
+        while self.shards.may_wait(key, limit_s, wait_policy, is_write=True):
             if not self.invalidations.covers(key):
                 return True
             # No election helps if a shard that is up refuses the invalidation, as that of a mirror does.
             is_refused = self.invalidations.is_repeated(key) and not self.shards.is_down(key)
-            is_patient = patience is Patience.INSIST or (patience is Patience.ELECTION and not is_refused)
+            is_patient = wait_policy is WaitPolicy.INSIST or (
+                wait_policy is WaitPolicy.ELECTION and not is_refused
+            )
             if elapsed_ms() - began_ms > 1000 * (self.client.timeout_s if is_patient else limit_s):
                 break
             await asyncio.sleep(PAUSE_S / 10)

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason
 from holdfast.patterns._errors import InvalidationError
-from holdfast.patterns._outages.shards import PAUSE_S, PROBE_S, Patience, Shards, is_outage, log
+from holdfast.patterns._outages.shards import PAUSE_S, PROBE_S, Shards, WaitPolicy, is_outage, log
 
 KEPT_MAX: Final = 100_000  # keys; beyond that their whole prefix is invalidated
 AT_ONCE: Final = 1000
@@ -90,14 +90,14 @@ class Invalidations:
 
     # ---- for callers ----
 
-    def invalidate(self, scope: Scope, limit_s: float, patience: Patience) -> asyncio.Future[int]:
+    def invalidate(self, scope: Scope, limit_s: float, wait_policy: WaitPolicy) -> asyncio.Future[int]:
         """Starts deleting keys, and returns a future for how many are known to have existed.
 
         Cancelling the future does not stop the deletes. Failed deletes are retried, and with `INSIST` they
         also raise InvalidationError.
         """
         tasks = [
-            self._start(self._delete_part(group, batch, scope, limit_s, patience), scope)
+            self._start(self._delete_part(group, batch, scope, limit_s, wait_policy), scope)
             for group, batch in self._keep(scope).items()
         ]
 
@@ -154,16 +154,18 @@ class Invalidations:
         return task
 
     async def _delete_part(
-        self, group: int, batch: _Batch, scope: Scope, limit_s: float, patience: Patience
+        self, group: int, batch: _Batch, scope: Scope, limit_s: float, wait_policy: WaitPolicy
     ) -> int:
         shards, key, is_range = self._shards, next(iter(batch)), group == _RANGES
-        must_confirm = patience is Patience.INSIST
-        if not (must_confirm or shards.may_wait(key, limit_s, patience, is_write=True)):
+        must_confirm = wait_policy is WaitPolicy.INSIST
+        if not (must_confirm or shards.may_wait(key, limit_s, wait_policy, is_write=True)):
             self._repeat(group, batch)
             return 0
         attempt = self._start(self._first_attempt(group, batch), scope)
         error = None
-        if await shards.wait(key, attempt, limit_s, is_write=True, is_range=is_range, patience=patience):
+        if await shards.wait(
+            key, attempt, limit_s, is_write=True, is_range=is_range, wait_policy=wait_policy
+        ):
             error = attempt.exception()
             if not (isinstance(error, HoldfastError) and is_outage(error)):
                 return int(attempt.result())

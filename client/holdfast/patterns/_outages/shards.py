@@ -6,7 +6,7 @@ waits for a shard that is known to be down. Silence counts only while the event 
 busy or suspended could not have heard an answer.
 
 An election looks like an outage, and so does a cluster that is frozen. Only pings tell them apart in time for
-a caller that must not wait for the second: during an election, the other nodes answer. See `Patience`.
+a caller that must not wait for the second: during an election, the other nodes answer. See `WaitPolicy`.
 
 A rate limit is no outage: nodes announce it, and a probe that it refuses counts as an answer.
 
@@ -55,7 +55,7 @@ def is_outage(error: HoldfastError) -> bool:
     return error.reason not in _MISTAKES and not isinstance(error, ClientUnusableError)
 
 
-class Patience(enum.Enum):
+class WaitPolicy(enum.Enum):
     """How long a caller waits for a shard that is down. The client's timeout ends every wait.
 
     Attributes:
@@ -167,28 +167,28 @@ class Shards:
         is_write: bool = False,
         is_range: bool = False,
         silent_s: float = 0,
-        patience: Patience = Patience.NONE,
+        wait_policy: WaitPolicy = WaitPolicy.NONE,
     ) -> bool:
         """Waits for an operation, and returns whether it has finished.
 
-        Once the key's shard is down, `patience` decides how much longer to wait. `silent_s` is the part of
+        Once the key's shard is down, `wait_policy` decides how much longer to wait. `silent_s` is the part of
         the timeout that the caller has already spent.
         """
         while not (task.done() or self.is_down(key, is_write=is_write)):
             silence = _Silence(None if is_range else self.group_of(key), is_write, self.limit_s(limit_s))
             await self._until_silent(key, task, silence, silent_s)
-        while not task.done() and self.may_wait(key, limit_s, patience, is_write=is_write):
+        while not task.done() and self.may_wait(key, limit_s, wait_policy, is_write=is_write):
             # Many callers may wait, so they look often only while the pings are unanswered.
             await asyncio.wait([task], timeout=PAUSE_S if self._unanswered_s is None else TICK_S)
         return task.done()
 
-    def may_wait(self, key: bytes, limit_s: float, patience: Patience, *, is_write: bool) -> bool:
+    def may_wait(self, key: bytes, limit_s: float, wait_policy: WaitPolicy, *, is_write: bool) -> bool:
         """Returns whether a caller with this wait policy should keep waiting for the key's shard."""
         if not self.is_down(key, is_write=is_write):
             return True
-        if patience is Patience.NONE or not self.may_return_soon(key):
+        if wait_policy is WaitPolicy.NONE or not self.may_return_soon(key):
             return False
-        if patience is Patience.INSIST:
+        if wait_policy is WaitPolicy.INSIST:
             return True
         needs_no_election = self.down[self.group_of(key)].is_of_mirror
         is_any_node_alive = self._unanswered_s is None or self._unanswered_s < (1 - PING_SHARE) * limit_s

@@ -45,7 +45,7 @@ def test_the_most_telling_failure_of_a_round_is_raised():
     nodes = Nodes(a=[error(Reason.NO_QUORUM, "alone")], b=[DOWN])
     with pytest.raises(NoQuorumError, match="alone"):
         asyncio.run(
-            call_any(["a", "b"], nodes.send, Policy(no_quorum_patience_ms=0, silence_patience_ms=0), 60)
+            call_any(["a", "b"], nodes.send, Policy(no_quorum_timeout_ms=0, silence_timeout_ms=0), 60)
         )
     assert nodes.asked == "ab"
 

@@ -235,11 +235,11 @@ def test_a_node_that_forwards_hands_overload_to_its_caller():
 @pytest.mark.parametrize(
     ("reason", "field"),
     [
-        (Reason.NO_QUORUM, "no_quorum_patience_ms"),
-        (Reason.DISK_FULL, "disk_full_patience_ms"),
-        (Reason.LAGGING, "lagging_patience_ms"),
-        (Reason.NOT_LEADER, "election_patience_ms"),
-        (Reason.STOPPED, "silence_patience_ms"),
+        (Reason.NO_QUORUM, "no_quorum_timeout_ms"),
+        (Reason.DISK_FULL, "disk_full_timeout_ms"),
+        (Reason.LAGGING, "lagging_timeout_ms"),
+        (Reason.NOT_LEADER, "election_wait_ms"),
+        (Reason.STOPPED, "silence_timeout_ms"),
     ],
 )
 def test_with_a_zero_retry_timeout_each_node_is_tried_once(reason, field):
@@ -252,7 +252,7 @@ def test_with_a_zero_retry_timeout_each_node_is_tried_once(reason, field):
 
 def test_a_long_silence_of_all_nodes_is_a_lost_majority():
     """It is counted from the first unanswered attempt."""
-    attempts, lost = attempts_of(Policy(silence_patience_ms=2000.0)), error(Reason.STOPPED, "refused")
+    attempts, lost = attempts_of(Policy(silence_timeout_ms=2000.0)), error(Reason.STOPPED, "refused")
     assert GiveUp() != attempts.failed(lost, 5.0, 0.0)
     assert GiveUp() == attempts.failed(lost, 7.0, 0.0)
     assert Reason.NO_QUORUM is attempts.error().reason

@@ -44,7 +44,7 @@ async def settle(config: Config) -> tuple[Config, joining.Joined | None]:
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shortens the wait for a node that does not answer."""
-    monkeypatch.setattr(joining, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(joining, "JOIN_TIMEOUT_S", 0.1)
 
 
 def make_directory(folder: Path, incarnation: int, news: bytes | None = None) -> None:

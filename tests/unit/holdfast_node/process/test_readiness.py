@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
-from holdfast_node.process.readiness import ATTEMPTS_MAX, PATIENCE_S, HostStart, Report, Stage, judge
+from holdfast_node.process.readiness import ATTEMPTS_MAX, STAGE_WAIT_S, HostStart, Report, Stage, judge
 
 SERVING = Report(Stage.SERVING, "serving")
 EMPTY = Report(Stage.EMPTY, "empty")
@@ -38,7 +38,7 @@ def test_a_node_that_waits_holds_the_start_up_for_a_bounded_time(stage):
     host.start.take(1, Report(stage, "why"))
     assert host.lines == ["STATUS=why"]
 
-    host.now += PATIENCE_S[stage]
+    host.now += STAGE_WAIT_S[stage]
     host.start.take(1, Report(stage, "why"))
     assert host.lines == ["STATUS=why", "READY=1"]
 

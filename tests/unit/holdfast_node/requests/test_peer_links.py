@@ -261,7 +261,7 @@ def test_the_next_link_to_a_node_that_was_given_up_waits_longer() -> None:
         await first_loss(node)
         links = node.gateway.links
         links.probe(peer.address)
-        return links._links[peer.address, links.session].liveness._patience(liveness.PONG_S)
+        return links._links[peer.address, links.session].liveness._timeout_s(liveness.PONG_S)
 
     assert with_peer(peer, scenario) > liveness.PONG_S
 

@@ -13,7 +13,7 @@ from holdfast_node.cache.keyspace.record import pack_record
 from holdfast_node.cache.policy import KEYS, Eviction, MemoryBound, Policy, Size
 from holdfast_node.cache.state import State
 from holdfast_node.placement.node_messages import SliceOrder
-from holdfast_node.quotas.slices.holder import PATIENCE
+from holdfast_node.quotas.slices.holder import WAIT_TIMEOUT
 
 from tests.unit.holdfast_node.scripted import ENTRY, WALL_MS, Replica1, delete_range, put
 
@@ -53,7 +53,7 @@ def test_deletes_and_renewals_pass_a_write_that_waits(is_paused):
     replica.shard.want_memory_bound(MemoryBound(is_paused=is_paused))
     waits = replica.write(put(b"new"), session=OWN)
     settle(replica)
-    settle(replica, PATIENCE / 2)
+    settle(replica, WAIT_TIMEOUT / 2)
     renewal = pb.Txn(then=[{"key": b"a", "touch": {"ttl_ms": 5000}}])
 
     passed = [
@@ -88,7 +88,7 @@ def test_a_write_waits_for_a_lower_slice_only_for_a_while(is_committed):
     replica.write(put(b"new"))
 
     replica.turn()
-    replica.turn(PATIENCE + 0.01)
+    replica.turn(WAIT_TIMEOUT + 0.01)
 
     assert replica.shard.figures().queue_operations == 0
 

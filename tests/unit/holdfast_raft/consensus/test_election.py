@@ -11,7 +11,7 @@ TIMING = Timing()
 
 def election(now: float = 100.0, *, patience: float | None = None) -> Election:
     made = Election(frozenset({1, 2, 3}), 1, TIMING, random.Random(1))
-    made.start(now, patience=patience)
+    made.start(now, delay=patience)
     return made
 
 
@@ -34,7 +34,7 @@ def test_no_election_is_due_before_the_timer_was_started() -> None:
     assert 100.0 + TIMING.timeout_min <= election().due_at <= 100.0 + TIMING.timeout_max
 
 
-def test_a_patience_of_zero_makes_an_election_due_immediately() -> None:
+def test_a_timeout_of_zero_makes_an_election_due_immediately() -> None:
     """The first member of a new group starts this way."""
     assert election(patience=0.0).due_at == 100.0
 

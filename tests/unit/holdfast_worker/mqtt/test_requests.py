@@ -60,7 +60,7 @@ def update(number, reported, *, is_duplicate=False, **more):
 def test_a_request_waits_for_the_cluster(monkeypatch, patience_s, answer):
     """It is acknowledged after its answer, which tells whether it was stored."""
     monkeypatch.setattr(actions, "PAUSE_S", 0)
-    monkeypatch.setattr(requests, "PATIENCE_S", patience_s)
+    monkeypatch.setattr(requests, "TIMEOUT_S", patience_s)
 
     async def scenario():
         async with FakeClient() as client:

@@ -149,7 +149,7 @@ def test_a_moved_leader_is_found_while_its_old_address_is_silent(monkeypatch, hi
     """The hint of a follower is enough: no attempt to connect has to time out."""
     monkeypatch.setattr("holdfast._shared.link.link.CONNECT_S", 600)
     monkeypatch.setattr(stream, "BACKLOG_S", 600)
-    monkeypatch.setattr(channels, "PATIENCE", channels.PATIENCE._replace(connect_s=600))
+    monkeypatch.setattr(channels, "TIMEOUTS", channels.TIMEOUTS._replace(connect_s=600))
 
     async def run(old_address):
         async with ReshapedCluster(2) as cluster:

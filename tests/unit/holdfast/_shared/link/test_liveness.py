@@ -8,9 +8,9 @@ from holdfast._shared.link.liveness import (
     HANG_S,
     HEDGE_AFTER_S,
     IDLE_PONG_S,
-    PATIENCE_S_MAX,
     PING_AFTER_S,
     PONG_S,
+    TIMEOUT_S_MAX,
     LivenessAction,
     PeerLiveness,
 )
@@ -109,7 +109,7 @@ def test_the_extra_time_for_a_slow_node_is_limited():
     made.expect_answer(100.0)
     made.start_checks(100.0)
 
-    assert looks(made, 120.0, since=100.0)[-1][0] - 100.0 < 2 * PATIENCE_S_MAX + 4 * CHECK_INTERVAL_S
+    assert looks(made, 120.0, since=100.0)[-1][0] - 100.0 < 2 * TIMEOUT_S_MAX + 4 * CHECK_INTERVAL_S
 
 
 def test_a_node_gets_more_time_after_a_failure():

@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from holdfast._admin.connection import Connection
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.endpoints import find_credentials
-from holdfast._shared.network.python_channel import Patience
+from holdfast._shared.network.python_channel import Timeouts
 from holdfast._shared.network.transport_error import TransportError
 
 from tests.sockets import stream_server
@@ -71,7 +71,7 @@ def test_a_connection_whose_peer_answers_no_ping_ends():
 
     async def run():
         async with await asyncio.start_server(hang, "127.0.0.1", 0) as server:
-            pool = Channels(patience=Patience(connect_s=15, ping_s=0.05, silence_s=0.05))
+            pool = Channels(timeouts=Timeouts(connect_s=15, ping_s=0.05, silence_s=0.05))
             with pytest.raises(TransportError) as ended:
                 await pool.call(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", "/any/Method", b"", 15)
             await pool.close()
@@ -131,7 +131,7 @@ async def calls_to(peer, headers, host="127.0.0.1", tls=None, context=None, time
     """What calls that are made at once return or raise, one for each header `echo`."""
     async with stream_server(peer, context) as port:
         address = f"{host}:{port}"
-        pool = Channels(find_credentials(tls or False, address), patience=Patience(connect_s=60, ping_s=60))
+        pool = Channels(find_credentials(tls or False, address), timeouts=Timeouts(connect_s=60, ping_s=60))
         calls = [pool.call(address, "/any/Method", b"", timeout_s, (("echo", header),)) for header in headers]
         results = await asyncio.gather(*calls, return_exceptions=True)
         await pool.close()
@@ -178,7 +178,7 @@ def test_a_name_leads_to_the_address_that_answers(first, monkeypatch):
         async with await asyncio.start_server(Peer(), "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
             async with await asyncio.start_server(useless, "127.0.0.2", port):
-                pool = Channels(patience=Patience(connect_s=60, ping_s=60))
+                pool = Channels(timeouts=Timeouts(connect_s=60, ping_s=60))
                 try:
                     return await pool.call(f"cache.invalid:{port}", "/any/Method", b"", 10, (("echo", "x"),))
                 finally:

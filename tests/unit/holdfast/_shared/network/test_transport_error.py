@@ -16,7 +16,7 @@ from h2.errors import ErrorCodes
 from holdfast._admin.connection import Connection
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.endpoints import find_credentials
-from holdfast._shared.network.python_channel import Patience, PythonChannel
+from holdfast._shared.network.python_channel import PythonChannel, Timeouts
 from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol import wire
 from holdfast.errors import Reason
@@ -28,7 +28,7 @@ from tests.certificates import Certificates
 from tests.sockets import stream_server
 
 both_channels = pytest.mark.parametrize("kind", [PythonChannel, GrpcioChannel])
-PATIENT = Patience(connect_s=60, ping_s=60)
+PATIENT = Timeouts(connect_s=60, ping_s=60)
 HEADERS = [(":status", "200"), ("content-type", "application/grpc")]
 
 
@@ -120,7 +120,7 @@ async def serving(handler, context=None):
 
 @contextlib.asynccontextmanager
 async def channels_of(kind, tls=False):
-    channels = Channels(find_credentials(tls, "127.0.0.1:1"), factory=kind, patience=PATIENT)
+    channels = Channels(find_credentials(tls, "127.0.0.1:1"), factory=kind, timeouts=PATIENT)
     try:
         async with asyncio.timeout(60):
             yield channels

@@ -10,7 +10,7 @@ import pytest
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.node.placement_agent import PlacementAgent
 from holdfast_node.placement.node_messages import SliceOrder, TransferOrder
-from holdfast_node.quotas.slices.holder import PATIENCE
+from holdfast_node.quotas.slices.holder import WAIT_TIMEOUT
 
 from tests.unit.holdfast_node.quotas.slices.test_holder import BUSY, FULL, OK, Limited
 from tests.unit.holdfast_node.scripted import put
@@ -84,7 +84,7 @@ def test_the_limit_holds_and_is_usable_whatever_happens_to_orders(seed, monkeypa
 
     assert len(told) == 25
     assert all(sent > LIMIT for errors, sent, _ in told if FULL in errors)
-    assert max(seconds for _, _, seconds in told) < 3 * PATIENCE
+    assert max(seconds for _, _, seconds in told) < 3 * WAIT_TIMEOUT
     cluster.load("c", LIMIT)
     assert sum(cluster.counts()) == LIMIT
 

@@ -355,7 +355,7 @@ async def test_a_large_request_counts_as_memory_while_it_waits(node):
 
 
 @with_node
-async def test_a_get_outlasts_the_patience_of_its_neighbour_in_a_queue(node, monkeypatch):
+async def test_a_queued_get_outlasts_the_timeout_of_its_neighbour(node, monkeypatch):
     """The node is shared, and the queue leaves room for others for 0.1 s."""
     node.context.tenants.of("default").configure(is_shared=True)
     until = node.context.now() + 0.1
