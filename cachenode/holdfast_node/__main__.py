@@ -80,7 +80,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         memory.end_when_exhausted()
         arguments = sys.argv[1:] if arguments is None else arguments
         if not config.processes:
-            fits = host_size.room(config)
+            fits = host_size.capacity(config)
             config = host_size.settle(config, fits, shares_certificate=host.shares_certificate(config))
         elif not options.process:
             config = host_size.include_existing_nodes(config)

@@ -276,10 +276,10 @@ KEPT_SHARE: Final = 7 / 8
 NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
 # With less free memory than this, the limits on streaming calls and watchers fall in proportion. That leaves
 # about 20 KB free per call, enough to send a small response to all of them at once.
-ROOM_FOR_STREAMS_BYTES: Final = 640 * MIB
+HEADROOM_FOR_STREAMS_BYTES: Final = 640 * MIB
 # Likewise, the byte limits on requests and responses fall below this much free memory, down to a minimum
 # share.
-ROOM_FOR_BUFFERS_BYTES: Final = 1024 * MIB
+HEADROOM_FOR_BUFFERS_BYTES: Final = 1024 * MIB
 LEAST_BUFFERS_SHARE: Final = 0.2
 
 # ---- reshape (a Seal beyond these limits is refused as an unknown entry) --------------------------------

@@ -128,7 +128,7 @@ _TESTS = {
         what="a get takes a large value although the node has no memory for its response",
         rule="Limits",
         shown_by="slow readers hold all memory for responses",
-        edits=(_always("holdfast_node.requests.answers", "self._unsent.has_room"),),
+        edits=(_always("holdfast_node.requests.answers", "self._unsent.has_capacity"),),
     ): _MEMORY,
     Bug(
         name="call-skips-queue",

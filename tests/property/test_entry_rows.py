@@ -280,7 +280,7 @@ class Events:
         """Or frees it."""
         shortage = "full" if self._rng.random() < 0.15 else ""
         for replica in self._replicas:
-            replica.wal._lacks_room = shortage
+            replica.wal._no_space_message = shortage
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from holdfast_chaos.node.unsynced_disk import Fault, UnsyncedDisk
 from holdfast_raft.wal.inspect import verify
-from holdfast_raft.wal.segment_files import NoRoom
+from holdfast_raft.wal.segment_files import NoSpace
 from holdfast_raft.wal.wal import Created, SyncJob, Wal, WalDamaged, WalOptions
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
@@ -144,7 +144,7 @@ class Journey:
             return
         if self.is_scarce():
             self.disk.fail(Fault("write", errno.ENOSPC, after=0, torn=True))
-            with pytest.raises(NoRoom) as refusal:
+            with pytest.raises(NoSpace) as refusal:
                 job.run()
             assert self.wal.postpone(job, refusal.value), "no sync has covered what was not written"
             assert self.wal.begin_sync() is None, "it waits until somebody looked for room"

@@ -59,7 +59,7 @@ class AuditLog:
         self._has_work = asyncio.Event()
         self._is_closing = False
 
-    def check_room(self) -> None:
+    def check_capacity(self) -> None:
         """Raises HoldfastError if an audited action must be refused because it cannot be recorded.
 
         Call this before the action.

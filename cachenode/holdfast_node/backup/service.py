@@ -88,9 +88,9 @@ class BackupService:
                 raise stopped(shard.group)
             if closed := self._context.gate.closed(shard.entry.namespace, call.caller.name, for_backup=True):
                 raise closed
-            await self._send_while_room(shard, request, call, is_stale)
+            await self._send_with_memory_guard(shard, request, call, is_stale)
 
-    async def _send_while_room(
+    async def _send_with_memory_guard(
         self, shard: Shard, request: pb.ReadShardRequest, call: Call, stale: bool
     ) -> None:
         image, sending = shard.state.freeze(), asyncio.timeout(None)
@@ -206,8 +206,8 @@ class BackupService:
             raise error(Reason.BUSY, f"shard {entry.group} is not ready yet", retry_after_ms=50)
         if bound.is_paused:
             raise error(Reason.BUSY, f"shard {entry.group} waits for a snapshot", retry_after_ms=50)
-        if (no_room := shard.refusal_of_growth()) is not None:
-            raise no_room
+        if (refusal := shard.refusal_of_growth()) is not None:
+            raise refusal
         size_bytes = sum(map(counted_bytes, keys.places, keys.records))
         if bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
             raise error(Reason.OUT_OF_SPACE, bound.why)

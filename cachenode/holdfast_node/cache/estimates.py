@@ -72,11 +72,11 @@ def none_fits(space: Keyspace, ops: Sequence[Op]) -> bool:
 
     This result is exact, not an estimate.
     """
-    room = space.policy.budget_bytes - space.pages.byte_count
+    free_bytes = space.policy.budget_bytes - space.pages.byte_count
     return all(
         op.kind in (PUT, PUT_MANY) and op.if_revision == NO_REVISION and op.presence == EITHER for op in ops
     ) and all(
-        len(key) + len(value) + KEY_OVERHEAD_BYTES > room and space.pages.get(key) is None
+        len(key) + len(value) + KEY_OVERHEAD_BYTES > free_bytes and space.pages.get(key) is None
         for rows in _writes(ops)
         for key, value in rows
     )

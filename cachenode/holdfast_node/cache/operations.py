@@ -296,7 +296,7 @@ def _transaction(space: Keyspace, op: Op) -> OpResult:
     outcome = TxnOutcome(succeeded, tuple(results))
     if not events:
         return OpResult(txn=outcome)
-    refusal = _room_for(space, before, after, events)
+    refusal = _make_room_for(space, before, after, events)
     if refusal is not None:
         return refusal
     space.revision = revision
@@ -307,7 +307,7 @@ def _transaction(space: Keyspace, op: Op) -> OpResult:
     return OpResult(0, revision, txn=outcome)
 
 
-def _room_for(
+def _make_room_for(
     space: Keyspace,
     before: dict[bytes, bytes | None],
     after: dict[bytes, bytes | None],
@@ -346,7 +346,7 @@ def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpRe
 def _get_many_result(records: Iterable[bytes | None], stamp_ms: int, hide_expired_at: int) -> OpResult:
     """Returns the result of a GetMany. Like a scan page, it ends with the value that reaches the limit."""
     revisions, values, ttls = [], [], []
-    room = limits.SCAN_BYTES_MAX
+    bytes_left = limits.SCAN_BYTES_MAX
     for record in records:
         revision, value, ttl_ms = 0, b"", 0
         if record is not None:
@@ -357,8 +357,8 @@ def _get_many_result(records: Iterable[bytes | None], stamp_ms: int, hide_expire
         revisions.append(revision)
         values.append(value)
         ttls.append(ttl_ms)
-        room -= len(value)
-        if room <= 0:
+        bytes_left -= len(value)
+        if bytes_left <= 0:
             break
     return OpResult(many=ManyResults(revisions, values, ttls))
 

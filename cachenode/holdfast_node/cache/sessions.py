@@ -288,8 +288,8 @@ class Sessions:
         kept: OpResult | None = None
         if (op.kind != PUT or result.value is not None) and result != OpResult(revision=result.revision):
             held = value_bytes(result)
-            has_room = keyed_until or session.values + held <= REPEAT_SESSION_VALUE_BYTES_MAX
-            if held > REPEAT_VALUE_BYTES_MAX or not has_room:
+            has_capacity = keyed_until or session.values + held <= REPEAT_SESSION_VALUE_BYTES_MAX
+            if held > REPEAT_VALUE_BYTES_MAX or not has_capacity:
                 kept = not_kept(result.revision)
             else:
                 # `next` is not in snapshots. Replicas must answer alike, so it is not recorded.

@@ -282,10 +282,10 @@ class DevicesService:
         seals = context.feature_level >= VERSIONS_LEVEL
         consumers = space.consumers if space and context.feature_level >= UNCACHED_ROWS_LEVEL else ()
         is_stored = bool(consumers) and any(each.stores for each in consumers)
-        is_plain = space is not None and space.suits_plain_documents and self._has_room_for_plain()
+        is_plain = space is not None and space.suits_plain_documents and self._has_capacity_for_plain()
         return home_of(namespace, space.home if space else 0, context.incarnation, seals, is_stored, is_plain)
 
-    def _has_room_for_plain(self) -> bool:
+    def _has_capacity_for_plain(self) -> bool:
         """Returns whether there is capacity to store documents in plain form.
 
         They count about twice as much, which must fill neither the shards nor the disk.

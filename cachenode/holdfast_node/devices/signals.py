@@ -77,7 +77,7 @@ class Signals:
             raise error(Reason.NO_QUORUM, "this node reaches no replica of the device's shard")
         node = random.choice(nodes)
         self._remotes = [remote for remote in self._remotes if not remote.link.is_over]
-        remote = next((each for each in self._remotes if each.node == node and each.has_room), None)
+        remote = next((each for each in self._remotes if each.node == node and each.has_capacity), None)
         if remote is None:
             self._remotes.append(remote := _Remote(node, self._forwarder, context))
         return remote
@@ -113,7 +113,7 @@ class _Remote:
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return len(self._signals) < WATCHES_PER_STREAM_MAX
 
     @contextlib.contextmanager

@@ -149,8 +149,8 @@ class EvictionDriver:
         if self._has_own_policy():
             self._note(*(((), entry.keys) if entry.stamp_ms == _MISSES else (entry.keys, ())))
         elif entry.stamp_ms == _HITS and self._shard.state.wants_touch():
-            room = limits.TOUCH_KEYS_MAX - len(self._samples)
-            self._samples.update(dict.fromkeys(entry.keys[:room]))
+            capacity = limits.TOUCH_KEYS_MAX - len(self._samples)
+            self._samples.update(dict.fromkeys(entry.keys[:capacity]))
             self._tasks.request_turn_at(self._touch_at)
 
     def propose_samples(self, now: float) -> float:

@@ -318,7 +318,7 @@ class Adaptive(Lru):
     def _next_queue(self) -> int:
         """Returns the queue to evict from: the probation if it is full, or else the oldest key's queue."""
         sizes, first_rank = self._keys.sizes, self._keys.first_rank
-        if sizes[_PROBATION] and self._has_room(0):
+        if sizes[_PROBATION] and self._has_capacity(0):
             return _PROBATION
         # Protected keys from before _START are not known to have been read.
         spares_protected = (
@@ -347,12 +347,12 @@ class Adaptive(Lru):
         elif self._margins[_PROTECTED].take(key, self._now):
             least = max(self._SHARE_MIN, min(self._KEYS_MIN * one_key, self._SHARE_FOR_KEYS_MAX))
             self._share = max(self._share - self._STEP_KEYS * one_key, least)
-        return _PROTECTED if is_frequent or self._has_room(size) else _PROBATION
+        return _PROTECTED if is_frequent or self._has_capacity(size) else _PROBATION
 
     def _enlarge_probation(self, keys: int) -> None:
         self._share = min(self._share + keys / (len(self) + 1), self._SHARE_MAX)
 
-    def _has_room(self, size: int) -> bool:
+    def _has_capacity(self, size: int) -> bool:
         """Returns whether `size` more bytes may be kept outside the probation."""
         sizes = self._keys.sizes
         return sizes[_PROTECTED] + sizes[_WAITING] + size <= (1 - self._share) * self._capacity

@@ -170,7 +170,9 @@ class GrpcConnection:
             self._accept_http(number, headers, is_last)
             return
         method = port.methods.find(fields.get(b":path", b""))  # CONNECT has none
-        if (method.gives_stream or port.calls.open >= limits.NODE_CALLS_MAX) and not self._has_room(method):
+        if (method.gives_stream or port.calls.open >= limits.NODE_CALLS_MAX) and not self._has_capacity(
+            method
+        ):
             self._refuse(number)
             return
         authorization, timeout = fields.get(b"authorization"), fields.get(b"grpc-timeout")
@@ -223,7 +225,7 @@ class GrpcConnection:
         call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX] if b"grpc-encoding" in fields else None
 
     def _accept_http(self, number: int, headers: Headers, is_last: bool) -> None:
-        if not self._has_room(None):  # a 429 response would occupy a call until the client reads it
+        if not self._has_capacity(None):  # a 429 response would occupy a call until the client reads it
             self._refuse(number)
             return
         fields = dict(headers)
@@ -237,7 +239,7 @@ class GrpcConnection:
         self.h2.reset(number, REFUSED_STREAM)  # so the client knows that it never started
         self.flush_soon()
 
-    def _has_room(self, method: Method | None) -> bool:
+    def _has_capacity(self, method: Method | None) -> bool:
         """Returns whether the node's limits allow another call.
 
         `method` is None for plain HTTP, where the exchange checks the limit on streams.

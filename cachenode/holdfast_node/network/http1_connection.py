@@ -163,7 +163,7 @@ class Http1Connection:
     def _read_one(self) -> bool:
         """Handles a head, or a part of a body. Returns whether there was one."""
         exchange = self._exchange
-        if not self._reads or (exchange is not None and (exchange.is_complete or not exchange.has_room)):
+        if not self._reads or (exchange is not None and (exchange.is_complete or not exchange.has_capacity)):
             return False
         if exchange is None and (head := self.framing.read_head()):
             self._idle_checks = self._head_checks = 0

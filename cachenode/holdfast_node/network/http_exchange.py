@@ -142,7 +142,7 @@ class HttpExchange:
         return not self.is_finished
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the client may send more. A stream is buffered one window ahead of its reader."""
         return not self.takes_stream or len(self._buffer) < max(self._wanted_bytes, self._port.window_bytes)
 
@@ -232,7 +232,7 @@ class HttpExchange:
         self.paused_s = self._port.pauses.since(self._marks.take(taken_bytes))
 
     def _ask_for_more(self) -> None:
-        """Lets the client continue if `has_room` has held it back."""
+        """Lets the client continue if `has_capacity` has held it back."""
         raise NotImplementedError
 
     async def paced(self, work: Callable[[], _T]) -> _T:
@@ -370,7 +370,7 @@ class Http2Exchange(HttpExchange):
         self._ask_for_more()
 
     def _ask_for_more(self) -> None:
-        if self._unconsumed and self.has_room:
+        if self._unconsumed and self.has_capacity:
             self._owner.h2.consume(self._number, self._unconsumed)
             self._unconsumed = 0
             self._owner.flush_soon()

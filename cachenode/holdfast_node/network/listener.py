@@ -92,14 +92,14 @@ class Listener:
         sockets: list[socket.socket],
         serve: Callable[[socket.socket, bool], None],
         silent_max: int = SILENT_MAX,
-        has_room: Callable[[], bool] = lambda: False,
+        has_capacity: Callable[[], bool] = lambda: False,
     ) -> None:
         """Starts accepting connections.
 
-        `serve` takes over a connection, and is told whether it starts with TLS. `has_room` returns whether a
+        `serve` takes over a connection, and is told whether it starts with TLS. `has_capacity` returns whether a
         silent connection beyond `silent_max` may stay open.
         """
-        self._has_room = has_room
+        self._has_capacity = has_capacity
         self._loop = asyncio.get_running_loop()
         self._sockets = sockets
         self._serve = serve
@@ -163,7 +163,7 @@ class Listener:
             self._loop.call_later(RETRY_S, self._listen, listening)
 
     def _accepted(self, connection: socket.socket, _address: object) -> None:
-        if len(self._silent) >= self._silent_max and not self._has_room():
+        if len(self._silent) >= self._silent_max and not self._has_capacity():
             self._look(next(iter(self._silent)))
         connection.setblocking(False)
         if connection.family != socket.AF_UNIX:

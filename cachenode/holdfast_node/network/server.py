@@ -192,12 +192,12 @@ class Server:
         for each in () if for_devices else sockets:  # connections inherit the option
             operating_system.close_if_unanswered(each, UNANSWERED_MS)
         accept = partial(self._accept, port, for_devices)
-        self._listeners.append(Listener(sockets, accept, self._silent_max, self._has_room_for_silent))
+        self._listeners.append(Listener(sockets, accept, self._silent_max, self._has_capacity_for_silent))
 
     def _count_with_silent(self) -> int:
         return self._count + sum(listener.surplus for listener in self._listeners)
 
-    def _has_room_for_silent(self) -> bool:
+    def _has_capacity_for_silent(self) -> bool:
         return self._count_with_silent() < self._connections_max * SILENT_SHARE
 
     def _accept(self, port: Port, for_devices: bool, accepted: socket.socket, is_tls: bool) -> None:

@@ -52,7 +52,7 @@ def _join_new(content: Content, c: JoinNode, there: Node | None) -> Result:
         return Refusal(Reason.CONDITION_FAILED, too_old(c.program_level, content.level), "program_level")
     if there is not None and there.expected:
         return _arrived(content, c, there)
-    refusal = _no_room(content)
+    refusal = _capacity_refusal(content)
     if refusal is not None and there is None:
         return refusal
     if there is not None:
@@ -152,7 +152,7 @@ def _give_id(content: Content, node: Node) -> Node:
     return node
 
 
-def _no_room(content: Content) -> Refusal | None:
+def _capacity_refusal(content: Content) -> Refusal | None:
     living = sum(not node.gone for node in content.nodes.values())
     if living >= NODES_MAX:
         return Refusal(
@@ -197,7 +197,7 @@ def add(content: Content, c: AddNode) -> Result:
             "address",
         )
     if refusal is None and there is None:
-        refusal = _no_room(content)
+        refusal = _capacity_refusal(content)
     if refusal is not None:
         return refusal
     wanted = Node(0, c.address, "", c.zone, c.labels, c.weight or WEIGHT_USUAL, expected=True)

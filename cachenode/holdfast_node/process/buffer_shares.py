@@ -13,8 +13,8 @@ from holdfast_node.shard.watcher import WatchBudget
 
 def fit_buffers(context: NodeContext, server: Server, watches: WatchBudget, free_bytes: int) -> None:
     """Scales every buffer limit according to the amount of free memory."""
-    streams_share = min(1.0, free_bytes / limits.ROOM_FOR_STREAMS_BYTES)
-    bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.ROOM_FOR_BUFFERS_BYTES))
+    streams_share = min(1.0, free_bytes / limits.HEADROOM_FOR_STREAMS_BYTES)
+    bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.HEADROOM_FOR_BUFFERS_BYTES))
     if streams_share == server.calls.share and bytes_share == context.buffers_share:
         return
     watches.fit(streams_share, bytes_share)

@@ -71,7 +71,7 @@ class Compression:
             return
         if space.uncompressed:
             self._examined.pop(shard, None)
-            if state.pages.compressed_count and self._has_room():
+            if state.pages.compressed_count and self._has_spare_memory():
                 await self._pack(shard, None)
         elif state.byte_count >= SHARD_BYTES_MIN and self._is_due(shard):
             if dictionary := await self._better_dictionary(shard):
@@ -96,7 +96,7 @@ class Compression:
             self._core.local_replicas.replicas.get(shard.entry.group) is shard and shard.state.sealed is None
         )
 
-    def _has_room(self) -> bool:
+    def _has_spare_memory(self) -> bool:
         memory = self._core.agent.memory
         return not memory.is_full and memory.used_bytes <= HIGH_SHARE * memory.limit_bytes
 
@@ -139,7 +139,7 @@ class Compression:
 
     def _pack_steps(self, shard: Shard, dictionary: Dictionary | None) -> Iterator[None]:
         start: bytes | None = b""
-        while start is not None and self._serves(shard) and (dictionary or self._has_room()):
+        while start is not None and self._serves(shard) and (dictionary or self._has_spare_memory()):
             start = shard.state.pages.recompress(start, dictionary)
             yield
 

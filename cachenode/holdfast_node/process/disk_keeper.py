@@ -48,13 +48,13 @@ class DiskKeeper:
     def __init__(self, core: NodeCore, store: HintsByNode, wal: WalOptions) -> None:
         self.reports: dict[int, DiskReport] = {}
         self._core = core
-        self._room = core.driver.room
+        self._disk_space = core.driver.disk_capacity
         self._store = store
         self._wal = wal
         self._stored = store.read_by_node(DISK_LIMITS, int)
         self._heard = {node: _of_silent(most) for node, most in self._stored.items()}
-        self._room.image_bytes = self._image_bytes
-        self._room.is_ending = self._is_sealed
+        self._disk_space.image_bytes = self._image_bytes
+        self._disk_space.is_ending = self._is_sealed
 
     def _state_of(self, group: int) -> State | None:
         replicas = self._core.local_replicas
@@ -105,7 +105,7 @@ class DiskKeeper:
     def _of_this_node(
         self, shards: Sequence[ShardFootprints], replicas: list[Footprint], elapsed_s: float
     ) -> DiskReport:
-        me, limit, has_failed = self._core.node, self._room.limit_bytes, self._room.is_full
+        me, limit, has_failed = self._core.node, self._disk_space.limit_bytes, self._disk_space.is_full
         replicas += (Footprint(self._image_bytes(n) or 0, False) for n in self._core.local_replicas.copies)
         keys_bytes, capacity = division.size(replicas), division.capacity(limit, self._wal)
         before = self._heard[me].keys_bytes_max if me in self._heard else 0

@@ -39,35 +39,35 @@ _HOSTS_MIN: Final = 3
 _FOLDER: Final = re.compile(r"process-([1-9][0-9]?)(?:\.reset-.*)?")  # `node reset` appends to the name
 
 
-class Room(NamedTuple):
+class HostCapacity(NamedTuple):
     """The number of nodes that fit, and a description of the limiting resource."""
 
     nodes: int
     bound: str
 
 
-def room(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = None) -> Room:
+def capacity(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = None) -> HostCapacity:
     """Returns how many nodes the cores and the memory allow now.
 
     `cpus` defaults to all CPUs that the process may use.
     """
     cores = len(cpus or operating_system.usable_cpus())
     hosts = max(len(config.nodes), len(config.seeds), _HOSTS_MIN) + 1  # allow for a replacement host
-    capacities = [Room(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
+    capacities = [HostCapacity(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
     if (quota := spare_cpu.quota_cores(root)) is not None:
-        capacities.append(Room(int(quota), f"a CPU quota of {quota:.0%}"))
+        capacities.append(HostCapacity(int(quota), f"a CPU quota of {quota:.0%}"))
     if (size := memory.shared_limit_bytes(root)) is not None:
         capacities.append(
-            Room(size // (config.memory_limit_bytes or MEMORY_BYTES), f"{size >> 20} MiB of memory")
+            HostCapacity(size // (config.memory_limit_bytes or MEMORY_BYTES), f"{size >> 20} MiB of memory")
         )
-    capacities.append(Room(NODES_MAX // hosts, f"the limit of {NODES_MAX} nodes in a cluster"))
+    capacities.append(HostCapacity(NODES_MAX // hosts, f"the limit of {NODES_MAX} nodes in a cluster"))
     return _least(*capacities)
 
 
-def settle(config: Config, fits: Room, *, shares_certificate: bool) -> Config:
+def settle(config: Config, fits: HostCapacity, *, shares_certificate: bool) -> Config:
     """Replaces `processes = "auto"` with a number, which the first start stores. Raises ConfigError."""
     if not shares_certificate:
-        fits = _least(fits, Room(1, "a certificate that was issued with --id"))
+        fits = _least(fits, HostCapacity(1, "a certificate that was issued with --id"))
     try:
         folders = _folders(config.data_dir)
         if not any((folder / NODE).exists() for folder in (config.data_dir, *folders)):
@@ -111,7 +111,7 @@ def include_existing_nodes(config: Config) -> Config:
     return replace(config, processes=needed)
 
 
-def _first_start(config: Config, fits: Room, left_over: dict[Path, int]) -> Config:
+def _first_start(config: Config, fits: HostCapacity, left_over: dict[Path, int]) -> Config:
     """Chooses the number of processes, and creates a folder for each additional node.
 
     The folders become durable when the first node creates itself and syncs the data directory.
@@ -120,7 +120,7 @@ def _first_start(config: Config, fits: Room, left_over: dict[Path, int]) -> Conf
         return replace(config, processes=1)
     config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     free = shutil.disk_usage(config.data_dir).free
-    fits = _least(fits, Room(free // DISK_BYTES, f"{free >> 20} MiB of free disk space"))
+    fits = _least(fits, HostCapacity(free // DISK_BYTES, f"{free >> 20} MiB of free disk space"))
     config = replace(config, processes=fits.nodes)
     further = processes.of_host(config)[1:]
     for folder in left_over:  # left by a first start that failed
@@ -138,6 +138,6 @@ def _folders(data_dir: Path) -> dict[Path, int]:
     return {folder: int(name[1]) for folder, name in names if name}
 
 
-def _least(*rooms: Room) -> Room:
+def _least(*rooms: HostCapacity) -> HostCapacity:
     least = min(rooms, key=lambda each: each.nodes)
     return least._replace(nodes=max(1, least.nodes))

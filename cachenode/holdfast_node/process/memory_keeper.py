@@ -37,7 +37,7 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.node_messages import DiskReport, MemoryReport, ReplicaMemory
 from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.footprints import ShardFootprints, footprints_of
-from holdfast_node.process.shard_bounds import Reports, bound_of, has_ample_room
+from holdfast_node.process.shard_bounds import Reports, bound_of, has_ample_capacity
 from holdfast_node.quotas import memory as division
 from holdfast_node.quotas.memory import BUFFER_SHARE, HIGH_SHARE, Footprint
 from holdfast_node.run_in_slices import collect_in_slices
@@ -189,7 +189,7 @@ class MemoryKeeper:
         self._checked_at = now
         self._shard_count = max(1, len(shards))
         yield
-        if has_ample_room(self._all_reports(), measured):
+        if has_ample_capacity(self._all_reports(), measured):
             shards = [shard for shard in shards if shard.memory_bound != UNBOUNDED]
         for shard in shards:
             self._give_bound(shard)
@@ -324,8 +324,8 @@ class MemoryKeeper:
         if group not in shards or not own.limit_bytes:
             return True
         replaced = [shards[n] for n in shards if n == group or self._driver.groups[n].is_receiving()]
-        room = max(own.limit_bytes * BUFFER_SHARE, (own.keys_bytes_max - own.keys_bytes) / 2)
-        return sum(shard.state.sizes.memory_bytes for shard in replaced) <= room
+        available = max(own.limit_bytes * BUFFER_SHARE, (own.keys_bytes_max - own.keys_bytes) / 2)
+        return sum(shard.state.sizes.memory_bytes for shard in replaced) <= available
 
     def _publish(self, report: MemoryReport, peers: Sequence[int]) -> None:
         agent = self._core.agent

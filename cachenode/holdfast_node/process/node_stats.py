@@ -227,7 +227,7 @@ class NodeStats:
         A node that merely has no space for more keys is still ready.
         """
         disk = self._core.agent.memory.disk
-        if self._driver.room.is_full:
+        if self._driver.disk_capacity.is_full:
             return [self._driver.disk_shortage()]
         is_full = disk is not None and (disk.is_full or disk.is_out)
         return [self._disk_text("has no disk space for more keys", disk)] if disk and is_full else []
@@ -327,7 +327,7 @@ class NodeStats:
                 *self.other_cluster.problems(),
                 *self._open_recovery(),
                 *self._memory_warnings(),
-                *(() if driver.room.is_full else self._disk_shortages()),
+                *(() if driver.disk_capacity.is_full else self._disk_shortages()),
             ),
             knows_rights=self._gate.is_known.is_set(),
             doubts_rights=self._gate.awaits_leader,

@@ -22,7 +22,7 @@ TOLERANCE: Final = 0.03
 Reports = list[tuple[int, MemoryReport | DiskReport]]
 
 
-def has_ample_room(reports: Reports, shards: Sequence[ShardFootprints]) -> bool:
+def has_ample_capacity(reports: Reports, shards: Sequence[ShardFootprints]) -> bool:
     """Returns whether no node is short of anything, and each could hold twice the largest shard.
 
     `bound_of` then gives no shard a new bound. That is the usual case, and this check is much cheaper.

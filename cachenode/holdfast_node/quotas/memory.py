@@ -104,7 +104,7 @@ def is_full(ceiling_bytes: int, replicas: Sequence[Footprint], *, was_full: bool
 def cache_bytes_max(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
     """Returns the size limit for one evicting replica, regardless of its namespace."""
     sizes = [replica.size_bytes for replica in replicas if replica.evicts]
-    return fair_bound(_room_for_caches(ceiling_bytes, replicas), sizes)
+    return fair_bound(_capacity_for_caches(ceiling_bytes, replicas), sizes)
 
 
 def cache_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, int]:
@@ -116,7 +116,7 @@ def cache_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str,
     for replica in replicas:
         if replica.evicts:
             sizes[replica.namespace].append(replica.size_bytes)
-    share = fair_bound(_room_for_caches(ceiling_bytes, replicas), [sum(each) for each in sizes.values()])
+    share = fair_bound(_capacity_for_caches(ceiling_bytes, replicas), [sum(each) for each in sizes.values()])
     return {name: fair_bound(share, each) for name, each in sizes.items()}
 
 
@@ -134,7 +134,7 @@ def near_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, 
     }
 
 
-def _room_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
+def _capacity_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
     """Returns the memory for all evicting replicas together, which is what the others leave.
 
     Space for the largest replica stays free, because CLOCK replaces every page that it passes, while a

@@ -156,7 +156,7 @@ class _Salvage:
     def store(self, aside: Path) -> None:
         """Writes the salvaged state to the directory. Raises DirectoryRefusedError or OSError."""
         disk = FileDisk(self._directory.path)
-        self._check_room(disk)
+        self._check_disk_space(disk)
         self._close_all_groups()
         _keep_originals(self._directory.path, aside)
         store = snapshot_files.SnapshotStore(disk)
@@ -168,7 +168,7 @@ class _Salvage:
             disk.sync_dir(FOLDER)
             self._replace_notes(disk, wal.wal_id)
 
-    def _check_room(self, disk: Disk) -> None:
+    def _check_disk_space(self, disk: Disk) -> None:
         entries = (entry for log in self._logs.values() for entry in log.entries.values())
         needed = 2 * SEGMENT_BYTES_MIN + sum(len(entry.data) + OVERHEAD_BYTES for entry in entries)
         if needed > disk.free_bytes():

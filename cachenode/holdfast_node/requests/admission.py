@@ -86,10 +86,10 @@ def refusal(
     return error(Reason.BUSY, message, retry_after_ms=retry_after_ms(context))
 
 
-def _fits_reserve(own: int, of_all: int, more: int, room: int) -> bool:
+def _fits_reserve(own: int, of_all: int, more: int, capacity: int) -> bool:
     """Returns whether a lightly loaded namespace may exceed the capacity that others have filled."""
-    is_light = own + more <= room // limits.LIGHT_TENANT_PARTS and own < of_all
-    return is_light and of_all + more <= room + room // limits.RESERVE_PARTS
+    is_light = own + more <= capacity // limits.LIGHT_TENANT_PARTS and own < of_all
+    return is_light and of_all + more <= capacity + capacity // limits.RESERVE_PARTS
 
 
 def stopped(context: NodeContext) -> HoldfastError | None:
@@ -164,8 +164,8 @@ class Queue:
         """
         self._arrivals += 1
         wait_s_max = limits.WAIT_SHARE * (ticket.call.deadline - self._now())
-        room = min(WAITING_MAX, max(BATCH_MAX, wait_s_max / self._call_s))
-        if len(self._waiting) > room or self._started[ticket.group] >= SLOW_MAX:
+        capacity = min(WAITING_MAX, max(BATCH_MAX, wait_s_max / self._call_s))
+        if len(self._waiting) > capacity or self._started[ticket.group] >= SLOW_MAX:
             raise self._refusal() if reserves else _busy(random.uniform(1, 3))
         if not self._waiting and 0 < len(self._working) < FEW:
             self._working.add(ticket)

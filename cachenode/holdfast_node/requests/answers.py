@@ -150,15 +150,15 @@ class Answers(Generic[R]):
 
     def take(self) -> Response[R]:
         """Returns the next response, which may be empty. Its memory counts until `release`."""
-        has_room = self._unsent.has_room if self._ticket is None else self._ticket.granted
-        if has_room and self._is_turn_of_small and self._replies:
-            response = self._take(has_room=False, tries_pages=False)
+        has_capacity = self._unsent.has_capacity if self._ticket is None else self._ticket.granted
+        if has_capacity and self._is_turn_of_small and self._replies:
+            response = self._take(has_capacity=False, tries_pages=False)
             if not response.is_empty:
                 return response
-            has_room = self._ticket is None or self._ticket.granted
-        return self._take(has_room=has_room, tries_pages=True)
+            has_capacity = self._ticket is None or self._ticket.granted
+        return self._take(has_capacity=has_capacity, tries_pages=True)
 
-    def _take(self, *, has_room: bool, tries_pages: bool) -> Response[R]:
+    def _take(self, *, has_capacity: bool, tries_pages: bool) -> Response[R]:
         """Builds one response from the queued replies.
 
         Without `tries_pages`, a page counts as large, because it would have to be read to find its size.
@@ -166,17 +166,17 @@ class Answers(Generic[R]):
         response: Response[R] = Response(self._context)
         had_large, sorted_out = bool(self._large), 0
         full = limits.SHARED_RESPONSE_BYTES if self._context.tenants.is_shared else limits.RESPONSE_BYTES
-        room = full if has_room else self._free_bytes
-        while room > response.size_bytes and (self._replies or (has_room and self._large)):
-            has_waited = has_room and bool(self._large)
+        capacity = full if has_capacity else self._free_bytes
+        while capacity > response.size_bytes and (self._replies or (has_capacity and self._large)):
+            has_waited = has_capacity and bool(self._large)
             reply = self._large[0][0] if has_waited else self._replies[0]
             if isinstance(reply, Read):
                 if tries_pages or reply.outcome or reply.ops[reply.at].kind not in PAGED_KINDS:
-                    self._add_reads(response, reply, room - response.size_bytes, has_room)
+                    self._add_reads(response, reply, capacity - response.size_bytes, has_capacity)
             elif isinstance(reply, Settled):
-                self._add_writes(response, reply, room - response.size_bytes, has_room)
+                self._add_writes(response, reply, capacity - response.size_bytes, has_capacity)
             else:
-                room = self._add_relayed(response, reply, room)
+                capacity = self._add_relayed(response, reply, capacity)
                 continue
             if reply.at == len(reply.ops):
                 (self._large if has_waited else self._replies).popleft()
@@ -188,16 +188,16 @@ class Answers(Generic[R]):
                     asyncio.get_running_loop().call_soon(self._wake)
                     break
         is_full = response.size_bytes >= full
-        self._is_turn_of_small = has_room and (
+        self._is_turn_of_small = has_capacity and (
             had_large or (is_full and (self._has_many_callers or len(self._replies) > 1))
         )
-        self._hold(response, has_used_room=has_room)
+        self._hold(response, has_used_capacity=has_capacity)
         return response
 
-    def _hold(self, response: Response[R], *, has_used_room: bool) -> None:
+    def _hold(self, response: Response[R], *, has_used_capacity: bool) -> None:
         if response.size_bytes > limits.RESPONSE_FREE_BYTES:
             self._unsent.hold(self, response.size_bytes, response.taken_at)
-        if self._ticket is not None and has_used_room and not response.is_empty:
+        if self._ticket is not None and has_used_capacity and not response.is_empty:
             self._leave_queue()
         if self._large or self._ticket is not None:
             self._renew_ticket()
@@ -206,27 +206,27 @@ class Answers(Generic[R]):
         """Releases the memory of the last response."""
         self._unsent.release(self)
 
-    def _add_relayed(self, response: Response[R], relayed: R, room: int) -> int:
+    def _add_relayed(self, response: Response[R], relayed: R, capacity: int) -> int:
         """Adds a relayed result if it fits, and returns the capacity that is left for chunks.
 
         A response with relayed results reserves no memory, so it stays small.
         """
-        room = min(room, self._free_bytes) - relayed.unsent_bytes
-        if room >= response.size_bytes or response.is_empty:
+        capacity = min(capacity, self._free_bytes) - relayed.unsent_bytes
+        if capacity >= response.size_bytes or response.is_empty:
             response.relayed.append(relayed)
             self._replies.popleft()
-        return room
+        return capacity
 
-    def _add_reads(self, response: Response[R], read: Read, room: int, has_room: bool) -> None:
-        """Adds the values of a read until they fill `room`.
+    def _add_reads(self, response: Response[R], read: Read, capacity: int, has_capacity: bool) -> None:
+        """Adds the values of a read until they fill `capacity`.
 
-        The last value may exceed it only if `has_room` is true.
+        The last value may exceed it only if `has_capacity` is true.
         """
         context, shard = self._context, read.shard
         if read.batch.access_table is not response.access_table and not self._is_still_permitted(read):
             read.outcome = read.outcome or _PERMISSIONS_CHANGED
         try:
-            taken = read.outcome or shard.reads.take(read, room, not has_room)
+            taken = read.outcome or shard.reads.take(read, capacity, not has_capacity)
         except Exception:  # a defect must not cost the other replies their answers
             log.exception("read.failed")
             taken = _DEFECT
@@ -249,11 +249,11 @@ class Answers(Generic[R]):
         if read.by_lease:
             shard.traffic.lease_reads += served
 
-    def _add_writes(self, response: Response[R], reply: Settled, room: int, has_room: bool) -> None:
+    def _add_writes(self, response: Response[R], reply: Settled, capacity: int, has_capacity: bool) -> None:
         """Adds the results of writes to the response. Only results with values may have to wait."""
         context, shard, results = self._context, reply.shard, reply.outcome
         if reply.owed and not isinstance(results, HoldfastError):
-            results = _next_results(reply, results, room, not has_room, response.is_empty)
+            results = _next_results(reply, results, capacity, not has_capacity, response.is_empty)
         if isinstance(results, HoldfastError):
             self._add_refusal(response, reply, results)
         elif results:
@@ -371,9 +371,9 @@ class Answers(Generic[R]):
     def _check_queue(self) -> None:
         now, waiting, self._large = self._context.now(), self._large, deque()
         self._unsent.skip_stalled(now)
-        has_room = self._ticket is not None and self._ticket.granted
+        has_capacity = self._ticket is not None and self._ticket.granted
         for reply, refuse_at in waiting:
-            if has_room or now < refuse_at:
+            if has_capacity or now < refuse_at:
                 self._large.append((reply, refuse_at))
             else:
                 reply.outcome = self._unsent.refusal()
@@ -394,18 +394,18 @@ def _put_last(reply: Reply) -> bool:
     return True
 
 
-def _next_results(reply: Reply, outcome: Outcomes, room: int, within: bool, alone: bool) -> Outcomes:
+def _next_results(reply: Reply, outcome: Outcomes, capacity: int, within: bool, alone: bool) -> Outcomes:
     """Selects the results of writes for the next response. Results with values may have to wait."""
     selected: list[OpResult | HoldfastError] = []
     for op, result in zip(reply.ops[reply.at :], outcome[reply.at :], strict=True):
         size = 0 if isinstance(result, HoldfastError) else value_bytes(result)
         # The values that a transaction has read may fill a message, so it gets one of its own.
         must_be_alone = size > limits.VALUE_BYTES_MAX and (selected or not alone)
-        if must_be_alone or (within and size > room):
+        if must_be_alone or (within and size > capacity):
             break
         selected.append(result if isinstance(result, HoldfastError) else _client_result(op, result, size))
-        room -= size
-        if room <= 0:
+        capacity -= size
+        if capacity <= 0:
             break
     return selected
 

@@ -388,7 +388,7 @@ class Caller:
         audit, who = self._gate.audit, self._who()
         assert audit is not None, "a node that serves has one"
         if self.name != LOCAL:  # The local administrator must always be able to make repairs.
-            audit.check_room()
+            audit.check_capacity()
         return lambda fields: audit.record(event, {**who, **fields})
 
     def writing(self, namespace: str, ops: list[Op], skip: int, done: WriteDone) -> tuple[WriteDone, str]:

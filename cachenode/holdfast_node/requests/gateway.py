@@ -317,7 +317,7 @@ class Gateway:
             if (
                 batch is None
                 or sequence in batch.requests
-                or not batch.has_room()
+                or not batch.has_capacity()
                 or (may_be_audited and not batch.caller.is_audited_like(request.call.caller, batch.namespace))
             ):
                 batch = self._open[key] = self._new_batch(request, address)
@@ -464,7 +464,7 @@ class Gateway:
         size_bytes = len(result.value or b"") if isinstance(result, OpResult) else result.ByteSize()
         if size_bytes <= limits.UNARY_FREE_BYTES:
             return None
-        if batch.address != LOCAL and not request.is_write and not unsent.has_room:
+        if batch.address != LOCAL and not request.is_write and not unsent.has_capacity:
             return unsent.refusal()
         if not request.spec.is_row:
             holder = object()

@@ -217,13 +217,13 @@ class Outbox:
     def _pieces(self, parts: list[bytes]) -> Iterator[bytes]:
         views = [memoryview(part) for part in reversed(parts) if part]
         while views:
-            taken, room = [], self._all.piece_bytes
-            while views and room:
+            taken, bytes_left = [], self._all.piece_bytes
+            while views and bytes_left:
                 view = views.pop()
-                if len(view) > room:
-                    views.append(view[room:])
-                taken.append(view[:room])
-                room -= len(taken[-1])
+                if len(view) > bytes_left:
+                    views.append(view[bytes_left:])
+                taken.append(view[:bytes_left])
+                bytes_left -= len(taken[-1])
             yield b"".join(taken)
 
     def _release_message(self) -> None:

@@ -262,7 +262,7 @@ class RequestBatch(Batch):
         self.is_for_consumers = first.op.kind in QUEUE_KINDS
         self.is_open, self.is_started = True, False
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Returns whether another request can join the batch."""
         return self.is_open and len(self.requests) < BATCH_OPERATIONS_MAX and self.size_bytes < BATCH_BYTES
 

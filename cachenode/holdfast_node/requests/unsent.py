@@ -61,7 +61,7 @@ class Unsent:
         self._stalled: dict[Hashable, int] = {}
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether a large response may be built now, without waiting in the queue."""
         return not self._line and self._is_open()
 

@@ -67,13 +67,13 @@ async def relay(forwarder: Forwarder, context: NodeContext, node: int, stream: S
 class WatchLink:
     """The client side of one watch stream. The side that serves it sees it as a `Stream`."""
 
-    def __init__(self, serve: Serve, has_room: asyncio.Event | None = None) -> None:
+    def __init__(self, serve: Serve, has_capacity: asyncio.Event | None = None) -> None:
         """Starts serving the stream.
 
-        While `has_room` is not set, no response is accepted, so the other side must wait.
+        While `has_capacity` is not set, no response is accepted, so the other side must wait.
         """
         self.is_over = False
-        self._has_room = has_room
+        self._has_capacity = has_capacity
         self._receivers: dict[int, Receiver] = {}
         self._numbers = itertools.count(1)
         self._requests: asyncio.Queue[bytes] = asyncio.Queue()
@@ -122,8 +122,8 @@ class WatchLink:
     async def write(self, data: bytes, /) -> None:
         """Delivers the responses in a message to their receivers."""
         for response in wire.watch_responses(data):
-            while self._has_room is not None and not self._has_room.is_set():
-                await self._has_room.wait()
+            while self._has_capacity is not None and not self._has_capacity.is_set():
+                await self._has_capacity.wait()
             self._deliver(response)
 
     def _deliver(self, response: pb.WatchResponse) -> None:

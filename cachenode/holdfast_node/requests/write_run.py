@@ -34,7 +34,7 @@ W = TypeVar("W", bound=Hashable)
 class OpenBatch(Protocol):
     """What a run needs to know of a batch."""
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Returns whether another operation can join the batch."""
 
 
@@ -81,7 +81,7 @@ class WriteRun(Generic[W, B]):
         """Whether the earliest waiting write may have an attempt now."""
         if not self._waiting or self._waiting[0] not in self._due:
             return False
-        return self.batch is None or self.batch.has_room()
+        return self.batch is None or self.batch.has_capacity()
 
     def take_next(self) -> W:
         """Removes and returns the earliest waiting write. The caller must then send it or end it."""

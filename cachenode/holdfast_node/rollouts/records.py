@@ -280,7 +280,7 @@ class Records:
         with advising_if_full():
             return await self._txn(compares, steps + [{"key": key, "delete": {}} for key in others])
 
-    async def trim(self, room_bytes: int) -> None:
+    async def trim(self, capacity_bytes: int) -> None:
         """Deletes the rollouts that ended first, until the other ended ones fit.
 
         The latest always stays, and so does one whose abort no operator has answered.
@@ -289,7 +289,7 @@ class Records:
         ended = [each.entry for each in outlines if each.state in ENDS and not abort_reason(each.entry)]
         ended.sort(key=lambda each: -(each.status.updated_ms if each.status else each.job.created_ms))
         sizes = accumulate(len(each.definition) + len(each.state) + OTHER_BYTES for each in ended)
-        await remove_jobs(self._jobs, ended[max(1, sum(size <= room_bytes for size in sizes)) :])
+        await remove_jobs(self._jobs, ended[max(1, sum(size <= capacity_bytes for size in sizes)) :])
 
     async def change(self, record: Record, goal: str, *, is_paused: bool) -> bool:
         """Changes the record, and stores it unless another change came first."""

@@ -115,15 +115,15 @@ def fitting(exc: HoldfastError, bytes_max: int) -> bytes:
     message = messages.error_message(exc)
     message.message, message.field = _cut(message.message), _cut(message.field)
     message.text_truncated = any(map(_is_cut, (message.message, message.field)))
-    room = bytes_max - message.ByteSize()
-    if room < 0:
+    free_bytes = bytes_max - message.ByteSize()
+    if free_bytes < 0:
         entries = list(message.shards)
         del message.shards[:]
         message.shards_omitted += len(entries)
-        room = bytes_max - message.ByteSize()
+        free_bytes = bytes_max - message.ByteSize()
         for entry in entries:
-            room -= entry.ByteSize() + 4  # its tag and length
-            if room < 0:
+            free_bytes -= entry.ByteSize() + 4  # its tag and length
+            if free_bytes < 0:
                 break
             message.shards.append(entry)
             message.shards_omitted -= 1

@@ -28,8 +28,8 @@ _FIELDS = ("key", "value", "previous")
 class _Writer:
     """Fills the text fields of messages until a budget of bytes is used up."""
 
-    def __init__(self, room: int) -> None:
-        self._room = room
+    def __init__(self, capacity_bytes: int) -> None:
+        self._free_bytes = capacity_bytes
 
     def fill(self, message: Any, names: Sequence[str] = _FIELDS) -> None:
         """Sets key_text, value_text and previous_text from the fields in bytes."""
@@ -38,13 +38,13 @@ class _Writer:
             if name + "_text" not in fields or (fields[name].has_presence and not message.HasField(name)):
                 continue
             data: bytes = getattr(message, name)
-            if len(data) > self._room:
+            if len(data) > self._free_bytes:
                 continue
             try:
                 setattr(message, name + "_text", data.decode())
             except UnicodeDecodeError:
                 continue
-            self._room -= len(data)
+            self._free_bytes -= len(data)
 
 
 def add_text(response: Any, *, keys_only: bool = False) -> None:

@@ -44,7 +44,7 @@ from holdfast_node.rpc.prefix.watch import PrefixWatch, Rewrite
 from holdfast_node.rpc.text import events_with_text
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
-from holdfast_node.shard.watcher import ReplayRoom, WatchBatch, Watcher
+from holdfast_node.shard.watcher import ReplayBudget, WatchBatch, Watcher
 
 # Unsent responses. Above this limit, no further requests of the client are read.
 ANSWERS_WAITING_MAX = 1000
@@ -182,7 +182,7 @@ class WatchStream:
         self._is_sending = False  # batches that have left the queue
         self._packed = False
         self._told_version = 0  # the access table version last sent to a relaying node
-        self._room = ReplayRoom(limits.STREAM_REPLAY_BYTES_MAX)
+        self._replay_capacity = ReplayBudget(limits.STREAM_REPLAY_BYTES_MAX)
         self._wake = asyncio.Event()
         self._sent = asyncio.Event()
 
@@ -256,7 +256,7 @@ class WatchStream:
                 revision = None if self._counts else watch.shard.hub.mark(watcher)
                 self._deliver(watch, WatchBatch([], 0, revision, probe=probe, age_ms=age_ms))
 
-    def _check_room(self, number: int) -> None:
+    def _check_capacity(self, number: int) -> None:
         if not number:
             raise messages.invalid("watch", "is required, at least 1")
         if number in self._watches:
@@ -268,7 +268,7 @@ class WatchStream:
             raise error(Reason.STOPPED, "the node is shutting down")
 
     async def _start(self, number: int, start: pb.WatchStart) -> None:
-        self._check_room(number)
+        self._check_capacity(number)
         routing, namespace = self._context.routing, start.namespace or DEFAULT_NAMESPACE
         if self._context.gate.is_active:
             self._caller.enter(namespace)
@@ -300,7 +300,7 @@ class WatchStream:
             with_previous=start.with_previous,
             keys_only=start.keys_only,
             now=self._context.now(),
-            room=self._room,
+            replay_budget=self._replay_capacity,
         )
         self._watches[number] = watch
         self._context.traffic.watches += 1
@@ -398,7 +398,7 @@ class WatchStream:
 
         def check() -> None:
             nonlocal timer
-            if any(w.shard.hub.budget.room.is_waited_for for w in self._watches.values()):
+            if any(w.shard.hub.budget.replay_budget.is_waited_for for w in self._watches.values()):
                 message = "the client reads this watch too slowly"
                 why = error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
                 self._cancel(lambda watch: bool(watch.watcher and watch.watcher.replayed_bytes), why)
@@ -439,8 +439,8 @@ class WatchStream:
         """Pops the batches for the next message. Large events of the first batch are returned separately."""
         leaving: list[tuple[_Watch | None, int, WatchBatch]] = []
         uncopied: list[Events] = []
-        room = min(MESSAGE_BYTES, self._context.outboxes.piece_bytes)
-        while self._queue and room > 0 and (self._packed or not leaving):
+        free_bytes = min(MESSAGE_BYTES, self._context.outboxes.piece_bytes)
+        while self._queue and free_bytes > 0 and (self._packed or not leaving):
             watch, number, part, events = self._queue[0]
             is_wanted = self._is_wanted(self._queue[0])
             if watch is not None and watch.has_token:
@@ -454,7 +454,7 @@ class WatchStream:
             self._queue.popleft()
             if is_wanted:
                 leaving.append((watch, number, part))
-                room -= max(part.size_bytes, BATCH_BYTES_MIN)
+                free_bytes -= max(part.size_bytes, BATCH_BYTES_MIN)
                 if watch is not None and part.revision is not None:
                     watch.sent = part.group or watch.shard.entry.group, part.revision
         return leaving, uncopied

@@ -131,7 +131,7 @@ class KeyedPacer:
         size_bytes = record_bytes(self._shard.state, session, ops)
         name = session, size_bytes.bit_length() // 2  # sizes within a factor of four
         lane = self._lanes.get(name)
-        if not self._has_room(lane):
+        if not self._has_capacity(lane):
             refuse(_TOO_FAST)
             return
         if lane is None:
@@ -149,7 +149,7 @@ class KeyedPacer:
         shard = self._shard
         return shard.group.leader == shard.node and shard.moved is None and not shard.group.stopped
 
-    def _has_room(self, lane: _Lane | None) -> bool:
+    def _has_capacity(self, lane: _Lane | None) -> bool:
         if self._operations < WAITING_MAX:
             return True
         is_below_share = lane is None or lane.operations < WAITING_MAX / len(self._lanes)

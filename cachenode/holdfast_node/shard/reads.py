@@ -328,10 +328,10 @@ class Reads:
 
     # ---- values ------------------------------------------------------------
 
-    def take(self, read: Read, room: int, within: bool = False) -> Taken | HoldfastError:
+    def take(self, read: Read, max_bytes: int, within: bool = False) -> Taken | HoldfastError:
         """Returns the results of the next operations of a ready read, or the error for the rest.
 
-        The results end with the value that fills `room`. With `within` they end before that value, and may be
+        The results end with the value that fills `max_bytes`. With `within` they end before that value, and may be
         empty.
         """
         shard, group, level = self._shard, self._group, read.level
@@ -354,9 +354,9 @@ class Reads:
             shard.node, group.leader or 0, shard.stamp_ms(), self._span, self._entry.group,
             group.applied_index, level, read.by_lease, age_ms,
         )  # fmt: skip
-        return self._look_up(read, origin, room, within)
+        return self._look_up(read, origin, max_bytes, within)
 
-    def _look_up(self, read: Read, origin: Origin, room: int, within: bool) -> Taken:
+    def _look_up(self, read: Read, origin: Origin, max_bytes: int, within: bool) -> Taken:
         state = self._shard.state
         pages, hide_at, now_ms = state.pages, 0, origin.stamp_ms
         if pages.deadlines.count:
@@ -365,7 +365,7 @@ class Reads:
         results: Results = []
         hits = size = 0
         for op in ops:
-            if within and size + state.read_bytes(op, hide_at) > room:
+            if within and size + state.read_bytes(op, hide_at) > max_bytes:
                 break
             result = (
                 get_result(pages.get(op.key), now_ms, hide_at) if op.key else self._read_several(op, hide_at)
@@ -375,10 +375,10 @@ class Reads:
                 size += len(value)
             elif op.key and state.has_tombstone(op.key):
                 result = _DELETED
-            elif (size := size + _values_bytes(result)) > room and within:
+            elif (size := size + _values_bytes(result)) > max_bytes and within:
                 break
             results.append(result)
-            if size >= room:
+            if size >= max_bytes:
                 break
         del ops[len(results) :]
         read.at += len(ops)

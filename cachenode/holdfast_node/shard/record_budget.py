@@ -94,22 +94,22 @@ class RecordBudget:
         earned = (now - self._reviewed_at) * self._floor_bytes_per_s
         saved = min(self._credit + earned, self._saved_bytes_max)
         free = TABLE_BYTES - held - MARGIN_S * self._floor_bytes_per_s
-        self._credit = min(max(saved, self._room(held, now)), free)
+        self._credit = min(max(saved, self._capacity(held, now)), free)
         self._spent = 0
         self._reviewed_at = now
 
-    def _room(self, held: int, now: float) -> float:
+    def _capacity(self, held: int, now: float) -> float:
         """Returns how many bytes a table of `held` bytes can take without breaking the invariant."""
         history = self._history
         # Writes that failed are in the history, but not in the table.
         most = held + sum(size for second, size in history.items() if second + UNAPPLIED_S > now)
         newer = max(0, held - history.total())  # at first, the bytes of unknown age
-        room = self._burst_bytes - newer
+        capacity = self._burst_bytes - newer
         for second in sorted(history, reverse=True):
             newer = min(newer + history[second], most)
             age_s = max(0.0, now - second)
-            room = min(room, self._burst_bytes + age_s * self._floor_bytes_per_s - newer)
-        return room
+            capacity = min(capacity, self._burst_bytes + age_s * self._floor_bytes_per_s - newer)
+        return capacity
 
     def _read_history(self, now: float) -> Counter[int]:
         """Rebuilds the history from a sample of the table's records.

@@ -47,7 +47,14 @@ from holdfast.units import HASH_BYTES
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.history import CompactedError, Event
 from holdfast_node.shard.watch_index import WatchIndex
-from holdfast_node.shard.watcher import ReplayRoom, SnapshotUnderWay, Source, WatchBatch, WatchBudget, Watcher
+from holdfast_node.shard.watcher import (
+    ReplayBudget,
+    SnapshotUnderWay,
+    Source,
+    WatchBatch,
+    WatchBudget,
+    Watcher,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -123,7 +130,7 @@ class WatchHub:
         with_previous: bool = False,
         keys_only: bool = False,
         now: float = 0.0,
-        room: ReplayRoom | None = None,
+        replay_budget: ReplayBudget | None = None,
     ) -> Watcher:
         """Starts a watch. Its first batch is sent in the next turn.
 
@@ -138,13 +145,17 @@ class WatchHub:
             with_previous: Whether events include the previous value.
             keys_only: Whether events omit values.
             now: The monotonic time in seconds, for progress marks.
-            room: A replay limit that the watches of one receiver share, in addition to the node's limit.
+            replay_budget: A replay limit that the watches of one receiver share, in addition to the node's limit.
 
         Raises:
             HoldfastError: The watch is refused.
         """
         self._refuse()
-        rooms = (self.budget.room,) if room is None else (room, self.budget.room)
+        rooms = (
+            (self.budget.replay_budget,)
+            if replay_budget is None
+            else (replay_budget, self.budget.replay_budget)
+        )
         watcher = Watcher(
             self, self._group, keys, deliver, with_previous, keys_only, or_snapshot, among, rooms,
             needs_majority,
@@ -279,8 +290,8 @@ class WatchHub:
             watcher.queued = False
             if not watcher.closed and not watcher.must_wait():
                 self._advance(watcher)
-                for room in watcher.rooms:
-                    room.wake()
+                for budget in watcher.rooms:
+                    budget.wake()
             if self._replayed >= TURN_BYTES:
                 break
         if self._replaying:
@@ -342,7 +353,7 @@ class WatchHub:
 
     def resume(self, watcher: Watcher) -> None:
         """Queues a replaying watcher for the next turn if its receiver has capacity."""
-        if not watcher.queued and watcher.has_room:
+        if not watcher.queued and watcher.has_capacity:
             watcher.queued = True
             self._replaying.append(watcher)
             self._source.request_turn()
@@ -533,7 +544,7 @@ class WatchHub:
         watcher.pending_bytes += size
         if not watcher.live:
             self._replayed += size
-            watcher.take_room(size)
+            watcher.reserve(size)
         self._send(watcher, WatchBatch(events, size, revision, started, caught_up, None, watcher.line))
 
     def _end(self, watcher: Watcher, why: HoldfastError) -> None:

@@ -88,7 +88,7 @@ class Source(Protocol):
         ...
 
 
-class ReplayRoom:
+class ReplayBudget:
     """A bound on the bytes of snapshots and replays that wait for their receivers.
 
     Watchers that find it full are queued and continue in that order.
@@ -131,18 +131,18 @@ class ReplayRoom:
 class WatchBudget:
     """The limits on watchers and replay memory that all hubs of a node share."""
 
-    __slots__ = ("count", "limit", "room")
+    __slots__ = ("count", "limit", "replay_budget")
 
     def __init__(self, limit: int = limits.WATCHERS_PER_NODE_MAX) -> None:
         self.limit = limit
         self.count = 0
-        self.room = ReplayRoom(limits.NODE_REPLAY_BYTES_MAX)
+        self.replay_budget = ReplayBudget(limits.NODE_REPLAY_BYTES_MAX)
 
     def fit(self, watchers_share: float, bytes_share: float) -> None:
         """Scales the limits to fractions of their defaults. Existing watchers are kept."""
         self.limit = int(limits.WATCHERS_PER_NODE_MAX * watchers_share)
-        self.room.bytes_max = int(limits.NODE_REPLAY_BYTES_MAX * bytes_share)
-        self.room.wake()
+        self.replay_budget.bytes_max = int(limits.NODE_REPLAY_BYTES_MAX * bytes_share)
+        self.replay_budget.wake()
 
 
 class SnapshotUnderWay:
@@ -189,7 +189,7 @@ class Watcher:
     def __init__(
         self, hub: Hub, group: int, keys: KeyRange, deliver: Callable[[WatchBatch], None],
         with_previous: bool, keys_only: bool, or_snapshot: bool, among: KeyRange | None = None,
-        rooms: Sequence[ReplayRoom] = (), needs_majority: bool = False,
+        rooms: Sequence[ReplayBudget] = (), needs_majority: bool = False,
     ) -> None:  # fmt: skip
         self.hub = hub
         self.keys = keys
@@ -227,29 +227,29 @@ class Watcher:
         if not self.live and not self.closed:
             self.hub.resume(self)
 
-    def take_room(self, size_bytes: int) -> None:
+    def reserve(self, size_bytes: int) -> None:
         """Charges a replayed batch to all of the watcher's replay budgets."""
         self.replayed_bytes += size_bytes
-        for room in self.rooms:
-            room.bytes += size_bytes
+        for budget in self.rooms:
+            budget.bytes += size_bytes
 
     def give_back(self, size_bytes: int) -> None:
         """Releases the budget of replayed batches that were consumed or dropped."""
         self.replayed_bytes -= size_bytes
-        for room in self.rooms:
-            room.bytes -= size_bytes
-            room.wake()
+        for budget in self.rooms:
+            budget.bytes -= size_bytes
+            budget.wake()
 
     def must_wait(self) -> bool:
         """Queues the watcher at a replay budget that is full, and returns whether there was one."""
-        for room in self.rooms:
-            if room.is_full:
-                room.wait(self)
+        for budget in self.rooms:
+            if budget.is_full:
+                budget.wait(self)
                 return True
         return False
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return self.pending_bytes < limits.WATCHER_QUEUE_BYTES_MAX // 2
 
     @property

@@ -312,14 +312,16 @@ class Writes:
         parts: list[_Part] = []
         size = weight = 0
         queue, now = self._queue, self._clock.monotonic()
-        no_room = self._shard.refusal_of_growth()
-        is_paused = self._shard.memory_bound.is_paused if no_room is None else no_room.reason is Reason.BUSY
+        growth_error = self._shard.refusal_of_growth()
+        is_paused = (
+            self._shard.memory_bound.is_paused if growth_error is None else growth_error.reason is Reason.BUSY
+        )
         may_hold = self._shard.slices.units or is_paused
         while queue:
             write = queue[0]
             is_over = write.settled or write.deadline <= now
-            if is_over or (no_room is not None and not is_paused and not _is_upkeep(write.ops)):
-                self._skip_first(no_room, now)
+            if is_over or (growth_error is not None and not is_paused and not _is_upkeep(write.ops)):
+                self._skip_first(growth_error, now)
                 continue
             if self._shard.memory_bound.why and self._finds_no_memory(write):
                 if parts or self._proposed_at:  # they may make room
@@ -346,14 +348,14 @@ class Writes:
             parts.append(_Part(write, 0, write.proposed))
         return parts
 
-    def _skip_first(self, no_room: HoldfastError | None, now: float) -> None:
+    def _skip_first(self, growth_error: HoldfastError | None, now: float) -> None:
         """Removes and refuses the first frame, which is overdue or would add data to a full node."""
         write = self._queue[0]
         self._take_first()
         if write.deadline <= now:  # the timers of this turn may not have run yet
             self.overdue(write)
-        elif no_room is not None and not write.settled:
-            self._refuse_growth(write, no_room)
+        elif growth_error is not None and not write.settled:
+            self._refuse_growth(write, growth_error)
 
     def _refuse_growth(self, write: Write, why: HoldfastError) -> None:
         """Refuses the operations of a frame that would add data.

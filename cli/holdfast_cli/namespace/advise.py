@@ -46,10 +46,14 @@ def advise(options: Options, name: str) -> None:
     namespace, warning = call_admin(options, lambda admin: find(admin, name))
     warn(options, warning)
     samples, unanswered = call_admin(options, lambda admin: _samples(admin, name))
-    room_bytes, setting, size = _bound(namespace)
+    capacity_bytes, setting, size = _bound(namespace)
     evicts = namespace.eviction != namespace.EVICTION_NOEVICT
-    used = None if namespace.uncounted_shards or not room_bytes else min(1.0, namespace.bytes / room_bytes)
-    limit = (room_bytes, used) if used and setting != "budget_bytes" else ()
+    used = (
+        None
+        if namespace.uncounted_shards or not capacity_bytes
+        else min(1.0, namespace.bytes / capacity_bytes)
+    )
+    limit = (capacity_bytes, used) if used and setting != "budget_bytes" else ()
     prediction = simulation.predict(samples, eviction_name(namespace), *limit)
     ratios = prediction.ratios if evicts else {}
     advice = (

@@ -260,13 +260,13 @@ class NearSession(Session):
         now, served = elapsed_ms(), self.entries.served
         hot = self._hot_until.items()
         self._hot_until = {key: now + HOT_MS if key in served else until for key, until in hot if until > now}
-        room = self._touch_bytes / TOUCH_CUT if self._is_throttled else self._touch_bytes * TOUCH_GROWTH
-        room = self._touch_bytes = min(max(room, ENTRY_BYTES), TOUCH_BYTES)
+        budget = self._touch_bytes / TOUCH_CUT if self._is_throttled else self._touch_bytes * TOUCH_GROWTH
+        budget = self._touch_bytes = min(max(budget, ENTRY_BYTES), TOUCH_BYTES)
         self._is_throttled = False
-        while served and room > 0:
+        while served and budget > 0:
             key = served.pop()
             if (entry := self.entries.by_key.get(key)) and entry.form == Form.VALUE:
-                room -= entry.size
+                budget -= entry.size
                 call = super().submit(self._namespace, key, key, wire.get(Level.ANY), Level.ANY, TOUCH_S)
                 call.add_done_callback(self._touched)
 

@@ -33,7 +33,7 @@ class _Turn:
         self.unfinished: set[Call] = set()
         self.waiting: list[Call] = []
 
-    def has_room_for(self, call: Call) -> bool:
+    def accepts(self, call: Call) -> bool:
         """Returns whether the call can join this turn by following the other writes in the same queue."""
         if type(self.first) is DeviceCall:
             return False
@@ -59,7 +59,7 @@ class ForwardedWrites:
             if not call.is_forwarded and type(call) is not DeviceCall:
                 return True
             turn = self.turns[name] = _Turn(call)
-        elif call.sequence > turn.last_sequence and not turn.has_room_for(call):
+        elif call.sequence > turn.last_sequence and not turn.accepts(call):
             turn.waiting.append(call)
             return False
         if call not in turn.unfinished:

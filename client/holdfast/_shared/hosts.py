@@ -153,7 +153,7 @@ class HostRule:
         )
         return len(nodes) if permitted == possible[0] else permitted
 
-    def with_room(self, chosen: Iterable[int], candidates: Iterable[int], count: int) -> list[int]:
+    def with_capacity(self, chosen: Iterable[int], candidates: Iterable[int], count: int) -> list[int]:
         """Returns the unchosen candidates whose host may hold another of `count` replicas."""
         taken = set(chosen)
         counts, limit = self.counts(taken), self.limit(count)
@@ -164,7 +164,7 @@ class HostRule:
         kept: list[int] = []
         for node in replicas:
             if len(kept) < count:
-                kept += self.with_room(kept, (node,), count)
+                kept += self.with_capacity(kept, (node,), count)
         return kept
 
     def filled(
@@ -181,7 +181,7 @@ class HostRule:
         """
         chosen, crowded_host = list(stays), self.majority_host(before)
         while len(chosen) < count:
-            candidates = self.with_room(chosen, takers, count)
+            candidates = self.with_capacity(chosen, takers, count)
             if not candidates:  # a host that has the majority already may keep it
                 free = [node for node in takers if node not in chosen]
                 candidates = [node for node in free if self._hosts[node] == crowded_host] or free

@@ -77,7 +77,7 @@ class DiskState(Protocol):
     is_slow: bool
 
 
-class Room(Protocol):
+class DiskCapacity(Protocol):
     """The disk space for snapshots; see node/disk_room.py."""
 
     image_bytes: Callable[[int], int | None]
@@ -200,7 +200,7 @@ class GroupContext(Protocol):
     @property
     def disk(self) -> DiskState: ...
     @property
-    def room(self) -> Room: ...
+    def disk_capacity(self) -> DiskCapacity: ...
     def send(self, peer: int, group: int, term: int, body: MessageBody, lsn: int, bulk: bool) -> bool:
         """Queues a message to be sent once `lsn` is durable, or immediately if `lsn` is 0.
 

@@ -86,7 +86,7 @@ class Group:
         is_leader: Whether the replica leads and has applied every entry of earlier terms.
         is_vital: Whether the group's entries can end other groups, and may therefore use the last of the WAL.
             The owner sets it.
-        refusal_of_growth: Returns the error for entries that add data (`DiskRoom.refusal`). `propose` cannot
+        refusal_of_growth: Returns the error for entries that add data (`DiskSpace.refusal`). `propose` cannot
             tell such entries from others.
         stopped: The reason why the replica has stopped, or empty while it runs.
         asleep: The shared exchange that replaces the group's heartbeats (node/sleep.py), or None while awake.
@@ -165,7 +165,7 @@ class Group:
         self.note_age = self._freshness.note_age
         self.transfer = self._transfer.start
         self.is_receiving = self._replication.is_receiving
-        self.refusal_of_growth = node.room.refusal
+        self.refusal_of_growth = node.disk_capacity.refusal
         self._candidacy.start()
 
     # ---- for the owner -------------------------------------------------------------------------------
@@ -292,7 +292,7 @@ class Group:
         elif size_bytes > ENTRY_BYTES_MAX:
             refusal = TooLarge(f"the entry has {size_bytes} bytes; the limit is {ENTRY_BYTES_MAX}")
         elif self._node.wal_is_short() and not self._fits_wal(size_bytes):
-            refusal = self._node.room.refusal_of_all()
+            refusal = self._node.disk_capacity.refusal_of_all()
             self._is_machine_waiting = True  # no event signals free space, so the machine needs ticks
         elif self._node.disk.refusal:
             refusal = Busy(f"node {self._node.me} refuses writes: {self._node.disk.refusal}", 50)

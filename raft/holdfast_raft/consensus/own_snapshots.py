@@ -111,7 +111,7 @@ class OwnSnapshots:
 
     def _image_bytes(self) -> int:
         """Returns an upper bound on the size of the next snapshot, or 0 if it is unknown."""
-        return self._node.room.image_bytes(self._group.id) or 0
+        return self._node.disk_capacity.image_bytes(self._group.id) or 0
 
     @property
     def is_taking(self) -> bool:
@@ -155,7 +155,7 @@ class OwnSnapshots:
             return
         node, pace = self._node, self._node.store.pace
         if not pace.is_resting:
-            rest_factor = 0 if node.room.is_tight else node.log_limits.snapshot_rest
+            rest_factor = 0 if node.disk_capacity.is_tight else node.log_limits.snapshot_rest
             pace.work(lambda: self._take_step(is_receiving), node, rest_factor)
             if not (pace.is_resting and self._can_continue()):
                 return
@@ -186,7 +186,7 @@ class OwnSnapshots:
         if term is None or index < self.position.index + (not self.is_unfit):
             self._in_steps(self._trim_memory())  # the limits may have fallen since the last one
             return
-        if not self._node.room.claim(group.id):
+        if not self._node.disk_capacity.claim(group.id):
             return
         self._applied_bytes = 0
         self._frozen_bytes = self._image_bytes()
@@ -210,7 +210,7 @@ class OwnSnapshots:
         self._node.store.pace.released(group.id)
         self.has_failed = error is not None
         if error is not None:
-            self._node.room.release(group.id, error)
+            self._node.disk_capacity.release(group.id, error)
             return
         self.position = LogPosition(taking.index, taking.term)
         self.is_unfit = False
@@ -251,7 +251,7 @@ class OwnSnapshots:
             taking, self._taking = self._taking, None
             taking.cancel()
             self._node.store.pace.released(self._group.id)
-            self._node.room.release(self._group.id)
+            self._node.disk_capacity.release(self._group.id)
 
     def installed(self, position: LogPosition) -> None:
         """Records that a leader's snapshot at `position` is durable and installed."""
@@ -269,7 +269,7 @@ class OwnSnapshots:
         def removed(error: BaseException | None) -> None:
             _log_failure(error)
             if self._taking is None:
-                self._node.room.release(group.id)
+                self._node.disk_capacity.release(group.id)
 
         self._node.when_durable(
             lsn, lambda: self._node.files(lambda: store.remove_older(group.id, index), removed)

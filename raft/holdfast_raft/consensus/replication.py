@@ -47,7 +47,7 @@ class Replication:
         self._snapshots = snapshots
         self._sending: dict[int, SnapshotSender] = {}
         self._receiving: SnapshotReceiver | None = None
-        self._room = SnapshotAdmission(node.store.disk.free_bytes, node.clock.monotonic)
+        self._admission = SnapshotAdmission(node.store.disk.free_bytes, node.clock.monotonic)
         # Reused within one `send`, so that the transport encodes the message only once.
         self._append: RaftMessage | None = None
         commits = node.commits
@@ -328,7 +328,9 @@ class Replication:
         if chunk.number == 0 and (receiving is None or not receiving.finishing):
             self._abort_receiving()
             may_begin = not self._node.disk.fault
-            receiving = self._start_receiving(leader, chunk) if may_begin and self._room.may_begin() else None
+            receiving = (
+                self._start_receiving(leader, chunk) if may_begin and self._admission.may_begin() else None
+            )
         if receiving is None or not receiving.belongs(leader, chunk):
             if receiving is None or not receiving.finishing:
                 self._abort_receiving()
@@ -343,7 +345,7 @@ class Replication:
         except CorruptImage as error:
             # D7: a damaged snapshot is never installed and never reported as installed.
             logger.warning("group %d: snapshot from node %d refused: %s", group.id, leader, error)
-            self._room.failed(receiving.write_error)
+            self._admission.failed(receiving.write_error)
             receiving.finishing = False
             self._abort_receiving()
             self._reply(leader, SnapshotReply(chunk.index, chunk.number, False, True), 0)
@@ -352,7 +354,7 @@ class Replication:
         group, node = self._group, self._node
         builder = group.machine.builder() if node.fits_twice(group.id) else None
         self._receiving = SnapshotReceiver(leader, chunk, node.store, group.id, builder, node.files)
-        node.room.update()
+        node.disk_capacity.update()
         return self._receiving
 
     def _received(
@@ -366,7 +368,7 @@ class Replication:
         obsolete = snapshot_is_obsolete(group.journal, group.commit_index, last.index, last.snapshot_term)
         if error is not None:
             logger.error("group %d: snapshot could not be stored: %s", group.id, error)
-            self._room.failed(error)
+            self._admission.failed(error)
             self._reply(receiving.leader, SnapshotReply(last.index, last.number, False, True), 0)
             return
         if not obsolete:

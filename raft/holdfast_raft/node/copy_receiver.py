@@ -192,7 +192,12 @@ class Copy:
         """Starts a snapshot if possible, because this copy's entries pin the oldest WAL segment."""
         busy = self.journal is None or self._taking is not None or self._receiving is not None
         over = self.ended or self.failed or self._needs_snapshot
-        if not busy and not over and self.index > self._snapshot_index and self._node.room.claim(self.group):
+        if (
+            not busy
+            and not over
+            and self.index > self._snapshot_index
+            and self._node.disk_capacity.claim(self.group)
+        ):
             self._take_snapshot()
 
     def turn(self) -> None:
@@ -406,7 +411,7 @@ class Copy:
         if self._taking is not taking:
             return  # cancelled during its last sync: the file may exist, but the log does not start there
         self._taking = None
-        self._node.room.release(self.group, error)
+        self._node.disk_capacity.release(self.group, error)
         if error is not None:
             return
         assert self.journal is not None
@@ -418,7 +423,7 @@ class Copy:
         if self._taking is not None:
             taking, self._taking = self._taking, None
             taking.cancel()
-            self._node.room.release(self.group)
+            self._node.disk_capacity.release(self.group)
 
 
 def _log_failure(error: BaseException | None) -> None:

@@ -62,7 +62,7 @@ class _Failure(NamedTuple):
     retry_at: float
 
 
-class DiskRoom:
+class DiskSpace:
     """Decides when the WAL may grow and when a snapshot may start.
 
     Attributes:

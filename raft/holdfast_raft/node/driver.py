@@ -34,7 +34,7 @@ from holdfast_raft.node.clock_jumps import OWN
 from holdfast_raft.node.commit_notices import CommitNotices
 from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
-from holdfast_raft.node.disk_room import DiskRoom
+from holdfast_raft.node.disk_room import DiskSpace
 from holdfast_raft.node.disk_supervisor import DiskSupervisor
 from holdfast_raft.node.entry_rows import EntryRows
 from holdfast_raft.node.handover import Handover
@@ -144,8 +144,10 @@ class Driver:
             wal, self.committed, self.disk.on_wal_thread, clock, self._synced, self._fail
         )
         copies = self._copies.table
-        self.room = DiskRoom(self, wal, with_closed, copies, lambda: self.call_in_turn(self._retain_log))
-        self._retention = LogRetention(wal, self.room, with_closed, copies, self.disk.on_wal_thread)
+        self.disk_capacity = DiskSpace(
+            self, wal, with_closed, copies, lambda: self.call_in_turn(self._retain_log)
+        )
+        self._retention = LogRetention(wal, self.disk_capacity, with_closed, copies, self.disk.on_wal_thread)
         self._begin_ticks(clock.monotonic())
         transport.attach(self)
 
@@ -352,10 +354,14 @@ class Driver:
         return lsn <= self._wal.durable_lsn
 
     def disk_is_full(self) -> bool:
-        return self.room.is_full
+        return self.disk_capacity.is_full
 
     def disk_shortage(self) -> str:
-        return f"node {self.me} refuses writes: {self.room.shortage}" if self.room.is_full else ""
+        return (
+            f"node {self.me} refuses writes: {self.disk_capacity.shortage}"
+            if self.disk_capacity.is_full
+            else ""
+        )
 
     def call_at(self, when: float, act: Callable[[], None]) -> None:
         """Runs `act` in the first turn at or after `when` (monotonic seconds)."""
@@ -573,7 +579,7 @@ class Driver:
     def _tick(self, now: float) -> None:
         self.disk.tick(now, self.timing.heartbeat + min(now - self._next_tick, PAUSED_AFTER))
         self.peers.tick()
-        self.handover.tick(now, is_disk_full=self.room.is_full)
+        self.handover.tick(now, is_disk_full=self.disk_capacity.is_full)
         self._tick_put_off = False
         self._tick_at(now + self.timing.heartbeat)
         self._heartbeats.wake_unheard(now - self.timing.timeout_min)
@@ -585,7 +591,7 @@ class Driver:
         if now >= self._next_retention:
             self._next_retention = now + RETENTION_EVERY
             self._retain_log()
-            self.room.measure()
+            self.disk_capacity.measure()
             self.call_later(AGES_AFTER, self._note_ages)
 
     def _note_ages(self) -> None:

@@ -55,12 +55,12 @@ class EntryRows:
         """Appends a leader's rows to the local logs, and confirms them once they are durable."""
         node, groups, commands = self._node, self._groups, message.commands
         now, end, confirmed = node.clock.monotonic(), 0, list[int]()
-        has_room, heads = not (self._wal.is_short or node.disk.refusal), iter(message.heads)
+        has_capacity, heads = not (self._wal.is_short or node.disk.refusal), iter(message.heads)
         for number, term, index, prev_term, commit_index, count in zip(*[heads] * 6, strict=True):
             start, end = end, end + count
             own = commands[start:end]
             if (
-                has_room
+                has_capacity
                 and number in groups
                 and (group := groups[number]).take_row(peer, term, index, prev_term, commit_index, own, now)
             ):

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.node.copy_receiver import Copy
-from holdfast_raft.node.disk_room import DiskRoom
+from holdfast_raft.node.disk_room import DiskSpace
 from holdfast_raft.platform.disk_errors import explain
 from holdfast_raft.platform.runner import RunJob
 from holdfast_raft.wal.wal import Wal
@@ -27,13 +27,13 @@ class LogRetention:
     def __init__(
         self,
         wal: Wal,
-        room: DiskRoom,
+        capacity: DiskSpace,
         groups: Mapping[int, Group],
         copies: Mapping[int, Copy],
         wal_thread: RunJob,
     ) -> None:
         self._wal = wal
-        self._room = room
+        self._capacity = capacity
         self._groups = groups
         self._copies = copies
         self._wal_thread = wal_thread
@@ -42,16 +42,16 @@ class LogRetention:
 
     def run(self) -> bool:
         """Does one round. Returns whether the next should follow soon, because there is more to copy."""
-        wal, room = self._wal, self._room
+        wal, capacity = self._wal, self._capacity
         more = wal.compact(self._entry_at)
         free_job = wal.free_job()
-        room.update()
+        capacity.update()
         lacks_spare = wal.files.wants_spare and not wal.spare_bytes
         for job in (free_job, wal.retry_space_job() if wal.disk_full or lacks_spare else None):
             if job is not None:
                 self._wal_thread(job, self._ended)
-        pins = wal.pins() if wal.over_budget(room.snapshots_bytes) or room.is_tight else ()
-        for number in dict.fromkeys((*room.shrunk(), *room.take_waiting(), *pins)):
+        pins = wal.pins() if wal.over_budget(capacity.snapshots_bytes) or capacity.is_tight else ()
+        for number in dict.fromkeys((*capacity.shrunk(), *capacity.take_waiting(), *pins)):
             log = self._groups.get(number) or self._copies.get(number)
             if log is not None:
                 log.want_snapshot()
@@ -60,11 +60,11 @@ class LogRetention:
 
     def _log_change(self) -> None:
         """Logs one line when the disk becomes full and one when it has room again."""
-        if self._room.is_full == self._was_full:
+        if self._capacity.is_full == self._was_full:
             return
         self._was_full = not self._was_full
         if self._was_full:
-            logger.error("writes are refused; deletes, votes and reads continue: %s", self._room.shortage)
+            logger.error("writes are refused; deletes, votes and reads continue: %s", self._capacity.shortage)
         else:
             logger.info("the disk has room again: writes are accepted")
 

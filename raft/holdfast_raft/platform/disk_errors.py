@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 MIB: Final = 1 << 20
 
-NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 """Errors caused by lack of space. The same call succeeds once there is space."""
 
 

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from holdfast_raft.platform import operating_system
-from holdfast_raft.platform.disk_errors import NO_ROOM
+from holdfast_raft.platform.disk_errors import NO_SPACE
 from holdfast_raft.platform.file_removal import LARGE_BYTES, FileRemoval, keep_while_open
 
 GONE = "gone"
@@ -189,7 +189,7 @@ class FileDisk:
                 try:
                     self._removal.take(full)
                 except OSError as error:
-                    if error.errno not in NO_ROOM:
+                    if error.errno not in NO_SPACE:
                         raise
                     full.unlink()  # a full disk may have no room for the new name
             else:

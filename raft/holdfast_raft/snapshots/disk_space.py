@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from holdfast_raft.platform.disk_errors import NO_ROOM
+from holdfast_raft.platform.disk_errors import NO_SPACE
 
 MORE_BYTES = 1 << 20
 """The additional free space after which a snapshot is tried again."""
@@ -42,6 +42,6 @@ class SnapshotAdmission:
 
     def failed(self, error: BaseException | None) -> None:
         """Reports that the current snapshot could not be written."""
-        if isinstance(error, OSError) and error.errno in NO_ROOM:
+        if isinstance(error, OSError) and error.errno in NO_SPACE:
             self._too_little_bytes = self._free_at_start
             self._retry_at = self._monotonic() + RETRY_AFTER_S

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 
 from holdfast_raft.platform.disk import Disk
-from holdfast_raft.platform.disk_errors import NO_ROOM
+from holdfast_raft.platform.disk_errors import NO_SPACE
 
 FOLDER = "reserve"
 
@@ -55,5 +55,5 @@ class Reserve:
                 self._disk.create(f"{FOLDER}/{number}", self.piece_bytes).close()
                 self._pieces.add(number)
         except OSError as error:
-            if error.errno not in NO_ROOM:
+            if error.errno not in NO_SPACE:
                 raise

@@ -58,7 +58,7 @@ class Lane:
     """One stream of a link, and the encoded messages that wait for the next flush."""
 
     __slots__ = (
-        "_room_bytes",
+        "_capacity_bytes",
         "_staged",
         "_staged_bytes",
         "_was_used",
@@ -73,7 +73,7 @@ class Lane:
         self.missed_checks = 0  # since the last input
         self._was_used = False  # since the last check
         self._staged: list[bytes] = []
-        self._staged_bytes = self._room_bytes = 0
+        self._staged_bytes = self._capacity_bytes = 0
 
     @property
     def queued_bytes(self) -> int:
@@ -83,9 +83,9 @@ class Lane:
     def stage(self, encoded: bytes) -> bool:
         """Buffers a message until the next flush. Returns False if the lane is full."""
         if not self._staged:  # the network is asked once for each flush
-            self._room_bytes = self.bytes_max - self.stream.unsent_bytes
+            self._capacity_bytes = self.bytes_max - self.stream.unsent_bytes
         size = self._staged_bytes + len(encoded)
-        if size > self._room_bytes:
+        if size > self._capacity_bytes:
             return False
         self._staged.append(encoded)
         self._staged_bytes = size

@@ -3,7 +3,7 @@
 Invariants:
 - The spare exists, preallocated and in a synced directory, before its first record is written. So a full disk
   is noticed one segment early, and there is still room for votes.
-- A write that lacked space can be retried (`NoRoom`), because no sync has covered it. A failed sync is never
+- A write that lacked space can be retried (`NoSpace`), because no sync has covered it. A failed sync is never
   retried.
 - A record is written only within the durable size of its file. So no crash leaves a file that ends within a
   record.
@@ -19,7 +19,7 @@ import os
 from typing import NamedTuple
 
 from holdfast_raft.platform.disk import Disk, File, describe_path
-from holdfast_raft.platform.disk_errors import NO_ROOM, explain_shortage
+from holdfast_raft.platform.disk_errors import NO_SPACE, explain_shortage
 from holdfast_raft.wal.records import is_blank, segment_name
 from holdfast_raft.wal.replay import read_segment_bytes
 
@@ -40,7 +40,7 @@ class Chunk(NamedTuple):
     pieces: list[bytes]
 
 
-class NoRoom(OSError):
+class NoSpace(OSError):
     """The disk had no space for a write. Everything synced before is safe, and the write can be retried."""
 
 
@@ -115,7 +115,7 @@ class SegmentFiles:
         """Writes and syncs the chunks one by one, and removes each finished chunk from the list.
 
         They are synced in order because the header of a later segment declares the earlier ones synced. After
-        `NoRoom`, call this again with the rest once there is space.
+        `NoSpace`, call this again with the rest once there is space.
         """
         while chunks:
             chunk = chunks[0]
@@ -141,14 +141,14 @@ class SegmentFiles:
         try:
             self._file.write_at(offset, pieces)
         except OSError as error:
-            raise self._as_no_room(error, sum(map(len, pieces))) from error
+            raise self._as_no_space(error, sum(map(len, pieces))) from error
 
-    def _as_no_room(self, error: OSError, needed: int) -> OSError:
-        """Converts an error caused by lack of space to `NoRoom`. Returns other errors unchanged."""
-        if error.errno not in NO_ROOM:
+    def _as_no_space(self, error: OSError, needed: int) -> OSError:
+        """Converts an error caused by lack of space to `NoSpace`. Returns other errors unchanged."""
+        if error.errno not in NO_SPACE:
             return error
         where = describe_path(self._disk, self._folder)
-        return NoRoom(error.errno, explain_shortage(error, where, needed, self._disk.free_bytes()))
+        return NoSpace(error.errno, explain_shortage(error, where, needed, self._disk.free_bytes()))
 
     def _advance(self, segment: int) -> None:
         if self._spare is None:
@@ -159,15 +159,15 @@ class SegmentFiles:
         self.next_bytes = self._segment_bytes
 
     def _zero_ahead(self, end: int) -> None:
-        room = min(len(_ZEROS), self._file.size() - end)
-        if room > 0:
+        length = min(len(_ZEROS), self._file.size() - end)
+        if length > 0:
             try:
-                self._file.write_at(end, [_ZEROS[:room]])
+                self._file.write_at(end, [_ZEROS[:length]])
             except OSError as error:
                 # The zeros only save time, and a copy-on-write disk may have no room for them.
-                if error.errno not in NO_ROOM:
+                if error.errno not in NO_SPACE:
                     raise
-        self._zeroed_to = end + room
+        self._zeroed_to = end + length
 
     def keep_spare(self) -> None:
         """Creates the spare if there is none. A full disk is not an error: `shortage` reports it."""
@@ -175,13 +175,13 @@ class SegmentFiles:
             return
         try:
             self._spare = self._preallocate(self._current + 1)
-        except NoRoom as error:
+        except NoSpace as error:
             self.shortage = error.strerror or str(error)
         else:
             self.shortage = ""
 
     def _preallocate(self, segment: int) -> File:
-        """Creates a segment file of full size, or shorter if the disk lacks space. Raises `NoRoom`."""
+        """Creates a segment file of full size, or shorter if the disk lacks space. Raises `NoSpace`."""
         free = self._disk.free_bytes()
         sizes = [self._segment_bytes // part for part in SHORT_SPARES]
         refusal = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -192,7 +192,7 @@ class SegmentFiles:
             try:
                 file = self._create(segment, size)
             except OSError as error:
-                if error.errno not in NO_ROOM:
+                if error.errno not in NO_SPACE:
                     raise
                 refusal = error
                 continue
@@ -203,7 +203,7 @@ class SegmentFiles:
                 raise
             self.next_bytes, self.newest = size, segment
             return file
-        raise self._as_no_room(refusal, sizes[-1]) from refusal
+        raise self._as_no_space(refusal, sizes[-1]) from refusal
 
     def _create(self, segment: int, size: int) -> File:
         file = self._disk.create(self.path(segment), size)
@@ -252,7 +252,7 @@ class SyncJob:
     def run(self) -> None:
         """Writes and syncs the data.
 
-        Pass a `NoRoom` error to `Wal.postpone`, and run the job again later. After any other OSError nothing
+        Pass a `NoSpace` error to `Wal.postpone`, and run the job again later. After any other OSError nothing
         may be appended or synced any more.
         """
         self._files.write(self._chunks)
@@ -273,6 +273,6 @@ def create_first(disk: Disk, folder: str, number: int, size: int, *, may_be_shor
     try:
         return disk.create(temporary_name(folder, number), size)
     except OSError as error:
-        if error.errno not in NO_ROOM:
+        if error.errno not in NO_SPACE:
             raise
     return disk.create(temporary_name(folder, number), size // 16) if may_be_short else None

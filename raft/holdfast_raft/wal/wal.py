@@ -71,7 +71,7 @@ from holdfast_raft.wal.recovery import (
     stays_in_place,
 )
 from holdfast_raft.wal.replay import Replay, replay_wal
-from holdfast_raft.wal.segment_files import Chunk, NoRoom, SegmentFiles, SyncJob, create_first
+from holdfast_raft.wal.segment_files import Chunk, NoSpace, SegmentFiles, SyncJob, create_first
 
 __all__ = ["Created", "RecoveredGroup", "SyncJob", "Wal", "WalDamaged", "WalOptions"]
 
@@ -110,13 +110,13 @@ class Wal:
         self._pieces: list[bytes] = []  # of the last chunk in the batch
         self._mark_position: tuple[Chunk, int, int] | None = None  # chunk, position in it, and offset
         self._job: SyncJob | None = None
-        self._lacks_room, self._try_again = "", False  # why the job is postponed; whether to retry it
+        self._no_space_message, self._try_again = "", False  # why the job is postponed; whether to retry it
         self._may_grow = True
         # Called when a new segment begins. It must not append anything.
         self.on_segment: Callable[[], None] = lambda: None
         self._segment = Segment(0, 0)  # the segment being written
         self._offset = 0
-        self._room_to = 0  # Records up to this offset need no further check. It is 0 if no batch is open.
+        self._writable_to = 0  # Records up to this offset need no further check. It is 0 if no batch is open.
         self._segment_end = 0
         self._crc = 0
         self.files = self._start(disk, replay)
@@ -164,7 +164,7 @@ class Wal:
             raise ValueError(f"entry {index} of group {group} follows {state.last}")
         length = len(data)
         end = self._offset + length + OVERHEAD_BYTES
-        if end > self._room_to:
+        if end > self._writable_to:
             end = self._make_room(length + OVERHEAD_BYTES) + length + OVERHEAD_BYTES
         lsn = self._lsn + 1
         head = _pack_head(length, ENTRY, group, index, term, lsn)
@@ -293,14 +293,14 @@ class Wal:
         chunk.pieces[piece] = mark_bytes(self._wal_id, chunk.segment, offset, self._durable)
         self._marked = self._durable
         self._job = SyncJob(self.files, self._batch, self._lsn)
-        self._batch, self._mark_position, self._room_to = [], None, 0
+        self._batch, self._mark_position, self._writable_to = [], None, 0
         return self._job
 
     def end_sync(self, job: SyncJob) -> int:
         """Completes a sync whose job ran without an exception. Returns the new durable LSN."""
         assert job is self._job, "syncs end in the order in which they begin"
         self._job = None
-        self._lacks_room, self._try_again = "", False
+        self._no_space_message, self._try_again = "", False
         self._durable = job.lsn
         return job.lsn
 
@@ -310,9 +310,9 @@ class Wal:
         `begin_sync` returns the job again after the next `retry_space_job`.
         """
         assert job is self._job, "one sync runs at a time"
-        if isinstance(error, NoRoom):
-            self._lacks_room = error.strerror or str(error)
-        return isinstance(error, NoRoom)
+        if isinstance(error, NoSpace):
+            self._no_space_message = error.strerror or str(error)
+        return isinstance(error, NoSpace)
 
     def close(self) -> None:
         """Closes the files. Records that were not synced are lost. No job may be running."""
@@ -323,22 +323,22 @@ class Wal:
     @property
     def disk_full(self) -> bool:
         """Whether the disk had no space for a spare segment or for a write."""
-        return bool(self._lacks_room or self.files.shortage)
+        return bool(self._no_space_message or self.files.shortage)
 
     @property
     def shortage(self) -> str:
         """A message that says what the disk lacks and how to fix it, or '' if it lacks nothing."""
-        return self._lacks_room or self.files.shortage
+        return self._no_space_message or self.files.shortage
 
     @property
     def is_short(self) -> bool:
         """Whether the WAL cannot count on another segment. If so, append only entries that add no data."""
-        return not self._may_grow or bool(self._lacks_room or self.files.shortage)
+        return not self._may_grow or bool(self._no_space_message or self.files.shortage)
 
     @property
     def is_waiting(self) -> bool:
         """Whether a write is waiting for disk space, so that nothing becomes durable."""
-        return bool(self._lacks_room)
+        return bool(self._no_space_message)
 
     def limit(self, *, may_grow: bool, may_have_spare: bool = False) -> None:
         """Sets whether the WAL may grow. A sole segment always gets a spare, or it could never be freed."""
@@ -350,10 +350,10 @@ class Wal:
         if not self.is_short:
             return True
         kept, spare = _KEPT_FROM_VITAL if is_vital else _KEPT, self.spare_bytes
-        room = (
+        capacity = (
             spare - spare // kept if spare else self._segment_end - self._segment_end // kept - self._offset
         )
-        return size <= room and not self._lacks_room
+        return size <= capacity and not self._no_space_message
 
     @property
     def options(self) -> WalOptions:
@@ -375,7 +375,7 @@ class Wal:
 
     def retry_space_job(self) -> Callable[[], None]:
         """Returns a job for the sync thread that checks for free space. `disk_full` has the result."""
-        self._try_again = bool(self._lacks_room)
+        self._try_again = bool(self._no_space_message)
         return self.files.keep_spare
 
     @property
@@ -408,7 +408,7 @@ class Wal:
         `entry_at` returns the (data, term) of the entry at (group, index).
         """
         oldest = next(iter(self._segments.values()))
-        if oldest is self._segment or not oldest.range_count or self._lacks_room:
+        if oldest is self._segment or not oldest.range_count or self._no_space_message:
             return False
         if sum(self.pins().values()) * _COMPACT_BELOW >= self._options.segment_bytes:
             return False
@@ -444,12 +444,12 @@ class Wal:
 
     def _reserve(self, body_bytes: int = _SMALL_BODY_BYTES) -> None:
         """Makes room before a group's state changes, because a new segment must begin with the old state."""
-        if self._offset + body_bytes + OVERHEAD_BYTES > self._room_to:
+        if self._offset + body_bytes + OVERHEAD_BYTES > self._writable_to:
             self._make_room(body_bytes + OVERHEAD_BYTES)
 
     def _append(self, kind: int, group: int, index: int, term: int, body: bytes) -> int:
         size = len(body) + OVERHEAD_BYTES
-        if self._offset + size > self._room_to:
+        if self._offset + size > self._writable_to:
             self._make_room(size)
         self._lsn += 1
         head = _pack_head(len(body), kind, group, index, term, self._lsn)
@@ -472,7 +472,7 @@ class Wal:
             self._reserve_mark()
         if self._offset + size > self._segment_end:
             self._next_segment()
-        self._room_to = self._segment_end
+        self._writable_to = self._segment_end
         return self._offset
 
     def _open_chunk(self, offset: int, pieces: list[bytes]) -> None:
@@ -497,7 +497,7 @@ class Wal:
         """Writes the header and the state of every group."""
         header = header_bytes(Header(self._wal_id, segment, previous, previous_end, self._lsn + 1))
         self._segment = self._segments[segment] = Segment(segment, size)
-        self._segment_end = self._room_to = size - END_BYTES
+        self._segment_end = self._writable_to = size - END_BYTES
         self._open_chunk(0, [header])
         self._offset = HEADER_BYTES
         (self._crc,) = CRC.unpack_from(header, HEADER_BYTES - CRC.size)
@@ -530,7 +530,7 @@ class Wal:
         self._offset += MARK_BYTES
         self._durable = self._marked = self._lsn
         (chunk,) = self._batch
-        self._batch, self._pieces, self._room_to = [], [], 0
+        self._batch, self._pieces, self._writable_to = [], [], 0
         files = SegmentFiles.begin(disk, FOLDER, self._options.segment_bytes, number, file, chunk.pieces)
         return files.finish_open([*replay.unused, *(file.id for file in replay.chain[len(kept) :])])
 

@@ -97,15 +97,15 @@ class Rollout:
         while not state.ended and not state.reason:
             if self._clock() >= self._count_at:
                 await self._judge(IDLE_REST_FACTOR if state.problem else REST_FACTOR, {})
-            elif state.room and self._clock() >= self._give_at:
+            elif state.capacity and self._clock() >= self._give_at:
                 await self._give()
             else:
-                due_at = min(self._give_at, self._count_at) if state.room else self._count_at
+                due_at = min(self._give_at, self._count_at) if state.capacity else self._count_at
                 await asyncio.sleep(due_at - self._clock())
 
     async def _give(self) -> None:
         state = self._state
-        size, rank_max = min(state.room, self._batch_size), state.next_search(self._settings)
+        size, rank_max = min(state.capacity, self._batch_size), state.next_search(self._settings)
         page = await self._survey([Outcome.WAITING], size, state.page, rank_max)
         state.page, state.search = page.next, state.search + (not page.next)
         if page.devices:

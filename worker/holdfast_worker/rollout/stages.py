@@ -85,7 +85,7 @@ class State(Struct, kw_only=True):
     lead_before: int = 0
 
     @property
-    def room(self) -> int:
+    def capacity(self) -> int:
         """How many more devices this stage may take."""
         return max(0, self.limit - self.given) if self.search < SEARCHES else 0
 
@@ -146,7 +146,7 @@ def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) ->
         return
     if state.ended:  # it is standing
         _has_passed(state, plan, tally, is_last=True)
-    elif not state.room:
+    elif not state.capacity:
         _judge_stage(state, plan, settings, tally)
 
 

@@ -23,9 +23,9 @@ def chunks_of(
     `numbers` maps each dictionary that has been written so far to its number.
     """
     while pages:
-        chunk, room = pb.Chunk(records=owner), CHUNK_BYTES_MAX
+        chunk, bytes_left = pb.Chunk(records=owner), CHUNK_BYTES_MAX
         add = chunk.records.pages.add
-        while pages and (room == CHUNK_BYTES_MAX or pages[-1].counted_bytes <= room):
+        while pages and (bytes_left == CHUNK_BYTES_MAX or pages[-1].counted_bytes <= bytes_left):
             page = pages.pop()
             if page.dictionary is not None and page.dictionary not in numbers:
                 numbers[page.dictionary] = len(numbers) + 1
@@ -41,7 +41,7 @@ def chunks_of(
                 dictionary=numbers.get(page.dictionary),
                 shift_ms=page.shift_ms,
             )
-            room -= page.counted_bytes if page.outside else len(page.data)
+            bytes_left -= page.counted_bytes if page.outside else len(page.data)
         yield chunk
 
 

@@ -157,11 +157,11 @@ class Pages:
     def sample(self, page_count: int, size_bytes: int) -> Iterator[tuple[bytes, int]]:
         """Yields values from about `page_count` evenly spread pages, each with its stored size."""
         for page in self._pages[:: max(1, len(self._pages) // page_count)]:
-            room = size_bytes // page_count
+            bytes_left = size_bytes // page_count
             for cell in page.cells():
-                if room > 0:
+                if bytes_left > 0:
                     value = page.record_of(cell)[HEADER_BYTES : HEADER_BYTES + VALUE_BYTES.stop]
-                    room -= len(value)
+                    bytes_left -= len(value)
                     yield value, len(cell[3])
 
     def first_dictionary(self) -> Dictionary | None:

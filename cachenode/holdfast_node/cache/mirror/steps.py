@@ -247,12 +247,12 @@ def _list(
     space: MirroredKeyspace, replaced: list[tuple[int, bytes, bytes]], result: pb.MirrorStepResult
 ) -> list[tuple[int, bytes, bytes]]:
     """Adds the records to the result, by their places, until it is full. Returns the added records."""
-    room = limits.SCAN_BYTES_MAX
+    bytes_left = limits.SCAN_BYTES_MAX
     for count, (kind, key, record) in enumerate(replaced):
-        if room <= 0:
+        if bytes_left <= 0:
             result.next = key
             return replaced[:count]
-        room -= counted_bytes(key, record)
+        bytes_left -= counted_bytes(key, record)
         _, revision, deadline_ms = HEADER.unpack_from(record)
         result.replaced.add(
             kind=pb.Event.KIND_PUT if kind == PUT else pb.Event.KIND_DELETED,

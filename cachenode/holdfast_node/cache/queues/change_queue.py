@@ -405,10 +405,10 @@ class ChangeQueue:
         places = list(filter(self.consumer.wants, visited[:visits]))
         if marked := {key for key, _ in _existing(self.refused, places) if self._has_lasting_marks(key)}:
             places = [place for place in places if place not in marked]  # their copies would lack the marks
-        records, room = [], limit.size
+        records, bytes_left = [], limit.size
         for place in places[: limit.changes]:  # a compressed value takes memory once it is read
             records.append(queued.get(place) or keys.get(place) or b"")
-            if (room := room - len(records[-1])) < 0:
+            if (bytes_left := bytes_left - len(records[-1])) < 0:
                 break
         length = _page_length(places, records, limit)
         changes = tuple(

@@ -21,7 +21,12 @@ from holdfast_node.placement.cluster import PlannerRule, ShardRow, ids
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S, ROUNDS, Trial
-from holdfast_node.placement.policies.split_and_merge import lacks_memory, no_room, size_limit, usable_cut
+from holdfast_node.placement.policies.split_and_merge import (
+    at_shard_limit,
+    lacks_memory,
+    size_limit,
+    usable_cut,
+)
 
 SHARE_MIN = 0.25
 """The minimum share of its leader's operations that a shard needs in order to be split.
@@ -88,7 +93,7 @@ def _relieve(cluster: ProjectedCluster, node: int) -> None:
     if obstacle:
         cluster.explain_idle(_POLICY, f"shard {group} is hot, but {obstacle}")
         return
-    if cluster.is_full(_POLICY) or no_room(cluster, _POLICY) or lacks_memory(cluster, _POLICY, shard):
+    if cluster.is_full(_POLICY) or at_shard_limit(cluster, _POLICY) or lacks_memory(cluster, _POLICY, shard):
         return
     least, other = min((_busy(cluster, n), n) for n in able)
     rate, busy = _rate(cluster, (group,)), _busy(cluster, node)

@@ -90,7 +90,7 @@ def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int)
         The fullest zone and machine go first, because their nodes would otherwise be left over together.
         """
         return min(
-            cluster.hosts.with_room(chosen, nodes, count),
+            cluster.hosts.with_capacity(chosen, nodes, count),
             key=lambda n: (
                 ties.crowding([*chosen, n]),
                 used[n],

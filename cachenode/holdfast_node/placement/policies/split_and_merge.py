@@ -59,7 +59,7 @@ def split_by_size(cluster: ProjectedCluster) -> None:
             continue
         if lacks_memory(cluster, policy, shard):
             continue
-        if cluster.is_full(policy) or no_room(cluster, policy):
+        if cluster.is_full(policy) or at_shard_limit(cluster, policy):
             return
         why = f"it has {size_text(load.bytes)}, more than {size_text(size_limit(cluster, shard))}"
         cluster.split(policy, group, key, _least_leading(cluster, shard), why)
@@ -98,8 +98,11 @@ def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: Projecte
     twice = [shard, *(cluster.shards[group] for group in sources | targets if group in cluster.shards)]
     for node in shard.replicas:
         memory = cluster.loads.node(node).memory
-        room = max(0, memory.keys_bytes_max - memory.keys_bytes) + RESERVE_SHARE * memory.limit_bytes
-        if memory.limit_bytes and sum(each.memory_bytes for each in twice if node in each.replicas) > room:
+        available = max(0, memory.keys_bytes_max - memory.keys_bytes) + RESERVE_SHARE * memory.limit_bytes
+        if (
+            memory.limit_bytes
+            and sum(each.memory_bytes for each in twice if node in each.replicas) > available
+        ):
             cluster.explain_idle(policy, f"node {node} has no memory to split shard {shard.row.group} now")
             return True
     return False
@@ -124,7 +127,7 @@ def _least_leading(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     return min(able, key=lambda node: (leads[node], node))
 
 
-def no_room(cluster: ProjectedCluster, policy: PlannerRule) -> bool:
+def at_shard_limit(cluster: ProjectedCluster, policy: PlannerRule) -> bool:
     """Returns whether the shard limit rules out another split, and records why if so."""
     proposed = sum(proposal.shape is not None for proposal in cluster.proposals)
     if len(cluster.shards) + len(cluster.content.plans) + proposed < SHARDS_MAX:
@@ -214,7 +217,7 @@ def _mover_and_stayer(
     """Returns which shard moves and which stays, or None. The smaller one moves if it can."""
     for mover, stayer in sorted(((left, right), (right, left)), key=lambda pair: pair[0].size):
         takers = {node.id for node in cluster.takers(mover) if cluster.stays_roomy(node.id, mover)}
-        has_room = set(stayer.replicas) - set(mover.replicas) <= takers
-        if has_room and cluster.hosts.allows(mover.replicas, stayer.replicas):
+        has_capacity = set(stayer.replicas) - set(mover.replicas) <= takers
+        if has_capacity and cluster.hosts.allows(mover.replicas, stayer.replicas):
             return mover, stayer
     return None

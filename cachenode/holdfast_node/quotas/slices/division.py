@@ -80,12 +80,12 @@ def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int
     targets = _with_spare(reachable, {group: least[group] for group in led})
     kept = (max(c.expected, targets[g] if c.wanted else min(c.staying, targets[g])) for g, c in led.items())
     lack = sum(kept) - reachable
-    room = limit - sum(claim.used for claim in claims.values())
+    available = limit - sum(claim.used for claim in claims.values())
 
     def grant(group: int, size: int) -> Grant:
         claim = claims[group]
         # Demands are estimates, so the demands of other shards are no reason to refuse a write.
-        is_full = least[group] <= size < claim.demand and (evicts or claim.wanted > room)
+        is_full = least[group] <= size < claim.demand and (evicts or claim.wanted > available)
         return Grant(size, evicts and size < claim.used, is_full)
 
     orders: dict[int, Grant] = {}

@@ -148,7 +148,7 @@ class SliceHolder:
             self._claims[unit].waiting = self._claims[unit].needed = 0
         for unit in units:
             claim = self._claims[unit]
-            if claim.full_until or total[unit] > self._room(unit, self._granted(unit)):
+            if claim.full_until or total[unit] > self._available(unit, self._granted(unit)):
                 claim.lacked += total[unit]
             claim.under_way += total[unit]
         return partial(_release, [(self._claims[unit], total[unit]) for unit in units])
@@ -158,18 +158,18 @@ class SliceHolder:
         granted, ordered = self._shard.state.granted()[unit], self._claims[unit].ordered
         return granted if ordered is None else min(granted, ordered)
 
-    def _room(self, unit: int, granted: int) -> int:
+    def _available(self, unit: int, granted: int) -> int:
         return granted - self._shard.state.used()[unit] - self._claims[unit].under_way
 
     def _must_wait(self, unit: int, growth: int, largest: int) -> bool:
         shard, claim, granted = self._shard, self._claims[unit], self._granted(unit)
         if claim.full_until <= shard.clock.monotonic():
             claim.full_until = 0.0
-        if growth <= self._room(unit, granted) or self._has_given_up:
+        if growth <= self._available(unit, granted) or self._has_given_up:
             return False
         if claim.ordered in (None, shard.state.granted()[unit]):  # otherwise the new slice is on its way
             # The namespace may have been full only for a larger write than this one.
-            fits_limit = growth <= self._room(unit, self._limit[unit] - claim.others)
+            fits_limit = growth <= self._available(unit, self._limit[unit] - claim.others)
             if claim.full_until and (
                 largest <= granted if shard.state.policy.eviction.evicts else not fits_limit
             ):

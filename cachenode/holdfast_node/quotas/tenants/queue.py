@@ -206,7 +206,7 @@ class Queue:
         self._stuck_s = STUCK_S_MIN
         self._timer: asyncio.Handle | None = None
         self._waits_for: Bucket | None = None
-        self._waits_for_room = self._is_running = False
+        self._waits_for_capacity = self._is_running = False
         self._rest_until = self._paced_until = 0.0
         self._late_at = 0.0  # the latest `late_at` of the waiting work
 
@@ -277,7 +277,7 @@ class Queue:
             self.rates.settle(piece.reads, piece.deposit, now)
         if piece in self._in_progress:
             self._forget(piece)
-        if self._waits_for_room or (piece.deposit and self._waits_for):
+        if self._waits_for_capacity or (piece.deposit and self._waits_for):
             self._run_after(0.0)
 
     def rest_until(self, took_s: float) -> float:
@@ -294,7 +294,7 @@ class Queue:
     def _run_after(self, seconds: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        loop, self._waits_for_room = asyncio.get_running_loop(), False
+        loop, self._waits_for_capacity = asyncio.get_running_loop(), False
         if seconds:
             self._timer = loop.call_later(max(seconds, SLEEP_S_MIN), self._run)
         else:
@@ -304,7 +304,7 @@ class Queue:
         """Starts or refuses about one chunk."""
         waiting, now = self._waiting, self._now()
         budget = PIECE_COST if self._is_shared else limits.FRAME_OPERATIONS_MAX
-        self._is_running, self._waits_for_room = True, False
+        self._is_running, self._waits_for_capacity = True, False
         try:
             while waiting:
                 if waiting[0].is_over():
@@ -362,7 +362,7 @@ class Queue:
             oldest = next(iter(self._in_progress))
             if (left_s := oldest.started_at + self._stuck_s - now) > 0:
                 self._run_after(left_s)
-                self._waits_for_room = True
+                self._waits_for_capacity = True
                 return True
             self._forget(oldest)
         return False

@@ -222,8 +222,8 @@ class _Run:
 
     def _start_rows(self) -> None:
         if self._next >= self._wave_end:
-            room = limits.MANY_RESULTS_BYTES_MAX - self._results_bytes
-            fitting = room * self._next // max(1, self._results_bytes)
+            free_bytes = limits.MANY_RESULTS_BYTES_MAX - self._results_bytes
+            fitting = free_bytes * self._next // max(1, self._results_bytes)
             self._wave_end = self._next + max(WAVE_ROWS_MIN, min(WAVE_ROWS_MAX, fitting))
         stop = min(self._wave_end, self._end)
         for at in range(self._next, min(stop, self._next + STEP_ROWS)):

@@ -187,7 +187,7 @@ class Relay:
         self._ready_bytes = 0
         self._at_devices: set[Operation] = set()
         self._before_devices: deque[Operation] = deque()
-        self._room_made_at = -math.inf  # when the client's reading, or Devices, last freed capacity
+        self._capacity_freed_at = -math.inf  # when the client's reading, or Devices, last freed capacity
         self._expected_bytes = 0  # of the reads that have started again
 
     @property
@@ -225,11 +225,11 @@ class Relay:
 
     def _step(self) -> None:
         self._is_step_due = True
-        room = SHARED_STEP_OPERATIONS if self._context.tenants.is_shared else STEP_OPERATIONS
-        while room > 0:
+        budget = SHARED_STEP_OPERATIONS if self._context.tenants.is_shared else STEP_OPERATIONS
+        while budget > 0:
             if self._may_start and not self._is_backed_up:
                 operation = self._may_start.popleft()
-                room -= 1 + len(operation.data) // OPERATION_BYTES
+                budget -= 1 + len(operation.data) // OPERATION_BYTES
                 self._guarded(self._start, operation)
             elif not self._frames:
                 break
@@ -237,7 +237,7 @@ class Relay:
                 self._frames.popleft()
             else:
                 at, data = unread
-                room -= 1 + len(data) // OPERATION_BYTES
+                budget -= 1 + len(data) // OPERATION_BYTES
                 self._guarded(self._read, Operation(self, self._frames[0], data, at))
         self._is_step_due = False
         self._step_soon()
@@ -310,7 +310,7 @@ class Relay:
         turn = operation.turn
         if operation.of.frame.session or turn is None:
             return
-        moved_at = max(turn.progress.latest(), self._room_made_at)
+        moved_at = max(turn.progress.latest(), self._capacity_freed_at)
         if moved_at > operation.began:
             operation.deadline += moved_at - operation.began
             operation.began = operation.waits_since = moved_at
@@ -463,7 +463,7 @@ class Relay:
             now = self._time_of_progress()
             operation.turn.progress.record(now)
             if operation.is_for_device and self._before_devices:
-                self._room_made_at = now
+                self._capacity_freed_at = now
 
     def _time_of_progress(self) -> float:
         """Expires overdue operations and returns the current time.
@@ -528,7 +528,7 @@ class Relay:
     def encode(self, operations: list[Operation]) -> tuple[list[bytes], dict[Frame, int]]:
         """Returns the fields of a response, and how many operations of each frame it answers."""
         if self._is_backed_up:
-            self._room_made_at = self._time_of_progress()
+            self._capacity_freed_at = self._time_of_progress()
         self._sending = operations
         self._ready_bytes -= sum([operation.unsent_bytes for operation in operations])
         self._step_soon()

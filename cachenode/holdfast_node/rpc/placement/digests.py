@@ -41,12 +41,12 @@ An older digest comes with the stats of its index, which would look like replica
 class DigestComputer:
     """Computes one digest at a time."""
 
-    def __init__(self, has_room: Callable[[], bool], *, background: bool = False) -> None:
+    def __init__(self, has_capacity: Callable[[], bool], *, background: bool = False) -> None:
         """Sets the pace of the computation.
 
-        `has_room` returns whether the node can afford the old pages that frozen states keep.
+        `has_capacity` returns whether the node can afford the old pages that frozen states keep.
         """
-        self._has_room = has_room
+        self._has_capacity = has_capacity
         if background:
             self._slices = Slices(system.monotonic, rest_factor=BACKGROUND_REST_FACTOR)
         else:
@@ -62,7 +62,7 @@ class DigestComputer:
         """
         try:
             async with self._one_at_a_time:
-                steps = takewhile(lambda _: is_wanted() and self._has_room(), image.digest_steps())
+                steps = takewhile(lambda _: is_wanted() and self._has_capacity(), image.digest_steps())
                 return "".join(await self._slices.collect(steps))  # all but the last item are empty
         finally:
             image.release()

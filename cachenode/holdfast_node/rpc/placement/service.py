@@ -78,11 +78,11 @@ class PlacementService:
         self.admin = PlacementAdmin(context, core, leader, forwarder)
         self._upgrade = UpgradeCalls(context, core, leader, cluster.nodes)
         self._usage = UsageCalls(context, core, forwarder)
-        self._digests = DigestComputer(self._has_room_for_images)
-        self._background_digests = DigestComputer(self._has_room_for_images, background=True)
+        self._digests = DigestComputer(self._has_capacity_for_images)
+        self._background_digests = DigestComputer(self._has_capacity_for_images, background=True)
         self._polled_digests = PolledDigests(self._digests)
 
-    def _has_room_for_images(self) -> bool:
+    def _has_capacity_for_images(self) -> bool:
         memory = self._core.agent.memory
         if memory.used_bytes <= CRITICAL_SHARE * memory.limit_bytes:
             return True

@@ -203,7 +203,7 @@ class Feed:
         self._held_s = 0.0
         self._probed_at = -math.inf
         self._wake = asyncio.Event()
-        self._has_room = asyncio.Event()
+        self._has_capacity = asyncio.Event()
 
     # ---- what readers call ----
 
@@ -371,7 +371,7 @@ class Feed:
         part.node = min(nodes, key=lambda node: (node != own, node not in links, random.random()))
         part.link = links.get(part.node)
         if part.link is None or part.link.is_over:
-            part.link = links[part.node] = WatchLink(partial(self._serve_at, part.node), self._has_room)
+            part.link = links[part.node] = WatchLink(partial(self._serve_at, part.node), self._has_capacity)
         if part.position is None:
             part.heard_at = self._context.now()  # it counts once the part has a position
         part.number = part.link.start(self._start_of(part), partial(self._receive, part))
@@ -523,7 +523,7 @@ class Feed:
             self._responses.append(response)
             self._size_bytes += response.ByteSize()
             if self._size_bytes >= RESPONSE_BYTES:
-                self._has_room.clear()
+                self._has_capacity.clear()
         if self.topic.with_token and _tells_about_keys(response):
             part.token = _token_of(response)
         if response.HasField("point"):
@@ -545,7 +545,7 @@ class Feed:
         """Delivers the received events to the readers, and returns how many readers got any."""
         parts, responses, count = self._parts, self._responses, 0
         self._responses, self._size_bytes = [], 0
-        self._has_room.set()
+        self._has_capacity.set()
         stands = [Stand(part.places, part.position, part.quiet_since, part.token) for part in parts]
         if stands != self.stands:
             self.stands, self._body = stands, b""

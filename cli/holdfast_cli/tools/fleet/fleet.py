@@ -245,11 +245,11 @@ class Fleet:
 
 async def _repeat(rate: float, act: Callable[[], Any]) -> None:
     """Starts `act` at `rate` calls per second, or as fast as the calls can keep up."""
-    loop, room = asyncio.get_running_loop(), asyncio.Semaphore(CALLS_AT_ONCE)
+    loop, slots = asyncio.get_running_loop(), asyncio.Semaphore(CALLS_AT_ONCE)
     due = loop.time()
     async with asyncio.TaskGroup() as tasks:
         while rate:
-            await room.acquire()
-            tasks.create_task(act()).add_done_callback(lambda _: room.release())
+            await slots.acquire()
+            tasks.create_task(act()).add_done_callback(lambda _: slots.release())
             due = max(due + 1 / rate, loop.time() - 1)
             await asyncio.sleep(due - loop.time())

@@ -226,7 +226,7 @@ class NodeStream(Link):
         session_reads: list[Call] = []
         now = self._loop.time()
         frame, size, deadline = Frame(0, now), 0, 0.0
-        outstanding, room = self.outstanding, _room(queue)
+        outstanding, end = self.outstanding, _frame_end(queue)
         for at, call in enumerate(queue):
             if call.done():  # cancelled by its caller, or past its deadline
                 continue
@@ -236,7 +236,7 @@ class NodeStream(Link):
                 continue
             kind = call.kind
             size += len(call.key) + len(kind[0] if type(kind) is tuple else kind)
-            if calls and (size > FRAME_BYTES_MAX or at >= room):
+            if calls and (size > FRAME_BYTES_MAX or at >= end):
                 self._queues[name] = queue[at:]
                 break
             call.frame = frame
@@ -415,7 +415,7 @@ class NodeStream(Link):
         )
 
 
-def _room(queue: list[Call]) -> int:
+def _frame_end(queue: list[Call]) -> int:
     """Returns the position in the queue at which the next frame must end."""
     if len(queue) > FRAME_OPERATIONS_MAX:
         head = queue[: FRAME_OPERATIONS_MAX + 1]

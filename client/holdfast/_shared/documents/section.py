@@ -260,8 +260,8 @@ class Section:
 
     def _forgotten_at(self) -> int:
         """Returns the revision of the newest deletion that no longer fits, or 0 if all of them fit."""
-        room = DELETED_BYTES_MAX
+        bytes_left = DELETED_BYTES_MAX
         for path, index in reversed(self._deleted.items()):
-            if (room := room - len(patches.dumps(path).encode())) < 0:
+            if (bytes_left := bytes_left - len(patches.dumps(path).encode())) < 0:
                 return self._revisions[index]
         return 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.config import ConfigError
-from holdfast_node.process.host_size import Room, include_existing_nodes, room, settle
+from holdfast_node.process.host_size import HostCapacity, capacity, include_existing_nodes, settle
 
 from tests.one_node import config_of
 
@@ -29,7 +29,7 @@ def auto(folder, **raw):
 
 def started(config, fits, *, shares_certificate=True):
     """The number of processes. Then the first node exists."""
-    count = settle(config, Room(fits, "some cores"), shares_certificate=shares_certificate).processes
+    count = settle(config, HostCapacity(fits, "some cores"), shares_certificate=shares_certificate).processes
     (config.data_dir / "node.json").touch()
     return count
 
@@ -55,7 +55,7 @@ def test_the_tightest_limit_decides(cores, files, nodes, tmp_path):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(str(text))
 
-    assert room(auto(tmp_path), tmp_path, range(cores)).nodes == nodes
+    assert capacity(auto(tmp_path), tmp_path, range(cores)).nodes == nodes
 
 
 def test_the_first_start_decides(tmp_path, caplog):
@@ -79,9 +79,9 @@ def test_a_directory_of_one_node_keeps_one(tmp_path):
 
 def test_a_start_that_made_no_node_stores_nothing(tmp_path):
     """One without `init` does not even make the directory: its disk may be missing."""
-    settle(auto(tmp_path, init=False), Room(2, ""), shares_certificate=True)
+    settle(auto(tmp_path, init=False), HostCapacity(2, ""), shares_certificate=True)
     assert not (tmp_path / "data").exists()
-    settle(auto(tmp_path), Room(2, ""), shares_certificate=True)
+    settle(auto(tmp_path), HostCapacity(2, ""), shares_certificate=True)
 
     assert [started(auto(tmp_path), fits) for fits in (1, 2)] == [1, 1]
 

@@ -134,7 +134,7 @@ def test_small_results_never_wait_for_other_readers() -> None:
 
         assert sizes(other.sends()) == [LARGE]
         other.answers.close()
-        assert (unsent.bytes, unsent.has_room) == (0, True)
+        assert (unsent.bytes, unsent.has_capacity) == (0, True)
 
     in_a_loop(scenario)
 

@@ -626,7 +626,7 @@ def test_a_call_that_waits_too_long_is_refused() -> None:
         assert (refused.value.reason, refused.value.retry_after_ms > 0) == (Reason.BUSY, True)
         first.end()
         await asyncio.sleep(0.1)
-        assert (node.context.unsent.has_room, node.in_flight) == (True, (0, 0))
+        assert (node.context.unsent.has_capacity, node.in_flight) == (True, (0, 0))
 
     counted_time.run(main())
 
@@ -664,6 +664,6 @@ def test_a_large_answer_of_another_node_counts_until_the_call_ends() -> None:
         await node.ask(GET)
         assert await outcome_of(node.ask(GET)) == (Reason.BUSY, Outcome.REFUSED)
         first.end()
-        assert node.context.unsent.has_room
+        assert node.context.unsent.has_capacity
 
     counted_time.run(main())

@@ -20,16 +20,16 @@ def test_memory_is_granted_in_order_of_request() -> None:
     unsent = full()
     woken: list[str] = []
     places = [unsent.queue(lambda name=name: woken.append(name)) for name in "abc"]
-    assert (unsent.has_room, woken) == (False, [])
+    assert (unsent.has_capacity, woken) == (False, [])
 
     unsent.release("first")
-    assert (woken, unsent.has_room) == (["a"], False)
+    assert (woken, unsent.has_capacity) == (["a"], False)
 
     unsent.leave(places[0])
     assert woken == ["a", "b"]
     unsent.leave(places[2])  # one that waits no longer
     unsent.leave(places[1])
-    assert (woken, unsent.has_room, unsent.bytes) == (["a", "b"], True, 0)
+    assert (woken, unsent.has_capacity, unsent.bytes) == (["a", "b"], True, 0)
 
 
 def test_a_release_counts_once() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_node import limits
 from holdfast_node.shard import watch_hub
-from holdfast_node.shard.watcher import ReplayRoom, WatchBudget
+from holdfast_node.shard.watcher import ReplayBudget, WatchBudget
 
 from tests.unit.holdfast_node.shard.test_watch_hub import ALL, Receiver, Stage
 
@@ -19,9 +19,9 @@ def stage_of(batches: int, budget: WatchBudget | None = None) -> Stage:
     return stage
 
 
-def watch(stage: Stage, room: ReplayRoom) -> Receiver:
+def watch(stage: Stage, room: ReplayBudget) -> Receiver:
     receiver = Receiver()
-    receiver.watcher = stage.hub.subscribe(ALL, receiver, point=None, or_snapshot=True, room=room)
+    receiver.watcher = stage.hub.subscribe(ALL, receiver, point=None, or_snapshot=True, replay_budget=room)
     return receiver
 
 
@@ -37,7 +37,7 @@ def has_all(receiver: Receiver) -> bool:
 
 def test_watches_of_one_stream_share_its_room() -> None:
     """However many snapshots a client requests, it gets only as much as it takes."""
-    stage, room, other = stage_of(3), ReplayRoom(BATCH), ReplayRoom(BATCH)
+    stage, room, other = stage_of(3), ReplayBudget(BATCH), ReplayBudget(BATCH)
     slow = [watch(stage, room) for _ in range(10)]
     turns(stage)
     assert sum(len(receiver.batches) for receiver in slow) == 1
@@ -54,13 +54,13 @@ def test_watches_of_one_stream_share_its_room() -> None:
 def test_all_streams_share_the_nodes_room_and_none_is_left_waiting() -> None:
     """A watch without room continues when other receivers have taken their batches or are gone."""
     budget = WatchBudget()
-    budget.room = ReplayRoom(2 * BATCH)
+    budget.replay_budget = ReplayBudget(2 * BATCH)
     stage = stage_of(2, budget)
-    receivers = [watch(stage, ReplayRoom(4 * BATCH)) for _ in range(10)]
+    receivers = [watch(stage, ReplayBudget(4 * BATCH)) for _ in range(10)]
     turns(stage)
-    assert budget.room.is_full
-    assert budget.room.is_waited_for
-    assert budget.room.bytes < 4 * BATCH
+    assert budget.replay_budget.is_full
+    assert budget.replay_budget.is_waited_for
+    assert budget.replay_budget.bytes < 4 * BATCH
 
     gone = next(receiver for receiver in receivers if receiver.batches)
     stage.hub.cancel(gone.watcher)
@@ -68,13 +68,13 @@ def test_all_streams_share_the_nodes_room_and_none_is_left_waiting() -> None:
     stage.settle(*receivers)
 
     assert all(map(has_all, receivers))
-    assert (budget.room.bytes, budget.room.is_waited_for) == (0, False)
+    assert (budget.replay_budget.bytes, budget.replay_budget.is_waited_for) == (0, False)
 
 
 def test_a_turn_is_bounded_in_bytes() -> None:
     """Many snapshots that start together leave time for other work."""
     stage = stage_of(1)
-    receivers = [watch(stage, ReplayRoom(BATCH)) for _ in range(20)]
+    receivers = [watch(stage, ReplayBudget(BATCH)) for _ in range(20)]
 
     stage.hub.turn()
 

@@ -432,7 +432,7 @@ def test_a_machine_that_a_full_disk_has_refused_gets_turns_until_there_is_room(i
     node.machines[2].turn = propose_first
     node.driver.wal_is_short = lambda: True
     node.driver.entries_fit = lambda _size, is_vital: False
-    node.driver.room.refusal_of_all = lambda: DiskFull("planted")
+    node.driver.disk_capacity.refusal_of_all = lambda: DiskFull("planted")
     node.driver.mark(node.group())
     cluster.world.run_for(0.3)
     assert isinstance(outcomes[0], DiskFull)

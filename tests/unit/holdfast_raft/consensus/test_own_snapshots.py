@@ -54,7 +54,7 @@ def test_large_states_are_frozen_one_after_the_other():
     cluster = Piles(groups=(2, 3, 4))
     for group in (2, 3, 4):
         cluster.write(ADD, group)
-    cluster.nodes[1].driver.room.image_bytes = lambda _: LARGE_BYTES
+    cluster.nodes[1].driver.disk_capacity.image_bytes = lambda _: LARGE_BYTES
     snapshots = [cluster.nodes[1].group(group).snapshots for group in (2, 3, 4)]
     counts = set()
 
@@ -73,7 +73,7 @@ def test_after_a_load_the_waiting_group_with_the_longest_log_is_frozen_first(mon
     monkeypatch.setattr(own_snapshots, "QUIET_LOG_SHARE", 0)
     cluster, frozen = Piles(groups=(2, 3, 4)), []
     driver = cluster.nodes[1].driver
-    driver.room.image_bytes = lambda _: LARGE_BYTES
+    driver.disk_capacity.image_bytes = lambda _: LARGE_BYTES
     driver.store.pace.frozen(9, LARGE_BYTES)
     for group, count in {2: 4, 3: 8, 4: 6}.items():
         for _ in range(count):

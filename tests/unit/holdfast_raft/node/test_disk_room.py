@@ -43,7 +43,7 @@ class SmallDisks(Cluster):
         return node
 
     def make_machine(self, node: SimNode, group: int) -> Pile:
-        node.driver.room.image_bytes = lambda group: 100 + (len(ADD) + 8) * len(node.tape(group))
+        node.driver.disk_capacity.image_bytes = lambda group: 100 + (len(ADD) + 8) * len(node.tape(group))
         return Pile(self.agreed[group])
 
     def do(self, data: bytes, group: int = 2) -> object:
@@ -161,7 +161,7 @@ def test_a_roomy_disk_holds_no_reserve():
 def test_a_group_that_is_ending_does_not_make_the_disk_full():
     """The source of a split takes its space only until its targets have their snapshots."""
     cluster = SmallDisks(12, groups=(2, 3))
-    room = cluster.first.driver.room
+    room = cluster.first.driver.disk_capacity
     room.image_bytes = lambda _group: 7 * SEGMENT // 2
     room.update()
     assert room.is_full
@@ -232,7 +232,7 @@ def test_a_snapshot_does_not_ask_for_the_sizes_of_all_groups():
     cluster = SmallDisks(1000, groups=groups)
     cluster.world.run_for(3)
     asked = []
-    cluster.first.driver.room.image_bytes = lambda group: asked.append(group) or 100
+    cluster.first.driver.disk_capacity.image_bytes = lambda group: asked.append(group) or 100
 
     for group in groups:
         cluster.first.group(group).want_snapshot()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from holdfast_chaos.node.unsynced_disk import Fault, UnsyncedDisk
-from holdfast_raft.wal.segment_files import NoRoom
+from holdfast_raft.wal.segment_files import NoSpace
 from holdfast_raft.wal.wal import Created, Wal
 
 from tests.wals import OPTIONS, append, boot, data_of, started, sync
@@ -26,7 +26,7 @@ def test_a_write_without_room_can_be_repeated_but_a_failed_sync_cannot(disk):
     append(wal, 1)
     job = wal.begin_sync()
     disk.fail(Fault("write", errno.ENOSPC, torn=True))
-    with pytest.raises(NoRoom, match="are needed") as refusal:
+    with pytest.raises(NoSpace, match="are needed") as refusal:
         job.run()
     assert wal.postpone(job, refusal.value)
     assert wal.begin_sync() is None
@@ -47,7 +47,7 @@ def test_a_batch_over_several_segments_continues_where_it_found_no_room(tmp_path
     wal = started(disk)
     append(wal, 80)
     job = wal.begin_sync()
-    with pytest.raises(NoRoom) as refusal:
+    with pytest.raises(NoSpace) as refusal:
         job.run()
     assert wal.postpone(job, refusal.value)
 
