@@ -20,7 +20,7 @@ import time
 from pathlib import Path
 
 import holdfast
-from holdfast_cli.backup.manifest import pieces
+from holdfast_cli.backup.manifest import image_ranges
 from holdfast_cli.backup.store import Folder
 from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 
@@ -104,7 +104,7 @@ async def back_up_while_splitting(cluster, place, keys):
 
 def saved(folder):
     """Yields the key, value and TTL of each record in the backup, in key order."""
-    for keys, image in pieces(folder.manifest().images, "fleet"):
+    for keys, image in image_ranges(folder.manifest().images, "fleet"):
         for chunk in folder.read(image):
             for key, record in zip(chunk.places, chunk.records, strict=True):
                 if key in keys:

@@ -309,7 +309,7 @@ PREFIX_QUEUE_BYTES_MAX: Final = HISTORY_BYTES_DEFAULT
 # slowest watches are cancelled.
 NODE_WATCH_BYTES_MAX: Final = 192 * MIB
 # The total size of the event chunks already passed to connections. Above it, calls wait for their turn.
-NODE_WATCH_PIECES_BYTES: Final = 32 * MIB
+NODE_WATCH_CHUNKS_BYTES: Final = 32 * MIB
 # The intended size of a batch of a replay or snapshot. It occupies the event loop for a few ms.
 WATCH_BATCH_BYTES: Final = 256 * KIB
 # Batches of replays and snapshots that wait for their receivers, for one stream and for all. The first limit

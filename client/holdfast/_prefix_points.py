@@ -20,7 +20,7 @@ from holdfast.units import Units
 CRC_BYTES: Final = 4
 
 
-class Piece(NamedTuple):
+class RangePoint(NamedTuple):
     """A watch's progress in one range of places. `group` is 0 while its snapshot is incomplete."""
 
     places: KeyRange
@@ -53,7 +53,9 @@ class PrefixPoint:
         self.cluster_id: str = message.cluster_id
         self.incarnation: int = message.incarnation
         ranges = [KeyRange(*bounds) for bounds in pairwise((places.start, *message.cuts, places.end))]
-        self.pieces = [Piece(*each) for each in zip(ranges, message.groups, message.revisions, strict=True)]
+        self.chunks = [
+            RangePoint(*each) for each in zip(ranges, message.groups, message.revisions, strict=True)
+        ]
 
     def has_units(self, units: Units) -> bool:
         """Returns whether the point's places were computed with these units."""
@@ -61,12 +63,12 @@ class PrefixPoint:
             self._message.units == (b"%b%d" % (units.separator, units.parts) if units.hashed else b"")
         )
 
-    def moved_to(self, pieces: Sequence[Piece], *, with_snapshots: bool) -> bytes:
-        """Encodes this point with its ranges replaced by `pieces`, which must cover the prefix in order."""
+    def moved_to(self, chunks: Sequence[RangePoint], *, with_snapshots: bool) -> bytes:
+        """Encodes this point with its ranges replaced by `chunks`, which must cover the prefix in order."""
         message = self._message
-        message.cuts[:] = [piece.places.start for piece in pieces[1:]]
-        message.groups[:] = [piece.group for piece in pieces]
-        message.revisions[:] = [piece.revision for piece in pieces]
+        message.cuts[:] = [chunk.places.start for chunk in chunks[1:]]
+        message.groups[:] = [chunk.group for chunk in chunks]
+        message.revisions[:] = [chunk.revision for chunk in chunks]
         message.partial_snapshots = with_snapshots
         content: bytes = message.SerializeToString()
         return content + zlib.crc32(content).to_bytes(CRC_BYTES)

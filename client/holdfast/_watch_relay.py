@@ -22,7 +22,7 @@ from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
 from typing import Final, Protocol
 
-from holdfast._prefix_points import Piece, PrefixPoint
+from holdfast._prefix_points import PrefixPoint, RangePoint
 from holdfast._session import unary
 from holdfast._session.seen import span_of
 from holdfast._session.session import Session
@@ -172,17 +172,17 @@ class WatchRelay:
                 part.point = None
         self.has_taken_over = True
         listener.on_relay_start(self._parts)
-        pieces = []
-        for part, piece in self._parts_in(present):
+        chunks = []
+        for part, chunk in self._parts_in(present):
             part.in_snapshot = False
             if part.point is None and not watch.or_snapshot:
-                watch.feed(part, (), _watch_point(piece, present))
+                watch.feed(part, (), _watch_point(chunk, present))
             if part.point:
-                pieces.append(Piece(part.keys, group=part.point.group, revision=part.point.revision))
+                chunks.append(RangePoint(part.keys, group=part.point.group, revision=part.point.revision))
             else:
-                pieces.append(Piece(part.keys))
-        pieces = _filled_up(pieces, present.pieces)
-        self._request.point = present.moved_to(pieces, with_snapshots=watch.or_snapshot)
+                chunks.append(RangePoint(part.keys))
+        chunks = _filled_up(chunks, present.chunks)
+        self._request.point = present.moved_to(chunks, with_snapshots=watch.or_snapshot)
         self._request.or_snapshot = self._request.partial_snapshots = watch.or_snapshot
         return True
 
@@ -193,32 +193,32 @@ class WatchRelay:
             raise error(Reason.COMPACTED, message)
         return point
 
-    def _parts_in(self, point: PrefixPoint) -> list[tuple[WatchPart, Piece]]:
+    def _parts_in(self, point: PrefixPoint) -> list[tuple[WatchPart, RangePoint]]:
         """Returns the parts in order, each with the range of `point` that contains it.
 
         A part that spans several ranges is split first.
         """
-        starts = [piece.places.start for piece in point.pieces]
-        pairs: list[tuple[WatchPart, Piece]] = []
+        starts = [chunk.places.start for chunk in point.chunks]
+        pairs: list[tuple[WatchPart, RangePoint]] = []
         for part in sorted(self._parts, key=lambda part: part.keys.start):
             at = bisect_right(starts, part.keys.start) - 1
-            if point.pieces[at].places.covers(part.keys):
-                pairs.append((part, point.pieces[at]))
+            if point.chunks[at].places.covers(part.keys):
+                pairs.append((part, point.chunks[at]))
             else:
-                pairs += self._cut(part, point.pieces[at:])
+                pairs += self._cut(part, point.chunks[at:])
         self._parts[:] = [part for part, _ in pairs]
         return pairs
 
-    def _cut(self, whole: WatchPart, pieces: list[Piece]) -> Iterator[tuple[WatchPart, Piece]]:
-        for piece in pieces:
-            keys = whole.keys.intersect(piece.places)
+    def _cut(self, whole: WatchPart, chunks: list[RangePoint]) -> Iterator[tuple[WatchPart, RangePoint]]:
+        for chunk in chunks:
+            keys = whole.keys.intersect(chunk.places)
             if keys.is_empty():
                 break
             part = whole.cut(keys)
             part.in_snapshot = whole.in_snapshot
             if whole in self._in_snapshot:
                 self._in_snapshot.add(part)
-            yield part, piece
+            yield part, chunk
         self._in_snapshot.discard(whole)
 
     # ---- responses ----
@@ -233,17 +233,17 @@ class WatchRelay:
             [EVERYWHERE] if response.start_over else [KeyRange(p.start, p.end) for p in response.forget]
         )
         events = self._by_part(wire.watch_events(response), watch)
-        for part, piece in parts:
+        for part, chunk in parts:
             part.attempts, part.tried, part.refused_at = 0, 0, None
             if any(not places.intersect(part.keys).is_empty() for places in forgotten):
                 part.point, part.in_snapshot = None, False
                 self._in_snapshot.add(part)
-            caught_up = bool(piece.group) and part in self._in_snapshot
+            caught_up = bool(chunk.group) and part in self._in_snapshot
             if watch.shows_events and (part in events or caught_up):
                 self._add_to_seen(response, part)
             if caught_up:
                 self._in_snapshot.remove(part)
-            _feed(watch, part, events.get(part, []), _watch_point(piece, point), caught_up=caught_up)
+            _feed(watch, part, events.get(part, []), _watch_point(chunk, point), caught_up=caught_up)
             part.paused |= watch.is_full(part)
 
     def _by_part(self, events: list[Event], watch: Watch) -> dict[WatchPart, list[Event]]:
@@ -265,19 +265,19 @@ class WatchRelay:
             seen.add(wire.token_entry(entry))
 
 
-def _watch_point(piece: Piece, point: PrefixPoint) -> WatchPoint | None:
-    if not piece.group:
+def _watch_point(chunk: RangePoint, point: PrefixPoint) -> WatchPoint | None:
+    if not chunk.group:
         return None
-    return WatchPoint(piece.group, piece.revision, b"", b"", point.cluster_id, point.incarnation)
+    return WatchPoint(chunk.group, chunk.revision, b"", b"", point.cluster_id, point.incarnation)
 
 
-def _filled_up(own: list[Piece], present: list[Piece]) -> list[Piece]:
+def _filled_up(own: list[RangePoint], present: list[RangePoint]) -> list[RangePoint]:
     """Pads the watch's ranges with the ranges of the prefix that lie before and after them."""
     start, end = own[0].places.start, own[-1].places.end
 
-    def within(places: KeyRange) -> list[Piece]:
-        cut = (piece._replace(places=piece.places.intersect(places)) for piece in present)
-        return [piece for piece in cut if not piece.places.is_empty()]
+    def within(places: KeyRange) -> list[RangePoint]:
+        cut = (chunk._replace(places=chunk.places.intersect(places)) for chunk in present)
+        return [chunk for chunk in cut if not chunk.places.is_empty()]
 
     before = within(KeyRange(b"", start)) if start else []
     behind = within(KeyRange(end, b"")) if end else []

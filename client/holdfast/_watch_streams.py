@@ -105,8 +105,8 @@ class WatchSubscriptions:
         if whole is not None:
             watch.parts.remove(whole)
         for shard in shards:
-            piece = keys.intersect(shard.range)
-            parts = self._first_parts(watch, piece, shard.group) if whole is None else [whole.cut(piece)]
+            overlap = keys.intersect(shard.range)
+            parts = self._first_parts(watch, overlap, shard.group) if whole is None else [whole.cut(overlap)]
             watch.parts += parts
             for part in parts:
                 self._subscribe(part)
@@ -124,10 +124,10 @@ class WatchSubscriptions:
         """Returns the parts of a new watch in one shard, starting at the caller's points."""
         known = self._session.map
         parts = []
-        for piece, point in watch.given(keys, group):
+        for subrange, point in watch.given(keys, group):
             # Ignore a point from a later group that serves other keys.
             is_unrelated = point is not None and point.group > group and known.group(point.group) is not None
-            parts.append(WatchPart(watch, piece, None if is_unrelated else point, weakly=True))
+            parts.append(WatchPart(watch, subrange, None if is_unrelated else point, weakly=True))
         return parts
 
     def _subscribe(self, part: WatchPart) -> None:

@@ -173,24 +173,24 @@ class Token:
         if not start < end or group < 1 or index < 0:
             raise BadTokenError(f"invalid token entry: [{start!r}, {end!r}) shard {group} index {index}")
         low, high = bisect_right(self._ends, start), bisect_left(self._starts, end)
-        pieces: list[TokenEntry] = []
+        chunks: list[TokenEntry] = []
         at = start
         for known in self._entries[low:high]:
             if known.start < start:
-                pieces.append(known._replace(end=start))
+                chunks.append(known._replace(end=start))
             if at < known.start:
-                pieces.append(TokenEntry(at, known.start, group, index))
+                chunks.append(TokenEntry(at, known.start, group, index))
             inner = max(known.start, start), min(known.end, end)
             winner = max((known.group, known.index), (group, index))
-            pieces.append(TokenEntry(*inner, *winner))
+            chunks.append(TokenEntry(*inner, *winner))
             if known.end > end:
-                pieces.append(known._replace(start=end))
+                chunks.append(known._replace(start=end))
             at = inner[1]
         if at < end:
-            pieces.append(TokenEntry(at, end, group, index))
+            chunks.append(TokenEntry(at, end, group, index))
         left, right = max(low - 1, 0), high + 1  # the neighbours may have the same group and index
-        pieces = _joined(self._entries[left:low] + pieces + self._entries[high:right])
-        entries = self._entries[:left] + pieces + self._entries[right:]
+        chunks = _joined(self._entries[left:low] + chunks + self._entries[high:right])
+        entries = self._entries[:left] + chunks + self._entries[right:]
         if len(entries) > ENTRIES_MAX:
             return False
         self._replace(entries)
@@ -213,21 +213,21 @@ class Token:
         return f"<Token {self.cluster_id or '?'}, {len(self._entries)} entries>"
 
 
-def _joined(pieces: list[TokenEntry]) -> list[TokenEntry]:
+def _joined(chunks: list[TokenEntry]) -> list[TokenEntry]:
     """Joins adjacent entries with the same group and index."""
     joined: list[TokenEntry] = []
-    for piece in pieces:
-        if joined and joined[-1].end == piece.start and joined[-1][2:] == piece[2:]:
-            joined[-1] = joined[-1]._replace(end=piece.end)
+    for chunk in chunks:
+        if joined and joined[-1].end == chunk.start and joined[-1][2:] == chunk[2:]:
+            joined[-1] = joined[-1]._replace(end=chunk.end)
         else:
-            joined.append(piece)
+            joined.append(chunk)
     return joined
 
 
 def _covered(entry: TokenEntry, known: list[TokenEntry]) -> bool:
     at = entry.start
-    for piece in known:
-        if piece.start > at or (piece.group, piece.index) < (entry.group, entry.index):
+    for chunk in known:
+        if chunk.start > at or (chunk.group, chunk.index) < (entry.group, entry.index):
             return False
-        at = piece.end
+        at = chunk.end
     return at >= entry.end

@@ -139,10 +139,10 @@ class WatchPart:
 
     def cut(self, keys: KeyRange) -> WatchPart:
         """Creates a part for some of the keys. It continues at this part's point."""
-        piece = WatchPart(self.watch, keys, self.point, weakly=isinstance(self._watch, weakref.ref))
-        piece.seen = None if self.seen is None else piece.here(self.seen)
-        self.pieces.append(piece)
-        return piece
+        chunk = WatchPart(self.watch, keys, self.point, weakly=isinstance(self._watch, weakref.ref))
+        chunk.seen = None if self.seen is None else chunk.here(self.seen)
+        self.pieces.append(chunk)
+        return chunk
 
     def has_seen(self, point: WatchPoint) -> None:
         """Records that the caller has iterated to `point`, in this part and the parts cut from it.
@@ -150,8 +150,8 @@ class WatchPart:
         A part's buffered events come before the events of the parts cut from it.
         """
         self.seen = self.here(point)
-        for piece in self.pieces:
-            piece.has_seen(point)
+        for chunk in self.pieces:
+            chunk.has_seen(point)
 
     def __repr__(self) -> str:
         return f"<WatchPart {self.keys}, at {self.point}, {self.buffered} buffered>"
@@ -210,13 +210,13 @@ class Watch:
         """
         bounds = {bound for point in self._given for bound in (point.start, point.end)}
         cuts = sorted(bound for bound in bounds if bound > keys.start and bound in keys)
-        pieces: list[tuple[KeyRange, WatchPoint | None]] = []
+        chunks: list[tuple[KeyRange, WatchPoint | None]] = []
         for start, end in itertools.pairwise((keys.start, *cuts, keys.end)):
-            piece, point = KeyRange(start, end), self.given_point(KeyRange(start, end), group)
-            if pieces and _order(pieces[-1][1]) == _order(point):
-                piece = KeyRange(pieces.pop()[0].start, end)
-            pieces.append((piece, point))
-        return pieces
+            chunk, point = KeyRange(start, end), self.given_point(KeyRange(start, end), group)
+            if chunks and _order(chunks[-1][1]) == _order(point):
+                chunk = KeyRange(chunks.pop()[0].start, end)
+            chunks.append((chunk, point))
+        return chunks
 
     def given_point(self, keys: KeyRange, group: int) -> WatchPoint | None:
         """Returns the caller's latest point that covers these keys, whatever group it names.

@@ -42,7 +42,7 @@ from holdfast_node.cache.encoding.operations import decode_writes
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.event_log import Change
-from holdfast_node.cache.keyspace.history import Event, Piece, RemainingEvents, event_of
+from holdfast_node.cache.keyspace.history import Chunk, Event, RemainingEvents, event_of
 from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES, RECORD_OVERHEAD
 from holdfast_node.cache.mirror import mirror_state
@@ -496,10 +496,10 @@ class State:
         """Returns the events after `revision`. Raises CompactedError if some are no longer kept."""
         return self._space.history.after(revision)
 
-    def history(self) -> list[Piece]:
+    def history(self) -> list[Chunk]:
         """Returns a copy of all retained events. The events of each key are in order."""
-        own, *closed = self._space.history.pieces()
-        return [piece for line in (*closed, own) for piece in line]
+        own, *closed = self._space.history.chunks()
+        return [chunk for line in (*closed, own) for chunk in line]
 
     def resume(self, group: int, revision: int, own_group: int) -> int | RemainingEvents:
         """Returns where a watch at (group, revision) resumes. `own_group` is this state's group.

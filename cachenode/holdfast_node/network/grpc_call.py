@@ -365,7 +365,7 @@ class GrpcCall(Call, Divisible):
         parts = [rest, *map(Events.as_field, events)]
         return [_PREFIX.pack(0, sum(map(len, parts))), *parts]
 
-    async def write_piece(self, data: bytes, /, *, is_last: bool) -> None:  # noqa: ARG002 - an interface
+    async def write_chunk(self, data: bytes, /, *, is_last: bool) -> None:  # noqa: ARG002 - an interface
         if self._queue(data):
             await self._block()  # even for a small chunk, because the socket may be full
 

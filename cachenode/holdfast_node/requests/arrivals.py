@@ -19,7 +19,7 @@ from holdfast.errors import HoldfastError
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.estimates import answers_values
 from holdfast_node.cache.op import GET, QUEUE_KINDS, Op
-from holdfast_node.quotas.tenants.queue import Piece, Queue
+from holdfast_node.quotas.tenants.queue import Chunk, Queue
 from holdfast_node.quotas.tenants.rates import Upkeep
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import admission
@@ -95,10 +95,10 @@ class Arrivals:
         if not cohort.requests:
             self._deadlines.discard(cohort)
         self._context.hold(tenant, -1, -request.size_bytes)
-        if (piece := request.piece) is not None:
-            piece.unanswered -= 1
-            if not piece.unanswered:
-                tenant.queue.end(piece)
+        if (chunk := request.chunk) is not None:
+            chunk.unanswered -= 1
+            if not chunk.unanswered:
+                tenant.queue.end(chunk)
 
     def permitted(self, requests: list[Request]) -> list[Request]:
         """Refuses the forbidden requests of a cohort. Returns the others."""
@@ -199,13 +199,13 @@ class Arrivals:
     def divide(self, _request: Request, _keys_max: float, _bytes_max: float, /) -> Sequence[Request]:
         return ()
 
-    def start_piece(self, requests: list[Request], _: list[Op | DecodeError], piece: Piece, /) -> None:
-        piece.unanswered = len(requests)
+    def start_chunk(self, requests: list[Request], _: list[Op | DecodeError], chunk: Chunk, /) -> None:
+        chunk.unanswered = len(requests)
         for request in requests:
-            request.piece = piece
+            request.chunk = chunk
         self._start(requests)
 
-    def refuse_piece(
+    def refuse_chunk(
         self, requests: list[Request], _: list[Op | DecodeError], refusal: HoldfastError, /
     ) -> None:
         """Refuses a queued request after a delay, which slows down a caller that ignores refusals."""

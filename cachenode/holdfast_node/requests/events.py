@@ -78,7 +78,7 @@ class Divisible:
         """Returns the bytes to send for a response. `rest` is the message without these events."""
         raise NotImplementedError
 
-    async def write_piece(self, data: bytes, /, *, is_last: bool) -> None:
+    async def write_chunk(self, data: bytes, /, *, is_last: bool) -> None:
         """Sends the next chunk of a framed response, and waits until the connection accepts most of it."""
         raise NotImplementedError
 

@@ -437,7 +437,7 @@ class Gateway:
             self._end(request, error(Reason.BUSY, message, outcome=Outcome.UNKNOWN))
         else:
             if (
-                request.piece is not None
+                request.chunk is not None
                 and (tenant := request.cohort.tenant)
                 and tenant.rates.bytes is not None
             ):

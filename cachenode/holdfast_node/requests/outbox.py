@@ -30,7 +30,7 @@ SMALL_BYTES: Final = 2 * limits.KIB
 
 The limit on calls bounds their total size.
 """
-PIECE_BYTES_MIN: Final = 16 * limits.KIB
+CHUNK_BYTES_MIN: Final = 16 * limits.KIB
 REFERENCE_BYTES: Final = 64
 """The memory that is charged for each reference to shared events."""
 CHECK_S: Final = 0.5
@@ -48,7 +48,7 @@ class Outboxes:
         self.bytes = 0
         self.share = 1.0
         self.busy: dict[Outbox, None] = {}  # The outboxes that are not empty.
-        self.turns = Turns(lambda: self._pieces_bytes // PIECE_BYTES_MIN, STALLED_S)
+        self.turns = Turns(lambda: self._chunks_bytes // CHUNK_BYTES_MIN, STALLED_S)
         self._is_checking = False
 
     @property
@@ -60,13 +60,13 @@ class Outboxes:
         return self.bytes > self.bytes_max / 2
 
     @property
-    def _pieces_bytes(self) -> int:
-        return int(limits.NODE_WATCH_PIECES_BYTES * self.share)
+    def _chunks_bytes(self) -> int:
+        return int(limits.NODE_WATCH_CHUNKS_BYTES * self.share)
 
     @property
-    def piece_bytes(self) -> int:
+    def chunk_bytes(self) -> int:
         """How much a call may pass to its connection at a time."""
-        return max(PIECE_BYTES_MIN, min(limits.WATCH_BATCH_BYTES, self._pieces_bytes // (len(self.busy) + 1)))
+        return max(CHUNK_BYTES_MIN, min(limits.WATCH_BATCH_BYTES, self._chunks_bytes // (len(self.busy) + 1)))
 
     def enter(self, outbox: Outbox) -> None:
         """Starts to track an outbox that is no longer empty."""
@@ -182,7 +182,7 @@ class Outbox:
         self._count(0, len(rest))
         try:
             if isinstance(stream, Divisible) and (events or len(rest) > SMALL_BYTES):
-                await self._send_pieces(stream, await stream.framed(rest, events))
+                await self._send_chunks(stream, await stream.framed(rest, events))
             else:
                 self.is_writing = True
                 await stream.write(b"".join([rest, *map(Events.as_field, events)]) if events else rest)
@@ -190,34 +190,34 @@ class Outbox:
             self.is_writing, self.waited_checks = False, 0
             self._release_message()
 
-    async def _send_pieces(self, stream: Divisible, parts: list[bytes]) -> None:
+    async def _send_chunks(self, stream: Divisible, parts: list[bytes]) -> None:
         for events in self._sending:
             self._recount(events)
         self._all.make_room()
         left = sum(map(len, parts))
         if left <= SMALL_BYTES:
             self.is_writing = True
-            await stream.write_piece(b"".join(parts), is_last=True)
+            await stream.write_chunk(b"".join(parts), is_last=True)
             return
-        turns, has_turn, pieces = self._all.turns, asyncio.Event(), self._pieces(parts)
+        turns, has_turn, chunks = self._all.turns, asyncio.Event(), self._chunks(parts)
         try:
             while left:
                 turns.take(self, has_turn.set)
                 await has_turn.wait()
-                left -= len(piece := next(pieces))
+                left -= len(chunk := next(chunks))
                 self.is_writing = True
-                await stream.write_piece(piece, is_last=not left)
+                await stream.write_chunk(chunk, is_last=not left)
                 self.is_writing, self.waited_checks = False, 0
-                del piece
+                del chunk
                 has_turn.clear()
                 turns.leave(self)
         finally:
             turns.leave(self)
 
-    def _pieces(self, parts: list[bytes]) -> Iterator[bytes]:
+    def _chunks(self, parts: list[bytes]) -> Iterator[bytes]:
         views = [memoryview(part) for part in reversed(parts) if part]
         while views:
-            taken, bytes_left = [], self._all.piece_bytes
+            taken, bytes_left = [], self._all.chunk_bytes
             while views and bytes_left:
                 view = views.pop()
                 if len(view) > bytes_left:

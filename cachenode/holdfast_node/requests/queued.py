@@ -11,7 +11,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.op import DELETE, TOUCH, Op
-from holdfast_node.quotas.tenants.queue import CALL_COST, KEY_COST_BYTES, PIECE_COST, Piece, Work
+from holdfast_node.quotas.tenants.queue import CALL_COST, CHUNK_COST, KEY_COST_BYTES, Chunk, Work
 from holdfast_node.quotas.tenants.rates import Upkeep
 
 UPKEEP_COMPARES_MAX: Final = 4
@@ -34,10 +34,10 @@ class Source(Protocol[Item]):
     def divide(self, item: Item, keys_max: float, bytes_max: float, /) -> Sequence[Item]:
         """Splits an item that is too large for a chunk into smaller ones. Returns nothing if it fits."""
 
-    def start_piece(self, items: list[Item], ops: list[Op | DecodeError], piece: Piece, /) -> None:
+    def start_chunk(self, items: list[Item], ops: list[Op | DecodeError], chunk: Chunk, /) -> None:
         """Starts the items, and ends the chunk once they are answered."""
 
-    def refuse_piece(self, items: list[Item], ops: list[Op | DecodeError], refusal: HoldfastError, /) -> None:
+    def refuse_chunk(self, items: list[Item], ops: list[Op | DecodeError], refusal: HoldfastError, /) -> None:
         """Answers the items with the refusal."""
 
 
@@ -77,7 +77,7 @@ class QueuedBatch(Work, Generic[Item]):
             self._items = [*parts, *self._items[len(self._items) - self.left + 1 :]]
             self.left = len(self._items)
         if self.unary is not None:
-            keys_max = min(keys_max, PIECE_COST // CALL_COST)
+            keys_max = min(keys_max, CHUNK_COST // CALL_COST)
         items, ops = self._taken
         while self.left:
             item = self._items[-self.left]
@@ -95,9 +95,9 @@ class QueuedBatch(Work, Generic[Item]):
         self.calls = 1 if self.unary is None else len(items)
         return [op for op in ops if isinstance(op, Op)]
 
-    def start(self, piece: Piece) -> None:
+    def start(self, chunk: Chunk) -> None:
         (items, ops), self._taken = self._taken, ([], [])
-        self._source.start_piece(items, ops, piece)
+        self._source.start_chunk(items, ops, chunk)
 
     def refuse(self, exc: HoldfastError) -> int:
         """Refuses the next items, and returns the cost of doing so.
@@ -107,7 +107,7 @@ class QueuedBatch(Work, Generic[Item]):
         items: list[Item] = []
         ops: list[Op | DecodeError] = []
         cost = 0.0
-        while self.left and cost < (PIECE_COST if self.unary is None else 1):
+        while self.left and cost < (CHUNK_COST if self.unary is None else 1):
             item = self._items[-self.left]
             op, size_bytes = self._source.decode(item)
             if items and upkeep_of(op):
@@ -117,7 +117,7 @@ class QueuedBatch(Work, Generic[Item]):
             ops.append(op)
             rows = len(op.many.keys) if isinstance(op, Op) and op.many else 1
             cost += rows + size_bytes / (4 * KEY_COST_BYTES)  # its bytes are only copied
-        self._source.refuse_piece(items, ops, exc)
+        self._source.refuse_chunk(items, ops, exc)
         return REFUSAL_COST + int(cost) if self.unary is None else CALL_COST
 
 

@@ -20,7 +20,7 @@ from holdfast_node.cache.encoding.operations import decode, get_of
 from holdfast_node.cache.encoding.plain import get_template
 from holdfast_node.cache.op import GET, QUEUE_KINDS, Op
 from holdfast_node.cache.results import OpResult
-from holdfast_node.quotas.tenants.queue import Piece
+from holdfast_node.quotas.tenants.queue import Chunk
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import messages, responses
 from holdfast_node.requests.batch import Batch, Reply
@@ -141,7 +141,7 @@ class Request(Struct, eq=False):
         data: The operation as it is sent. It is empty for such a get, which is encoded only for another node.
         op: The decoded operation.
         units: The units with which the operation was decoded.
-        piece: The chunk in which the tenant's queue started it, if it did.
+        chunk: The chunk in which the tenant's queue started it, if it did.
         entry: The shard of the current attempt.
         batch: The batch of the current attempt, or None between attempts.
         refused_by: The replica that refused the latest attempt.
@@ -158,7 +158,7 @@ class Request(Struct, eq=False):
     is_write: bool = False
     is_over: bool = False
     cohort: Cohort = _NOT_YET
-    piece: Piece | None = None
+    chunk: Chunk | None = None
     entry: MapEntry = _NOT_YET
     batch: RequestBatch | None = None
     attempts: Attempts | None = None

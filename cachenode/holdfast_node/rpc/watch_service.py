@@ -439,7 +439,7 @@ class WatchStream:
         """Pops the batches for the next message. Large events of the first batch are returned separately."""
         leaving: list[tuple[_Watch | None, int, WatchBatch]] = []
         uncopied: list[Events] = []
-        free_bytes = min(MESSAGE_BYTES, self._context.outboxes.piece_bytes)
+        free_bytes = min(MESSAGE_BYTES, self._context.outboxes.chunk_bytes)
         while self._queue and free_bytes > 0 and (self._packed or not leaving):
             watch, number, part, events = self._queue[0]
             is_wanted = self._is_wanted(self._queue[0])

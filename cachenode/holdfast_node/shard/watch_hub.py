@@ -553,9 +553,9 @@ class WatchHub:
         self.cancel(watcher)
         self._send(watcher, WatchBatch([], 0, point, started, cancelled=why, group=watcher.line))
 
-    def _send(self, watcher: Watcher, piece: WatchBatch) -> None:
+    def _send(self, watcher: Watcher, chunk: WatchBatch) -> None:
         try:
-            watcher.deliver(piece)
+            watcher.deliver(chunk)
         except Exception:
             # A defect in one receiver must not cost the other watchers of the entry their events.
             logger.exception("a watcher's receiver failed; its watch has ended")

@@ -222,7 +222,7 @@ class _Conversation(Divisible):
             parts = [await self._response(rest), *map(Events.as_field, events)]
         return [*parts, b"\n"] if self._kind == _LINES else [_ENVELOPE.pack(0, sum(map(len, parts))), *parts]
 
-    async def write_piece(self, data: bytes, /, *, is_last: bool) -> None:
+    async def write_chunk(self, data: bytes, /, *, is_last: bool) -> None:
         self._begin()
         self._is_amid_message = not is_last
         await self._exchange.write(data)

@@ -27,7 +27,7 @@ DEPTH_MAX: Final = 32
 STEP_BYTES: Final = 8 * limits.KIB
 """About this much of a response is printed in one step."""
 _STEP_ITEMS: Final = 500
-_PIECE_BYTES: Final = 64 * limits.KIB
+_CHUNK_BYTES: Final = 64 * limits.KIB
 
 _NUMBER: Final = re.compile(r"-?[0-9]{1,40}(\.[0-9]{1,40})?([eE][-+]?[0-9]{1,3})?")
 _INTEGERS: Final = {
@@ -90,10 +90,10 @@ def _has_too_many_values(data: bytes) -> bool:
     Parsing 16 MiB of small values would take 600 MB.
     """
     count, is_in_string, escape = 0, False, b""
-    for at in range(0, len(data), _PIECE_BYTES):  # the event loop can run between two chunks
-        piece = (escape + data[at : at + _PIECE_BYTES]).replace(b"\\\\", b"").replace(b'\\"', b"")
-        escape = b"\\" if piece.endswith(b"\\") else b""
-        parts = piece.split(b'"')
+    for at in range(0, len(data), _CHUNK_BYTES):  # the event loop can run between two chunks
+        chunk = (escape + data[at : at + _CHUNK_BYTES]).replace(b"\\\\", b"").replace(b'\\"', b"")
+        escape = b"\\" if chunk.endswith(b"\\") else b""
+        parts = chunk.split(b'"')
         count += sum(map(b"".join(parts[is_in_string::2]).count, (b",", b"[", b"{")))
         is_in_string ^= len(parts) % 2 == 0
         if count > limits.REQUEST_FIELDS_MAX:

@@ -28,7 +28,7 @@ class DelayedStream:
         self._link = link
         self._rng = rng
         self._loop = asyncio.get_running_loop()
-        self._pieces: deque[tuple[float, bytes]] = deque()
+        self._chunks: deque[tuple[float, bytes]] = deque()
         self._waiting_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         self._is_paused = False
@@ -42,7 +42,7 @@ class DelayedStream:
         if self.is_deaf:
             return
         link = self._link
-        if not self._pieces and link.is_plain and self.target is not None and data:
+        if not self._chunks and link.is_plain and self.target is not None and data:
             if not self.target.is_closing():
                 link.passed += len(data)
                 self.target.write(data)
@@ -50,8 +50,8 @@ class DelayedStream:
         if link.is_cut:
             link.held += len(data)
         due = self._loop.time() + link.late_s(len(data), self._rng)
-        last = self._pieces[-1][0] if self._pieces else 0.0
-        self._pieces.append((max(due, last), data))
+        last = self._chunks[-1][0] if self._chunks else 0.0
+        self._chunks.append((max(due, last), data))
         self._waiting_bytes += len(data)
         if self._waiting_bytes > HELD_BYTES_MAX and self.source is not None and not self._is_paused:
             self._is_paused = True
@@ -63,18 +63,18 @@ class DelayedStream:
         if self.target is None or self._link.is_cut:
             return
         if self.target.is_closing():  # the connection learns of this by itself
-            self._pieces.clear()
+            self._chunks.clear()
             self._waiting_bytes = 0
             self.is_deaf = True
             return
         now = self._loop.time()
-        while self._pieces:
-            due, data = self._pieces[0]
+        while self._chunks:
+            due, data = self._chunks[0]
             if due > now and not self._link.is_plain:
                 if self._timer is None:
                     self._timer = self._loop.call_at(due, self._due)
                 return
-            self._pieces.popleft()
+            self._chunks.popleft()
             if not data:
                 self.is_deaf = True
                 self.target.close()
@@ -94,7 +94,7 @@ class DelayedStream:
     def close(self) -> None:
         """Drops the data that is still waiting."""
         self._link.waiting.discard(self.move)
-        self._pieces.clear()
+        self._chunks.clear()
         if self._timer is not None:
             self._timer.cancel()
 

@@ -15,8 +15,8 @@ from holdfast_chaos.nemesis.fault_context import FaultContext
 
 KEY: Final = "~ballast"
 """The key for the filler data. It sorts after every other key, so it is in the last shard."""
-PIECE_BYTES: Final = 256 << 10
-PIECES: Final = 8
+CHUNK_BYTES: Final = 256 << 10
+CHUNKS: Final = 8
 PAUSE_S: Final = 0.05
 WRITES_MAX: Final = 40
 """The maximum number of calls to `write`.
@@ -29,8 +29,8 @@ async def write(cluster: Cluster) -> None:
     """Writes a few MiB of filler data, ignoring failures."""
     try:
         async with holdfast.connect(cluster.endpoints, timeout_s=2.0) as client:
-            for _ in range(PIECES):
-                await client.put(KEY, bytes(PIECE_BYTES))
+            for _ in range(CHUNKS):
+                await client.put(KEY, bytes(CHUNK_BYTES))
     except holdfast.HoldfastError:
         await asyncio.sleep(PAUSE_S)
 

@@ -177,9 +177,9 @@ class FaultyFile:
         self._under = under
         self._path = path
 
-    def write_at(self, offset: int, pieces: Sequence[bytes]) -> None:
+    def write_at(self, offset: int, chunks: Sequence[bytes]) -> None:
         self._disk.before("write", self._path)
-        self._under.write_at(offset, pieces)
+        self._under.write_at(offset, chunks)
         self._disk.after("write", self._path)
 
     def read_at(self, offset: int, size: int) -> bytes:

@@ -69,8 +69,8 @@ class UnsyncedFile:
         self._inode = inode
         self._path = path
 
-    def write_at(self, offset: int, pieces: Sequence[bytes]) -> None:
-        data = b"".join(pieces)
+    def write_at(self, offset: int, chunks: Sequence[bytes]) -> None:
+        data = b"".join(chunks)
         fault = self._disk.strike("write", self._path)
         if fault is not None:
             if fault.torn:

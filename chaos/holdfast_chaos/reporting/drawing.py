@@ -32,9 +32,9 @@ def across(seconds: float) -> Scale:
     return Scale(0.0, max(seconds, 0.001), LEFT, WIDTH - RIGHT)
 
 
-def figure(height: float, title: str, pieces: Iterable[str]) -> str:
+def figure(height: float, title: str, chunks: Iterable[str]) -> str:
     """Wraps elements in a complete SVG drawing with a title."""
-    body = "\n".join(pieces)
+    body = "\n".join(chunks)
     return (
         f'<svg viewBox="0 0 {WIDTH} {height:g}" role="img" aria-label="{escape(title)}">\n'
         f"<title>{escape(title)}</title>\n{body}\n</svg>"

@@ -157,32 +157,32 @@ def _over_time(timeline: Timeline) -> str:
     faults_y = latency_y + 150
     leaders_y = faults_y + 16 * len(names) + 30
     height = leaders_y + 18 * len(groups) + 30
-    pieces = [
+    chunks = [
         drawing.box(
             x(f.begin_ns / 1e9), rate_y, x(f.healed_ns / 1e9) - x(f.begin_ns / 1e9), 290, "fault", f.name
         )
         for f in timeline.faults
     ]
-    pieces += _rates(timeline, x, rate_y)
-    pieces += _latencies(timeline, x, latency_y)
-    pieces.append(drawing.text(0, faults_y - 8, "faults", "soft"))
+    chunks += _rates(timeline, x, rate_y)
+    chunks += _latencies(timeline, x, latency_y)
+    chunks.append(drawing.text(0, faults_y - 8, "faults", "soft"))
     for row, name in enumerate(names):
         y = faults_y + 16 * row
-        pieces += _bars(timeline, x, name, y)
-    pieces.append(drawing.text(0, leaders_y - 8, "leaders", "soft"))
+        chunks += _bars(timeline, x, name, y)
+    chunks.append(drawing.text(0, leaders_y - 8, "leaders", "soft"))
     for row, group in enumerate(groups):
         y = leaders_y + 18 * row
-        pieces.append(drawing.text(LEFT - 6, y + 11, f"group {group}", "soft", "end"))
+        chunks.append(drawing.text(LEFT - 6, y + 11, f"group {group}", "soft", "end"))
         for led in timeline.leader_terms:
             if led.group == group:
                 tip = f"node {led.node} led group {group} in term {led.term} from {led.begin_s:.2f} s"
                 wide = x(led.end_s) - x(led.begin_s)
-                pieces.append(drawing.box(x(led.begin_s), y, wide, 14, f"n{led.node % 5}", tip))
+                chunks.append(drawing.box(x(led.begin_s), y, wide, 14, f"n{led.node % 5}", tip))
                 if wide > 12:
-                    pieces.append(drawing.text(x(led.begin_s) + 3, y + 11, str(led.node)))
+                    chunks.append(drawing.text(x(led.begin_s) + 3, y + 11, str(led.node)))
     for at in drawing.ticks(timeline.seconds, 10):
-        pieces.append(drawing.text(x(at), height - 6, f"{at:g} s", "soft", "middle"))
-    return drawing.figure(height, "throughput, latency, faults and leaders over time", pieces)
+        chunks.append(drawing.text(x(at), height - 6, f"{at:g} s", "soft", "middle"))
+    return drawing.figure(height, "throughput, latency, faults and leaders over time", chunks)
 
 
 def _rates(timeline: Timeline, x: Scale, top: float) -> Iterator[str]:
@@ -268,27 +268,27 @@ def _drawn(shown: Sequence[Operation]) -> str:
     ends = [o.end_ns for o in shown if o.end_ns != FOREVER]
     last = max([*ends, *(o.start_ns for o in shown)])
     x = Scale(first, last + (last - first) / 20 + 1, LEFT + 20, WIDTH - RIGHT)
-    pieces = []
+    chunks = []
     for row, process in enumerate(rows):
         y = 8 + 34 * row
-        pieces.append(drawing.line(LEFT, y + 11, WIDTH - RIGHT, y + 11))
-        pieces.append(drawing.text(0, y + 15, f"process {process}", "soft"))
+        chunks.append(drawing.line(LEFT, y + 11, WIDTH - RIGHT, y + 11))
+        chunks.append(drawing.text(0, y + 15, f"process {process}", "soft"))
         for o in shown:
             if o.invoke.process != process:
                 continue
             is_open = o.end_ns == FOREVER
             kind = "open" if is_open else "write" if o.is_write else "read"
             end = WIDTH - RIGHT if is_open else x(o.end_ns)
-            pieces.append(drawing.box(x(o.start_ns), y, end - x(o.start_ns), 22, kind, _short(o)))
+            chunks.append(drawing.box(x(o.start_ns), y, end - x(o.start_ns), 22, kind, _short(o)))
             is_late = x(o.start_ns) > WIDTH * 0.8
             at = (x(o.start_ns) - 4, "end") if is_late else (x(o.start_ns) + 4, "start")
-            pieces.append(drawing.text(at[0], y + 15, _short(o), anchor=at[1]))
+            chunks.append(drawing.text(at[0], y + 15, _short(o), anchor=at[1]))
     y = 8 + 34 * len(rows)
-    pieces += [
+    chunks += [
         drawing.text(x(first), y + 10, f"{first / 1e6:.3f} ms", "soft"),
         drawing.text(x(last), y + 10, f"{last / 1e6:.3f} ms", "soft", "end"),
     ]
-    return drawing.figure(y + 18, "operations, from request to reply", pieces)
+    return drawing.figure(y + 18, "operations, from request to reply", chunks)
 
 
 def _short(operation: Operation) -> str:

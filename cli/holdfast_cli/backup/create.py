@@ -20,7 +20,7 @@ from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.types_pb2 import Mirror
 
-from holdfast_cli.backup.manifest import Image, Manifest, pieces
+from holdfast_cli.backup.manifest import Image, Manifest, image_ranges
 from holdfast_cli.backup.patience import patiently
 from holdfast_cli.backup.sources import Sources
 from holdfast_cli.backup.store import Folder, ImageWriter
@@ -146,7 +146,7 @@ class _Imaging:
         catalog = self._known.catalog
         if self.flaws and not any(image.log_index for image in self._images):
             raise CommandError("nothing can be salvaged: no node that answers has data of these shards")
-        used = {image for space in catalog.namespaces for _, image in pieces(self._images, space.name)}
+        used = {image for space in catalog.namespaces for _, image in image_ranges(self._images, space.name)}
         return catalog, tuple(image for image in self._images if image in used)
 
     async def _step(self, attempt: int) -> bool:
@@ -185,7 +185,10 @@ class _Imaging:
         created_again = {shard.namespace for shard in shards.shards if shard.group in new}
         self._images = [image for image in self._images if image.namespace not in created_again]
         gaps = [
-            (s.name, keys) for s in spaces for keys, image in pieces(self._images, s.name) if image is None
+            (s.name, keys)
+            for s in spaces
+            for keys, image in image_ranges(self._images, s.name)
+            if image is None
         ]
         self._missing = list(
             {shard.group: shard for gap in gaps for shard in shards.overlapping(*gap)}.values()

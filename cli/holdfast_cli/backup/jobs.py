@@ -23,7 +23,7 @@ from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_worker.write_behind.settings import KIND as WRITE_BEHIND
 
-from holdfast_cli.backup.manifest import Image, pieces
+from holdfast_cli.backup.manifest import Image, image_ranges
 
 Connect: TypeAlias = Callable[[str], AbstractAsyncContextManager[Client]]
 """Opens a client of a namespace."""
@@ -116,7 +116,7 @@ def _paused(key: str, values: Mapping[str, bytes], images: Collection[Image]) ->
         return value
     if document.get("kind") == WRITE_BEHIND and isinstance(document.get("settings"), dict):
         # The job uses these revisions to tell whether a key or its row is newer.
-        ranges = pieces(images, path.partition("/")[0])
+        ranges = image_ranges(images, path.partition("/")[0])
         if revisions := [(b64encode(keys.start).decode(), image.revision) for keys, image in ranges if image]:
             fits = len(value) + len(json.dumps(revisions)) < DEFINITION_BYTES_MAX // 2
             document["settings"]["restored"] = revisions if fits else [["", None]]

@@ -42,7 +42,7 @@ class Image(NamedTuple):
     sha256: str
 
 
-def pieces(images: Iterable[Image], namespace: str) -> list[tuple[KeyRange, Image | None]]:
+def image_ranges(images: Iterable[Image], namespace: str) -> list[tuple[KeyRange, Image | None]]:
     """Returns a namespace's key ranges in order, each with its latest image or None for a gap.
 
     Images overlap if a shard was split, merged or moved during the backup. The image with the greater group
@@ -176,7 +176,7 @@ class Manifest(NamedTuple):
                 document = json.loads(plain.read(len(data)))
             manifest = cls._of(document)
         for name in manifest.namespaces:
-            if any(image is None for _, image in pieces(manifest.images, name)):
+            if any(image is None for _, image in image_ranges(manifest.images, name)):
                 raise ValueError(f"has a gap in namespace {name}")
         return manifest
 

@@ -30,7 +30,7 @@ from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.backup.refusals import not_empty
 
 from holdfast_cli.backup import jobs, limits, rights
-from holdfast_cli.backup.manifest import Manifest, pieces
+from holdfast_cli.backup.manifest import Manifest, image_ranges
 from holdfast_cli.backup.patience import RETRY_TIMEOUT_FACTOR, patiently, repeatable
 from holdfast_cli.backup.store import Folder
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError
@@ -79,7 +79,7 @@ class _Work(NamedTuple):
         return self._saved(namespace)
 
     def _saved(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
-        for keys, image in pieces(self.manifest.images, namespace):
+        for keys, image in image_ranges(self.manifest.images, namespace):
             assert image is not None, "a manifest has no gap"
             for records in self.folder.read(image):
                 yield _within(records, keys), image.stamp_ms
@@ -376,7 +376,7 @@ _BEFORE_ANY_CHANGE = (
 
 
 def _cuts(manifest: Manifest, namespace: str) -> list[bytes]:
-    return [keys.start for keys, _ in pieces(manifest.images, namespace)[1:]]
+    return [keys.start for keys, _ in image_ranges(manifest.images, namespace)[1:]]
 
 
 def _within(records: pb.Records, keys: KeyRange) -> pb.Records:

@@ -30,13 +30,13 @@ class Export(NamedTuple):
         begins: Matches the beginning of such a file.
         fields: Renames a row's fields to those of `holdfast scan -o json`, or returns None if the row does
             not belong to this format.
-        pieces: Rewrites the text as a JSON array.
+        chunks: Rewrites the text as a JSON array.
     """
 
     name: str
     begins: re.Pattern[str]
     fields: Callable[[dict[str, Any]], dict[str, Any] | None]
-    pieces: Callable[[Iterable[str]], Iterable[str]] = iter
+    chunks: Callable[[Iterable[str]], Iterable[str]] = iter
 
     def rows(self, items: Iterable[Parsed], remark: Remark) -> Iterator[Parsed]:
         """Yields each element of the array with its fields renamed, or a BadRow."""
@@ -90,16 +90,16 @@ def _consul_fields(row: dict[str, Any]) -> dict[str, Any] | None:
     return {"key": row["key"], "value_b64": row["value"] or "", "revision": row.get("modifyindex")}
 
 
-def _etcd_rows(pieces: Iterable[str]) -> Iterator[str]:
+def _etcd_rows(chunks: Iterable[str]) -> Iterator[str]:
     """Turns {"header": ..., "kvs": [...], "count": 2} into the array of rows, as a stream.
 
     Each yielded chunk ends just before a row, so the text before and after the array is never split. Rows
     contain only base64 and numbers, which cannot be mistaken for that text.
     """
     text = ""
-    for piece in pieces:
-        text += piece
-        last = text.rfind('"key"', max(len(text) - len(piece) - len('"key"'), 0))
+    for chunk in chunks:
+        text += chunk
+        last = text.rfind('"key"', max(len(text) - len(chunk) - len('"key"'), 0))
         cut = text.rfind("{", 0, max(last, 0))
         if len(text) > LINE_CHARACTERS_MAX:  # no row is so long: the reader of the array reports it
             cut = len(text)

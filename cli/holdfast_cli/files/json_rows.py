@@ -60,7 +60,7 @@ def by_line(lines: Iterable[str]) -> Iterator[Parsed]:
 
 
 def across_lines(
-    pieces: Iterable[str], *, is_all: bool = True, in_object: bool = False,
+    chunks: Iterable[str], *, is_all: bool = True, in_object: bool = False,
     decoder: json.JSONDecoder = _DECODER, page: re.Pattern[str] | None = None,
 ) -> Iterator[Parsed]:  # fmt: skip
     """Yields the elements of arrays, or consecutive values, with the lines where they begin.
@@ -68,7 +68,7 @@ def across_lines(
     After an error, reading resumes at the next line that begins with { and is not indented inside the row.
 
     Args:
-        pieces: The text, split at arbitrary positions.
+        chunks: The text, split at arbitrary positions.
         is_all: Whether this is the whole text, so that an incomplete last row is an error.
         in_object: Whether the array is really an object whose { has been replaced. Its names and values then
             alternate.
@@ -77,8 +77,8 @@ def across_lines(
             object with null in their place.
     """
     reader = _ValueReader(_BETWEEN_FIELDS if in_object else _BETWEEN, decoder, page)
-    for piece in pieces:
-        yield from reader.feed(piece)
+    for chunk in chunks:
+        yield from reader.feed(chunk)
     yield from reader.values()
     if is_all:
         yield from reader.end()
@@ -102,16 +102,16 @@ class _ValueReader:
         self._open = 0  # objects that are open at the end of the buffered chunks
         self._resume: re.Pattern[str] | None = None  # finds the end of a broken row
 
-    def feed(self, piece: str) -> Iterator[Parsed]:
+    def feed(self, chunk: str) -> Iterator[Parsed]:
         """Adds text, and yields the values that are complete.
 
         A row of many lines is parsed again when its braces are closed or its length has doubled, so the
         time is linear. Braces are counted in whole lines only, which begin outside a string.
         """
-        self._waiting.append(piece)
-        self._buffer_budget -= len(piece)
-        if self._buffer_budget > 0 and piece.endswith(("\n", "\r")):
-            self._open += _opened(piece)
+        self._waiting.append(chunk)
+        self._buffer_budget -= len(chunk)
+        if self._buffer_budget > 0 and chunk.endswith(("\n", "\r")):
+            self._open += _opened(chunk)
             if self._open > 0:
                 return
         yield from self.values()

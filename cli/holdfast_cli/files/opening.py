@@ -119,8 +119,8 @@ def _open_json(
     """Opens the file as another product's export, as JSON Lines, or as multi-line JSON."""
     export = exports.recognise("".join(block).lstrip(BLANKS))
     if export is not None:
-        lines.read_in_pieces()
-        values = export.rows(json_rows.across_lines(export.pieces(lines)), remark)
+        lines.read_in_chunks()
+        values = export.rows(json_rows.across_lines(export.chunks(lines)), remark)
         return OpenFile(json_rows.json_rows(values, remark), f"{export.name}, {encoding}", lines)
     first_value = next(json_rows.by_line([first]), None)
     is_by_line = not first.startswith("[") and (not isinstance(first_value, BadRow) or _is_broken(block))
@@ -131,7 +131,7 @@ def _open_json(
         return OpenFile(
             json_rows.json_rows(json_rows.by_line(lines), remark), f"JSON Lines, {encoding}", lines
         )
-    lines.read_in_pieces()
+    lines.read_in_chunks()
     rows = json_rows.json_rows(json_rows.across_lines(lines), remark)
     return OpenFile(rows, f"JSON, {encoding}", lines)
 

@@ -139,7 +139,7 @@ class TextLines:
         """
         self._file = self._content = _Arriving(file)
         self._characters_max, self._packing_max = characters_max, packing_max
-        self._in_pieces = False
+        self._in_chunks = False
         self._lines = self._read()
         self._opened = False
         self.line = 0
@@ -202,12 +202,12 @@ class TextLines:
         """Returns whether an unbuffered file becomes readable in this time, or True if unknown."""
         return self._file.has_more(within_s)
 
-    def read_in_pieces(self) -> None:
+    def read_in_chunks(self) -> None:
         """Makes lines over 64 Ki characters arrive in chunks instead of being refused.
 
         Call this before reading.
         """
-        self._in_pieces = True
+        self._in_chunks = True
 
     def _unpack(self) -> None:
         if self._content is self._file and self._file.head(_MAGIC_BYTES_MIN).startswith(_GZIP):
@@ -229,11 +229,11 @@ class TextLines:
             self._open()
             source = io.BufferedReader(self._content, _BLOCK_BYTES)
             text = io.TextIOWrapper(source, self.encoding, self._errors, newline="")
-            size = _BLOCK_BYTES if self._in_pieces else self._characters_max
+            size = _BLOCK_BYTES if self._in_chunks else self._characters_max
             while line := text.readline(size):
                 self.line += 1
                 if len(line) == size and not line.endswith(("\n", "\r")):
-                    if not self._in_pieces:
+                    if not self._in_chunks:
                         raise TextFileError(f"line {self.line} is longer than {size >> 20} Mi characters")
                     self.line -= 1
                 yield line

@@ -94,7 +94,7 @@ class DiskSpace:
         self._copies = copies
         self._retain_soon = retain_soon
         self._reserve = Reserve(self._disk, min(LARGE_BYTES, self._segment_bytes // 8))
-        self._pieces = 0  # the last requested size of the reserve
+        self._chunks = 0  # the last requested size of the reserve
         self._sizes: dict[int, _Sizes] = {}
         self._sized_at = 0, 0
         self._need = 0
@@ -162,7 +162,7 @@ class DiskSpace:
     def shrunk(self) -> list[int]:
         """Returns the groups whose next snapshot would free enough space to be worthwhile."""
         share, least = (7 / 8, 1) if self.is_tight else (1 / 2, 4)
-        least *= self._reserve.piece_bytes
+        least *= self._reserve.chunk_bytes
         return [n for n, (last, now) in self._sizes.items() if now <= min(last * share, last - least)]
 
     # ---- snapshots -----------------------------------------------------------------------------------
@@ -253,8 +253,8 @@ class DiskSpace:
     def _take_sizes(self) -> None:
         self._sizes = {group: self._sizes_of(group) for group in (*self._groups, *self._copies)}
         growth = sum(max(0, now - last) for last, now in self._sizes.values())
-        piece = self._reserve.piece_bytes  # one more, for folders and the ends of blocks
-        self._need = (growth + max(map(min, self._sizes.values()), default=0)) // piece * piece + 2 * piece
+        chunk = self._reserve.chunk_bytes  # one more, for folders and the ends of blocks
+        self._need = (growth + max(map(min, self._sizes.values()), default=0)) // chunk * chunk + 2 * chunk
         staying = [each.next for group, each in self._sizes.items() if not self.is_ending(group)]
         self._least = SEGMENTS_LEAST * self._segment_bytes + sum(staying) + max(staying, default=0)
 
@@ -286,10 +286,10 @@ class DiskSpace:
         holds_none = self._is_roomy or self._wal.is_waiting
         if holds_none or any(group.is_receiving() for group in self._groups.values()):
             size_bytes = 0
-        pieces = max(0, size_bytes // self._reserve.piece_bytes - bool(self._claims))
-        if pieces != self._pieces:
-            self._pieces = pieces
-            self._node.files(partial(self._reserve.resize, pieces), self._ended)
+        chunks = max(0, size_bytes // self._reserve.chunk_bytes - bool(self._claims))
+        if chunks != self._chunks:
+            self._chunks = chunks
+            self._node.files(partial(self._reserve.resize, chunks), self._ended)
 
     # ---- measuring -----------------------------------------------------------------------------------
 
@@ -298,11 +298,11 @@ class DiskSpace:
         if self._is_measuring:
             return
         self._is_measuring = True
-        stored, pieces = self._stored_bytes(), self._pieces
+        stored, chunks = self._stored_bytes(), self._chunks
 
         def job() -> None:
             self._measure(stored)
-            self._reserve.resize(pieces)
+            self._reserve.resize(chunks)
 
         def ended(error: BaseException | None) -> None:
             self._is_measuring = False
@@ -322,7 +322,7 @@ class DiskSpace:
             return
         for _ in range(3):  # until no file has come or gone meanwhile
             before, used, free = free, self._disk.used_bytes(), self._disk.free_bytes()
-            if abs(free - before) < self._reserve.piece_bytes:
+            if abs(free - before) < self._reserve.chunk_bytes:
                 break
         else:
             if stored_bytes is not None:  # the last value is better than a guess, which may put the node out

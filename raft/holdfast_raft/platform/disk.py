@@ -15,7 +15,7 @@ from typing import Protocol
 class File(Protocol):
     """An open file."""
 
-    def write_at(self, offset: int, pieces: Sequence[bytes]) -> None:
+    def write_at(self, offset: int, chunks: Sequence[bytes]) -> None:
         """Writes the chunks consecutively from `offset`. Raises OSError unless all bytes are written."""
         ...
 

@@ -30,7 +30,7 @@ _UNLIMITED_BYTES = 1 << 50
 _OWN_FOLDERS = ("wal", "snapshots", "reserve", GONE)  # other nodes may have their directories in this one
 _HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one now
 _JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small pieces
-_VECTOR_PIECES_MAX = 512  # IOV_MAX is 1024 on Linux
+_VECTOR_CHUNKS_MAX = 512  # IOV_MAX is 1024 on Linux
 
 
 class RealFile:
@@ -44,13 +44,13 @@ class RealFile:
         state = "closed" if self._descriptor < 0 else f"fd {self._descriptor}"
         return f"<RealFile {self._path} {state}>"
 
-    def write_at(self, offset: int, pieces: Sequence[bytes]) -> None:
-        total = sum(map(len, pieces))
+    def write_at(self, offset: int, chunks: Sequence[bytes]) -> None:
+        total = sum(map(len, chunks))
         if total <= _JOIN_BYTES_MAX:
-            self._write(offset, [b"".join(pieces)])
+            self._write(offset, [b"".join(chunks)])
             return
-        for start in range(0, len(pieces), _VECTOR_PIECES_MAX):
-            vector = pieces[start : start + _VECTOR_PIECES_MAX]
+        for start in range(0, len(chunks), _VECTOR_CHUNKS_MAX):
+            vector = chunks[start : start + _VECTOR_CHUNKS_MAX]
             self._write(offset, vector)
             offset += sum(map(len, vector))
 

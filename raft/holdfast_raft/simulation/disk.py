@@ -241,9 +241,9 @@ class SimOpenFile:
         self._path = path
         self._file = file
 
-    def write_at(self, offset: int, pieces: Sequence[bytes]) -> None:
+    def write_at(self, offset: int, chunks: Sequence[bytes]) -> None:
         self._disk.begin("write", self._path)
-        data = b"".join(pieces)
+        data = b"".join(chunks)
         self._disk.take(offset + len(data) - self._file.size, self._path)
         self._file.write(offset, data)
         self._disk.done("write", self._path)

@@ -86,7 +86,7 @@ class SnapshotWriter:
         self._store = store
         self._position = (group, index, term)
         self._temporary = temporary
-        self._pieces: list[bytes] = [_header(*self._position)]
+        self._buffers: list[bytes] = [_header(*self._position)]
         self._position_changed = False
         self._count = 0
         self.size_bytes = 0
@@ -105,7 +105,7 @@ class SnapshotWriter:
         assert chunk, "a chunk is not empty"
         length = _LENGTH.pack(len(chunk))
         self.crc = crc32(chunk, crc32(length, self.crc))
-        self._pieces += (length, _LENGTH.pack(self.crc), chunk)
+        self._buffers += (length, _LENGTH.pack(self.crc), chunk)
         self._count += 1
         self.size_bytes += len(chunk)
 
@@ -116,14 +116,14 @@ class SnapshotWriter:
 
     def write_job(self) -> Callable[[], None]:
         """Takes the buffered chunks and returns a job that writes them. If it fails, `finish` raises too."""
-        pieces, self._pieces = self._pieces, []
-        return lambda: self._write(pieces)
+        buffers, self._buffers = self._buffers, []
+        return lambda: self._write(buffers)
 
     def finish(self) -> SnapshotInfo:
         """Writes the rest and makes the file durable under its final name. Runs on the file thread."""
         footer = _FOOTER.pack(_FOOTER_LENGTH, self._count, self.size_bytes, self.crc)
-        pieces, self._pieces = [*self._pieces, footer, _CRC.pack(crc32(footer))], []
-        self._write(pieces)
+        buffers, self._buffers = [*self._buffers, footer, _CRC.pack(crc32(footer))], []
+        self._write(buffers)
         assert self._file is not None
         try:
             if self._position_changed:
@@ -150,17 +150,17 @@ class SnapshotWriter:
             with contextlib.suppress(FileNotFoundError):  # `finish` may have failed after the rename
                 self._store.disk.unlink(self._temporary)
 
-    def _write(self, pieces: list[bytes]) -> None:
+    def _write(self, buffers: list[bytes]) -> None:
         if self._ended:
             raise OSError(f"writing snapshot {self._temporary} was stopped")
         try:
             if self._file is None:
                 self._store.disk.make_dir(_folder(self._position[0]))
                 self._file = self._store.disk.create(self._temporary, 0)
-            if not pieces:
+            if not buffers:
                 return
-            self._file.write_at(self._offset, pieces)
-            self._offset += sum(map(len, pieces))
+            self._file.write_at(self._offset, buffers)
+            self._offset += sum(map(len, buffers))
             if self._offset - self._synced >= self._store.sync_every_bytes:
                 self._file.sync()
                 self._synced = self._offset

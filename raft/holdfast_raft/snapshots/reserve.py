@@ -19,11 +19,11 @@ class Reserve:
     The methods block. Use them on one thread at a time; any thread may read `bytes`.
     """
 
-    def __init__(self, disk: Disk, piece_bytes: int) -> None:
+    def __init__(self, disk: Disk, chunk_bytes: int) -> None:
         """Adopts the files of an earlier process."""
-        self.piece_bytes = piece_bytes
+        self.chunk_bytes = chunk_bytes
         self._disk = disk
-        self._pieces: set[int] = set()
+        self._chunks: set[int] = set()
         with contextlib.suppress(FileNotFoundError):
             for name in disk.names(FOLDER):
                 self._adopt(name)
@@ -33,27 +33,27 @@ class Reserve:
             return
         with contextlib.closing(self._disk.open(f"{FOLDER}/{name}")) as file:
             size = file.size()
-        if size == self.piece_bytes:
-            self._pieces.add(int(name))
+        if size == self.chunk_bytes:
+            self._chunks.add(int(name))
         else:  # after a power loss, or with other segments
             self._disk.unlink(f"{FOLDER}/{name}")
 
     @property
     def bytes(self) -> int:
         """The size of the reserved space."""
-        return len(self._pieces) * self.piece_bytes
+        return len(self._chunks) * self.chunk_bytes
 
     def resize(self, count: int) -> None:
         """Resizes the reserve to `count` files, or as many as fit. Other OSErrors are raised."""
-        for number in sorted(self._pieces)[count:]:
+        for number in sorted(self._chunks)[count:]:
             with contextlib.suppress(FileNotFoundError):
                 self._disk.unlink(f"{FOLDER}/{number}")
-            self._pieces.remove(number)
+            self._chunks.remove(number)
         try:
-            for number in sorted(set(range(count)) - self._pieces)[: count - len(self._pieces)]:
+            for number in sorted(set(range(count)) - self._chunks)[: count - len(self._chunks)]:
                 self._disk.make_dir(FOLDER)
-                self._disk.create(f"{FOLDER}/{number}", self.piece_bytes).close()
-                self._pieces.add(number)
+                self._disk.create(f"{FOLDER}/{number}", self.chunk_bytes).close()
+                self._chunks.add(number)
         except OSError as error:
             if error.errno not in NO_SPACE:
                 raise

@@ -37,7 +37,7 @@ class Chunk(NamedTuple):
 
     segment: int
     offset: int
-    pieces: list[bytes]
+    buffers: list[bytes]
 
 
 class NoSpace(OSError):
@@ -72,11 +72,11 @@ class SegmentFiles:
 
     @classmethod
     def begin(
-        cls, disk: Disk, folder: str, segment_bytes: int, number: int, file: File, pieces: list[bytes]
+        cls, disk: Disk, folder: str, segment_bytes: int, number: int, file: File, buffers: list[bytes]
     ) -> SegmentFiles:
         """Writes the first segment of this process to `file`, then renames it from its temporary name."""
         try:
-            file.write_at(0, pieces)
+            file.write_at(0, buffers)
             file.sync()
             disk.rename(temporary_name(folder, number), f"{folder}/{segment_name(number)}")
             disk.sync_dir(folder)
@@ -121,10 +121,10 @@ class SegmentFiles:
             chunk = chunks[0]
             if chunk.segment != self._current:
                 self._advance(chunk.segment)
-            end = chunk.offset + sum(map(len, chunk.pieces))
+            end = chunk.offset + sum(map(len, chunk.buffers))
             if end > self._zeroed_to:
                 self._grow_to(end)
-            self._write_at(chunk.offset, chunk.pieces)
+            self._write_at(chunk.offset, chunk.buffers)
             if end > self._zeroed_to:
                 self._zero_ahead(end)
             self._file.sync()
@@ -137,11 +137,11 @@ class SegmentFiles:
             self._write_at(size, [bytes(end - size)])
             self._file.sync()
 
-    def _write_at(self, offset: int, pieces: list[bytes]) -> None:
+    def _write_at(self, offset: int, buffers: list[bytes]) -> None:
         try:
-            self._file.write_at(offset, pieces)
+            self._file.write_at(offset, buffers)
         except OSError as error:
-            raise self._as_no_space(error, sum(map(len, pieces))) from error
+            raise self._as_no_space(error, sum(map(len, buffers))) from error
 
     def _as_no_space(self, error: OSError, needed: int) -> OSError:
         """Converts an error caused by lack of space to `NoSpace`. Returns other errors unchanged."""

@@ -107,7 +107,7 @@ class Wal:
         self._logs = {group: GroupLog(log.state) for group, log in replay.groups.items()}
         self._segments: OrderedDict[int, Segment] = OrderedDict()  # oldest first
         self._batch: list[Chunk] = []
-        self._pieces: list[bytes] = []  # of the last chunk in the batch
+        self._buffers: list[bytes] = []  # of the last chunk in the batch
         self._mark_position: tuple[Chunk, int, int] | None = None  # chunk, position in it, and offset
         self._job: SyncJob | None = None
         self._no_space_message, self._try_again = "", False  # why the job is postponed; whether to retry it
@@ -169,7 +169,7 @@ class Wal:
         lsn = self._lsn + 1
         head = _pack_head(length, ENTRY, group, index, term, lsn)
         self._crc = crc = crc32(data, crc32(head, self._crc))
-        self._pieces += (head, data, _pack_crc(crc))
+        self._buffers += (head, data, _pack_crc(crc))
         self._offset = end
         self._lsn = lsn
         state.last = index
@@ -289,8 +289,8 @@ class Wal:
             return self._job
         if self._job is not None or self._mark_position is None:
             return None
-        chunk, piece, offset = self._mark_position
-        chunk.pieces[piece] = mark_bytes(self._wal_id, chunk.segment, offset, self._durable)
+        chunk, position, offset = self._mark_position
+        chunk.buffers[position] = mark_bytes(self._wal_id, chunk.segment, offset, self._durable)
         self._marked = self._durable
         self._job = SyncJob(self.files, self._batch, self._lsn)
         self._batch, self._mark_position, self._writable_to = [], None, 0
@@ -454,7 +454,7 @@ class Wal:
         self._lsn += 1
         head = _pack_head(len(body), kind, group, index, term, self._lsn)
         self._crc = crc32(body, crc32(head, self._crc))
-        self._pieces += (head, body, _pack_crc(self._crc))
+        self._buffers += (head, body, _pack_crc(self._crc))
         self._offset += size
         return self._lsn
 
@@ -475,14 +475,14 @@ class Wal:
         self._writable_to = self._segment_end
         return self._offset
 
-    def _open_chunk(self, offset: int, pieces: list[bytes]) -> None:
-        self._pieces = pieces
-        self._batch.append(Chunk(self._segment.id, offset, pieces))
+    def _open_chunk(self, offset: int, buffers: list[bytes]) -> None:
+        self._buffers = buffers
+        self._batch.append(Chunk(self._segment.id, offset, buffers))
 
     def _reserve_mark(self) -> None:
         # `begin_sync` fills in the mark. Its CRC is therefore not part of the chain.
-        self._mark_position = (self._batch[-1], len(self._pieces), self._offset)
-        self._pieces.append(b"")
+        self._mark_position = (self._batch[-1], len(self._buffers), self._offset)
+        self._buffers.append(b"")
         self._offset += MARK_BYTES
 
     def _next_segment(self) -> None:
@@ -526,12 +526,12 @@ class Wal:
         self._segments.update((file.id, Segment(file.id, file.size)) for file in kept)
         self._begin_segment(number, file.size(), kept[-1].id if kept else 0, previous_end)
         self._locate_entries(replay, kept_ids)
-        self._pieces.append(mark_bytes(self._wal_id, number, self._offset, self._lsn))
+        self._buffers.append(mark_bytes(self._wal_id, number, self._offset, self._lsn))
         self._offset += MARK_BYTES
         self._durable = self._marked = self._lsn
         (chunk,) = self._batch
-        self._batch, self._pieces, self._writable_to = [], [], 0
-        files = SegmentFiles.begin(disk, FOLDER, self._options.segment_bytes, number, file, chunk.pieces)
+        self._batch, self._buffers, self._writable_to = [], [], 0
+        files = SegmentFiles.begin(disk, FOLDER, self._options.segment_bytes, number, file, chunk.buffers)
         return files.finish_open([*replay.unused, *(file.id for file in replay.chain[len(kept) :])])
 
     def _resume(self, disk: Disk, replay: Replay) -> SegmentFiles:

@@ -33,7 +33,7 @@ from holdfast_node.cache.encoding.commands import policy_message, policy_of, sea
 from holdfast_node.cache.keyspace import dictionary
 from holdfast_node.cache.keyspace.dictionary import Dictionary
 from holdfast_node.cache.keyspace.event_log import Block
-from holdfast_node.cache.keyspace.history import ClosedLine, Piece, author_of, change_of, with_author
+from holdfast_node.cache.keyspace.history import Chunk, ClosedLine, author_of, change_of, with_author
 from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_node.cache.mirror.mirror_state import CopiedRange, MirrorState, Progress
@@ -61,7 +61,7 @@ _APPLIED_PER_CHUNK = 200
 _EVENTS_PER_CHUNK = 200
 _APPLIED_PER_STEP = 200
 _KEYS_PER_STEP = 200
-_KEYS_PER_PIECE = 800
+_KEYS_PER_CHUNK = 800
 """The number of keys in a chunk of a backup. Each chunk waits for a pass of the event loop."""
 _SIZE = struct.Struct("<I")
 _Owner = tuple[int, int]
@@ -122,7 +122,7 @@ class Image:
             session.shared = session.shared or FROZEN
         self.sift_entries = space.history.sift_entries
         # The events of each line of the history. Index 0 is the shard's own line.
-        self._events = space.history.pieces()
+        self._events = space.history.chunks()
         self._event_count = 0
 
     @property
@@ -183,7 +183,7 @@ class Image:
         Use it instead of `chunks`, whose size limit it shares.
         """
         self._events = []
-        for owner, records in self._pages_read(_KEYS_PER_PIECE):
+        for owner, records in self._pages_read(_KEYS_PER_CHUNK):
             if owner == _KEYS:
                 yield from ((chunk.records.keys, chunk.records.records) for chunk in _record_chunks(records))
 
@@ -267,8 +267,8 @@ class Image:
     def _event_chunks(self) -> Iterator[pb.Chunk]:
         self._event_count = 0
         own, *closed = self._events or [[]]
-        for number, pieces in (*enumerate(closed, 1), (0, own)):
-            for chunk in _event_chunks(number, pieces, self.level):
+        for number, chunks in (*enumerate(closed, 1), (0, own)):
+            for chunk in _event_chunks(number, chunks, self.level):
                 self._event_count += len(chunk.events.events)
                 self._event_count += sum(block.count for block in chunk.events.blocks)
                 yield chunk
@@ -374,16 +374,16 @@ def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterat
         start = end
 
 
-def _event_chunks(line: int, pieces: list[Piece], level: int) -> Iterator[pb.Chunk]:
-    """Yields the events of one line in chunks, and removes them from `pieces`.
+def _event_chunks(line: int, chunks: list[Chunk], level: int) -> Iterator[pb.Chunk]:
+    """Yields the events of one line in chunks, and removes them from `chunks`.
 
     A chunk may be empty if many consecutive events belong to other shards' keys.
     """
     part, size, looked = pb.Events(line=line), 0, 0
-    for piece in pieces:
-        keeps_blocks = level >= feature_levels.PAGES_LEVEL and piece.keys == EVERYWHERE
-        while piece.events:  # frees each event after it was read
-            if keeps_blocks and (block := piece.events.pop_compressed()):
+    for chunk in chunks:
+        keeps_blocks = level >= feature_levels.PAGES_LEVEL and chunk.keys == EVERYWHERE
+        while chunk.events:  # frees each event after it was read
+            if keeps_blocks and (block := chunk.events.pop_compressed()):
                 data = cast("bytes", block.content)
                 if part.events or (size and size + len(data) > CHUNK_BYTES_MAX):
                     yield pb.Chunk(events=part)
@@ -393,13 +393,13 @@ def _event_chunks(line: int, pieces: list[Piece], level: int) -> Iterator[pb.Chu
                 )
                 size += len(data)
                 continue
-            event = piece.events.oldest().popleft()
+            event = chunk.events.oldest().popleft()
             kind, key, revision, record, previous, count = event[:6]
             if looked >= _EVENTS_PER_CHUNK or (size and size + count > CHUNK_BYTES_MAX):
                 yield pb.Chunk(events=part)
                 part, size, looked = pb.Events(line=line), 0, 0
             looked += 1
-            if key in piece.keys:
+            if key in chunk.keys:
                 added = part.events.add(
                     kind=kind, key=key, revision=revision, record=record, previous=previous
                 )

@@ -51,7 +51,7 @@ PUT, DELETED, EXPIRED, EVICTED = map(
 TOUCHED = int(EventKind.TOUCHED)
 
 
-class Piece(NamedTuple):
+class Chunk(NamedTuple):
     """Consecutive events of a line. Readers must ignore the events outside `keys`."""
 
     events: EventLog
@@ -86,9 +86,9 @@ class Inherited:
         self.kept_bytes += sum([event[5] for event in matching])
         return count - look
 
-    def pieces(self) -> list[Piece]:
+    def chunks(self) -> list[Chunk]:
         """Returns copies of the filtered and the unfiltered events."""
-        return [Piece(self.kept.copy()), Piece(self.rest.copy(), self._keys)]
+        return [Chunk(self.kept.copy()), Chunk(self.rest.copy(), self._keys)]
 
     def __repr__(self) -> str:
         return f"<Inherited {len(self.kept)} kept, {len(self.rest)} to sift>"
@@ -305,9 +305,9 @@ class History:
         yield from self.closed
         yield self
 
-    def pieces(self) -> list[list[Piece]]:
+    def chunks(self) -> list[list[Chunk]]:
         """Returns a copy of each line's events, without visiting them. The shard's own line comes first."""
-        return [_pieces(self), *map(_pieces, self.closed)]
+        return [_chunks(self), *map(_chunks, self.closed)]
 
     def trim(self, events_max: int, bytes_max: int, level: int) -> None:
         """Drops whole revisions until the bounds hold or HISTORY_TRIM_MAX events are dropped."""
@@ -510,11 +510,11 @@ class History:
 
 
 def _after(line: ClosedLine | History, revision: int) -> Iterator[Event]:
-    for piece in () if line.inherited is None else line.inherited.pieces():
-        yield from (event_of(change) for change in piece.events.after(revision) if change[1] in piece.keys)
+    for chunk in () if line.inherited is None else line.inherited.chunks():
+        yield from (event_of(change) for change in chunk.events.after(revision) if change[1] in chunk.keys)
     yield from map(event_of, line.events.after(revision))
 
 
-def _pieces(line: ClosedLine | History) -> list[Piece]:
-    inherited = [] if line.inherited is None else line.inherited.pieces()
-    return [*inherited, Piece(line.events.copy())]
+def _chunks(line: ClosedLine | History) -> list[Chunk]:
+    inherited = [] if line.inherited is None else line.inherited.chunks()
+    return [*inherited, Chunk(line.events.copy())]

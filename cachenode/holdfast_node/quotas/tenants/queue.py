@@ -29,19 +29,19 @@ from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node import limits
 from holdfast_node.cache.op import READ_KINDS, Op
-from holdfast_node.quotas.tenants.rates import PIECE_S, Bucket, Rates, Upkeep
+from holdfast_node.quotas.tenants.rates import CHUNK_S, Bucket, Rates, Upkeep
 
 # Costs are measured in keys. This many bytes cost as much as one key.
 KEY_COST_BYTES: Final = limits.KIB
-PIECE_COST: Final = 128
+CHUNK_COST: Final = 128
 """The target cost of a chunk, about half a millisecond of the event loop.
 
 An operation is not divided, so a chunk may cost more.
 """
 CALL_COST: Final = 4
 """The cost of a call on top of its keys, which only this node's event loop pays."""
-IN_PROGRESS_COST: Final = 8 * PIECE_COST
-GIVING_WAY_COST: Final = 2 * PIECE_COST
+IN_PROGRESS_COST: Final = 8 * CHUNK_COST
+GIVING_WAY_COST: Final = 2 * CHUNK_COST
 GIVING_WAY_COST_PER_S: Final = 40_000
 """The cost that a queue may have in progress, and may start per second, while it gives way.
 
@@ -87,7 +87,7 @@ This must be at least the report interval, because reports inform the other node
 """
 
 
-class Piece:
+class Chunk:
     """Operations that started together. Pass the chunk to `Queue.end` when they are answered.
 
     Attributes:
@@ -137,7 +137,7 @@ class Work(ABC):
         """Decodes at least one more operation, and returns the valid ones. The queue calls `start` next."""
 
     @abstractmethod
-    def start(self, piece: Piece) -> None:
+    def start(self, chunk: Chunk) -> None:
         """Starts what `take` has decoded."""
 
     @abstractmethod
@@ -201,7 +201,7 @@ class Queue:
         self._now = now
         self._is_shared = False
         self._waiting: deque[Work] = deque()
-        self._in_progress: dict[Piece, None] = {}  # the oldest first
+        self._in_progress: dict[Chunk, None] = {}  # the oldest first
         self._in_progress_cost = self._in_progress_calls = 0
         self._stuck_s = STUCK_S_MIN
         self._timer: asyncio.Handle | None = None
@@ -268,16 +268,16 @@ class Queue:
         at = self.rates.return_at(operations, written_bytes, reads, now, work.deadline - LIMIT_WAIT_S / 2)
         return self.rates.refusal(exhausted, now, at - max(now, self._rest_until))  # it rests first
 
-    def end(self, piece: Piece) -> None:
+    def end(self, chunk: Chunk) -> None:
         """Records that a chunk has been answered, or that its caller has gone. Call this once per chunk."""
         now = self._now()
-        stuck_s = min(STUCK_FACTOR * (now - piece.started_at), STUCK_GROWTH * self._stuck_s, STUCK_S_MAX)
+        stuck_s = min(STUCK_FACTOR * (now - chunk.started_at), STUCK_GROWTH * self._stuck_s, STUCK_S_MAX)
         self._stuck_s = max(STUCK_S_MIN, stuck_s)
-        if piece.reads:
-            self.rates.settle(piece.reads, piece.deposit, now)
-        if piece in self._in_progress:
-            self._forget(piece)
-        if self._waits_for_capacity or (piece.deposit and self._waits_for):
+        if chunk.reads:
+            self.rates.settle(chunk.reads, chunk.deposit, now)
+        if chunk in self._in_progress:
+            self._forget(chunk)
+        if self._waits_for_capacity or (chunk.deposit and self._waits_for):
             self._run_after(0.0)
 
     def rest_until(self, took_s: float) -> float:
@@ -286,10 +286,10 @@ class Queue:
         self._rest_until = min(max(self._rest_until, now) + REST_FACTOR * took_s, now + REST_S_MAX)
         return self._rest_until
 
-    def _forget(self, piece: Piece) -> None:
-        del self._in_progress[piece]
-        self._in_progress_cost -= piece.cost
-        self._in_progress_calls -= piece.calls
+    def _forget(self, chunk: Chunk) -> None:
+        del self._in_progress[chunk]
+        self._in_progress_cost -= chunk.cost
+        self._in_progress_calls -= chunk.calls
 
     def _run_after(self, seconds: float) -> None:
         if self._timer is not None:
@@ -303,7 +303,7 @@ class Queue:
     def _run(self) -> None:
         """Starts or refuses about one chunk."""
         waiting, now = self._waiting, self._now()
-        budget = PIECE_COST if self._is_shared else limits.FRAME_OPERATIONS_MAX
+        budget = CHUNK_COST if self._is_shared else limits.FRAME_OPERATIONS_MAX
         self._is_running, self._waits_for_capacity = True, False
         try:
             while waiting:
@@ -343,7 +343,7 @@ class Queue:
             return work.refuse(self._limit_refusal(work, exhausted, now) if exhausted else work.refusal)
         assert exhausted is not None
         wait_s = min(work.limit_at - now, -exhausted.balance(now) / exhausted.rate)
-        self._run_after(min(wait_s, PIECE_S) if work.upkeep() else wait_s)  # its own bucket fills meanwhile
+        self._run_after(min(wait_s, CHUNK_S) if work.upkeep() else wait_s)  # its own bucket fills meanwhile
         return 0
 
     def _must_wait(self, now: float) -> bool:
@@ -382,22 +382,22 @@ class Queue:
 
         `is_charged` means that the rates have already let a single operation pass.
         """
-        keys_max, bytes_max = (1, math.inf) if is_charged else self.rates.piece_max()
+        keys_max, bytes_max = (1, math.inf) if is_charged else self.rates.chunk_max()
         if self._is_shared:
-            keys_max, bytes_max = min(keys_max, PIECE_COST), min(bytes_max, PIECE_COST * KEY_COST_BYTES)
+            keys_max, bytes_max = min(keys_max, CHUNK_COST), min(bytes_max, CHUNK_COST * KEY_COST_BYTES)
         operations, reads, written_bytes, keys = _measure(work.take(keys_max, bytes_max))
         deposit = 0.0 if is_charged else self.rates.charge(max(1, operations), written_bytes, reads, now)
-        piece = Piece(max(1, keys + written_bytes // KEY_COST_BYTES), work.calls, reads, deposit, now)
-        self._in_progress[piece] = None
-        self._in_progress_cost += piece.cost
-        self._in_progress_calls += piece.calls
-        cost = piece.cost + CALL_COST * work.calls
+        chunk = Chunk(max(1, keys + written_bytes // KEY_COST_BYTES), work.calls, reads, deposit, now)
+        self._in_progress[chunk] = None
+        self._in_progress_cost += chunk.cost
+        self._in_progress_calls += chunk.calls
+        cost = chunk.cost + CALL_COST * work.calls
         # One chunk can be saved up, so small requests that arrive together do not wait for each other.
-        saved_s = PIECE_COST / GIVING_WAY_COST_PER_S
+        saved_s = CHUNK_COST / GIVING_WAY_COST_PER_S
         paced_cost = cost - reads * (1 - READ_SHARE)
         paced_until = max(self._paced_until, now - saved_s) + paced_cost / GIVING_WAY_COST_PER_S
         self._paced_until = min(paced_until, now + PAUSE_S_MAX)
-        work.start(piece)
+        work.start(chunk)
         return cost
 
 

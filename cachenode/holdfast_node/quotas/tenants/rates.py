@@ -22,7 +22,7 @@ from holdfast_node.limits import KIB
 
 BURST_S: Final = 0.3
 """An unused slice is saved up for this long."""
-PIECE_S: Final = 0.05
+CHUNK_S: Final = 0.05
 """A chunk of work should use about this many seconds of a slice."""
 RATE_MIN: Final = 0.001
 UPKEEP_SHARE: Final = 0.05
@@ -164,10 +164,10 @@ class Rates:
             bucket.take(1, now)
         return bucket is not None
 
-    def piece_max(self) -> tuple[float, float]:
+    def chunk_max(self) -> tuple[float, float]:
         """Returns the maximum operations and bytes of one chunk of work."""
-        operations = PIECE_S * self.operations.rate if self.operations else math.inf
-        size_bytes = PIECE_S * self.bytes.rate if self.bytes else math.inf
+        operations = CHUNK_S * self.operations.rate if self.operations else math.inf
+        size_bytes = CHUNK_S * self.bytes.rate if self.bytes else math.inf
         return min(operations, size_bytes * self._reads / max(1.0, self._read_bytes)), size_bytes
 
     def charge(self, operations: int, written_bytes: int, reads: int, now: float) -> float:

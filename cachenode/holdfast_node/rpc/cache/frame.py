@@ -24,7 +24,7 @@ from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode, decode_each
 from holdfast_node.cache.op import PUT_MANY, Op, row_count
-from holdfast_node.quotas.tenants.queue import Piece, Queue
+from holdfast_node.quotas.tenants.queue import Chunk, Queue
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import messages
 from holdfast_node.requests.batch import Batch, Reply, refusable, timed
@@ -37,7 +37,7 @@ from holdfast_node.rpc.cache.device_router import DeviceRouter, Stream
 from holdfast_node.rpc.cache.key_order import KeyOrder
 from holdfast_node.v1 import frame_pb2 as private
 
-COLUMNS_PIECES_MAX: Final = 4
+COLUMNS_CHUNKS_MAX: Final = 4
 """A GetMany or PutMany is divided if it is larger than this many chunks of a low rate limit."""
 
 
@@ -70,9 +70,23 @@ class Frame(Batch):
     """
 
     __slots__ = (
-        "_devices", "_failed", "_owner", "_pieces", "_rows", "has_columns", "has_passed_queue",
-        "has_prepared_updates", "left", "order", "pays_for_bytes", "position", "queue", "size_bytes",
-        "tenant", "waiting", "working",
+        "_chunks",
+        "_devices",
+        "_failed",
+        "_owner",
+        "_rows",
+        "has_columns",
+        "has_passed_queue",
+        "has_prepared_updates",
+        "left",
+        "order",
+        "pays_for_bytes",
+        "position",
+        "queue",
+        "size_bytes",
+        "tenant",
+        "waiting",
+        "working",
     )  # fmt: skip
     queue: Queue
     _failed: _FailedWrites
@@ -101,7 +115,7 @@ class Frame(Batch):
         self._devices: DeviceRouter | None = None
         self._owner = owner
         self._rows = 0  # items in the operations that have started
-        self._pieces: list[tuple[Piece, int]] = []  # each with the number of operations after it
+        self._chunks: list[tuple[Chunk, int]] = []  # each with the number of operations after it
 
     def sequence_at(self, at: int, given: int) -> int:
         """Returns the sequence number for the result of the operation at index `at`.
@@ -191,8 +205,8 @@ class Frame(Batch):
         self.left -= operations
         if not self.left:
             self._devices = None  # it refers to this frame
-        while self._pieces and self.left <= self._pieces[0][1]:
-            self.queue.end(self._pieces.pop(0)[0])
+        while self._chunks and self.left <= self._chunks[0][1]:
+            self.queue.end(self._chunks.pop(0)[0])
 
     def abandon(self) -> None:
         """Drops the queued operations and ends all chunks, because the client has gone."""
@@ -225,7 +239,7 @@ class Frame(Batch):
         if not isinstance(op, Op) or op.many is None:
             return ()
         keys = len(op.many.keys)
-        keys_max, bytes_max = COLUMNS_PIECES_MAX * keys_max, COLUMNS_PIECES_MAX * bytes_max
+        keys_max, bytes_max = COLUMNS_CHUNKS_MAX * keys_max, COLUMNS_CHUNKS_MAX * bytes_max
         if keys == 1 or (keys <= keys_max and len(data) <= bytes_max):
             return ()
         if op.kind == PUT_MANY:
@@ -234,9 +248,9 @@ class Frame(Batch):
         del operation.get_many.keys[max(1, int(min(keys, keys_max))) :]
         return [operation.SerializeToString()]
 
-    def start_piece(self, data: list[bytes], ops: list[Op | DecodeError], piece: Piece, /) -> None:
+    def start_chunk(self, data: list[bytes], ops: list[Op | DecodeError], chunk: Chunk, /) -> None:
         assert self.waiting is not None, "the queue has it"
-        self._pieces.append((piece, self.waiting.left))
+        self._chunks.append((chunk, self.waiting.left))
         if self._owner.call.is_abandoned or self._owner.call.is_behind:
             for op in refusable(data, ops):
                 self._failed.add(op, too_old())
@@ -253,7 +267,7 @@ class Frame(Batch):
         self.refuse_sequences((op.sequence,), failure)
         return True
 
-    def refuse_piece(self, data: list[bytes], ops: list[Op | DecodeError], refusal: HoldfastError, /) -> None:
+    def refuse_chunk(self, data: list[bytes], ops: list[Op | DecodeError], refusal: HoldfastError, /) -> None:
         self._owner.rest(self.tenant, len(data), sum(map(len, data)))
         refused = refusable(data, ops)
         for op in refused:

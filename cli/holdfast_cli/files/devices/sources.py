@@ -141,7 +141,7 @@ class Sources:
         shown_file, line_before = self.place, 0
         head = "".join(block).lstrip(BLANKS)
         has_many = head.startswith("[") or PAGE.match(head)
-        lines.read_in_pieces()
+        lines.read_in_chunks()
         self._formats.is_more_announced = False
         values = json_rows.across_lines(blocks(_checked(lines)), decoder=self._formats.decoder, page=PAGE)
         for number, item in enumerate(values, 1):
@@ -211,13 +211,13 @@ def _checked(lines: TextLines) -> Iterator[str]:
         yield line
 
 
-def blocks(pieces: Iterable[str]) -> Iterator[str]:
+def blocks(chunks: Iterable[str]) -> Iterator[str]:
     """Joins the short lines of indented JSON, which would be slow to parse one by one."""
     waiting: list[str] = []
     size = 0
-    for piece in pieces:
-        waiting.append(piece)
-        if (size := size + len(piece)) >= _BLOCK_CHARACTERS:
+    for chunk in chunks:
+        waiting.append(chunk)
+        if (size := size + len(chunk)) >= _BLOCK_CHARACTERS:
             yield "".join(waiting)
             waiting, size = [], 0
     yield "".join(waiting)

@@ -50,7 +50,7 @@ def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
         items = _with_names(lines)
     else:
         return None
-    lines.read_in_pieces()
+    lines.read_in_chunks()
     return map(_key, items)
 
 
@@ -72,12 +72,12 @@ def _has_type_and_value(item: Any) -> bool:
     return isinstance(item, dict) and item.get("type") in _TYPES and "value" in item
 
 
-def _with_names(pieces: Iterator[str]) -> Iterator[json_rows.Parsed]:
+def _with_names(chunks: Iterator[str]) -> Iterator[json_rows.Parsed]:
     """Turns {"a": {...}, "b": {...}} into objects with a field `key`, without holding all of it."""
     start = ""
     while "{" not in start:
-        start += next(pieces)
-    items = json_rows.across_lines(chain([start.replace("{", "[", 1)], pieces), in_object=True)
+        start += next(chunks)
+    items = json_rows.across_lines(chain([start.replace("{", "[", 1)], chunks), in_object=True)
     for name in items:
         item = name if isinstance(name, BadRow) else next(items, None)
         if isinstance(item, BadRow):  # after an error, a hash field might be mistaken for a key

@@ -15,7 +15,7 @@ from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
-from holdfast_node.quotas.tenants.queue import CALL_COST, PIECE_COST
+from holdfast_node.quotas.tenants.queue import CALL_COST, CHUNK_COST
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.request import for_gets
@@ -143,7 +143,7 @@ def test_a_flood_starts_in_pieces_while_another_namespace_is_active(tmp_path: Pa
     peers = Peers({2: [DONE]})
 
     assert flood(peers, tmp_path, 30.0) == {None: 2000}
-    assert max(count for _, count in peers.frames) == PIECE_COST // CALL_COST
+    assert max(count for _, count in peers.frames) == CHUNK_COST // CALL_COST
 
 
 def test_writes_that_wait_in_the_queue_for_half_their_time_are_refused(tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ class Stalled(Divisible):
     async def framed(self, rest: bytes, events: Sequence[Events]) -> list[bytes]:
         return [rest, *events[0].encoded]
 
-    async def write_piece(self, data: bytes, /, *, is_last: bool) -> None:
+    async def write_chunk(self, data: bytes, /, *, is_last: bool) -> None:
         await asyncio.Event().wait()
 
     def break_off(self, status: StatusError) -> None:

@@ -15,11 +15,11 @@ from holdfast_node.placement import node_messages
 from holdfast_node.placement.policies.shares import slices_for
 from holdfast_node.quotas.tenants.queue import (
     CALL_COST,
+    CHUNK_COST,
     GIVING_WAY_COST,
     GIVING_WAY_COST_PER_S,
     IN_PROGRESS_COST,
     LIMIT_WAIT_S,
-    PIECE_COST,
     REST_FACTOR,
     Work,
 )
@@ -116,11 +116,11 @@ class Frame(Work):
         self.taken = max(1, int(min(self.left, keys_max, bytes_max / max(1, len(value)))))
         return [Op(1, self.kind, b"", value=value)] * self.taken
 
-    def start(self, piece):
+    def start(self, chunk):
         self.left -= self.taken
         self.in_progress += self.taken
         self.cluster.started.append((now(), self.node, self.taken))
-        asyncio.get_running_loop().call_later(self.answer_s, self._answer, piece, self.taken)
+        asyncio.get_running_loop().call_later(self.answer_s, self._answer, chunk, self.taken)
 
     def _answer(self, piece, count):
         if self.kind == GET:
@@ -268,7 +268,7 @@ async def test_a_flood_gives_way_to_light_traffic_while_it_lasts(case):
     await asyncio.sleep(0.6)
     cluster.load(0, callers=4, count=1024)
     await asyncio.sleep(0.1)
-    paced = GIVING_WAY_COST_PER_S * PIECE_COST / (PIECE_COST + CALL_COST)
+    paced = GIVING_WAY_COST_PER_S * CHUNK_COST / (CHUNK_COST + CALL_COST)
     assert await cluster.rate(0.5) == pytest.approx(paced, rel=0.1)
 
     stop()
@@ -374,7 +374,7 @@ async def test_little_is_in_progress_while_another_namespace_is_active_anywhere(
     await asyncio.sleep(3 * ANSWER_S)
     assert 0 < flood.in_progress <= GIVING_WAY_COST
     await flood.done.wait()
-    assert max(count for *_, count in cluster.started) == PIECE_COST
+    assert max(count for *_, count in cluster.started) == CHUNK_COST
 
     await asyncio.sleep(2 * ACTIVE_S)
     assert not cluster.nodes[0].of("a").queue.is_needed
