@@ -56,8 +56,8 @@ def options_of(seed: int, base: RunOptions) -> RunOptions:
 def line_of(outcome: Outcome, commit: str) -> dict[str, Any]:
     """Builds the line that describes a run in the results file."""
     header = outcome.record.header
-    figures = {result.checker: result.figures for result in outcome.results}
-    availability = figures["availability"]
+    stats = {result.checker: result.figures for result in outcome.results}
+    availability = stats["availability"]
     by_fault = availability["by_fault"]
     recoveries = [fault["recovery_ms"] for fault in by_fault if fault["recovery_ms"] is not None]
     return {

@@ -109,7 +109,7 @@ def conclude(
     violations: Iterable[Finding] = (),
     undecided: Iterable[Finding] = (),
     missing: Iterable[Finding] = (),
-    figures: Mapping[str, Any] | None = None,
+    stats: Mapping[str, Any] | None = None,
 ) -> CheckResult:
     """Builds a checker's result, choosing the verdict from the kinds of findings.
 
@@ -118,13 +118,13 @@ def conclude(
         violations: The broken promises, which lead to INVALID.
         undecided: The questions that the checker could not answer, which lead to UNKNOWN.
         missing: The events without which the run proves nothing, which lead to VOID.
-        figures: Named stats on how much was checked.
+        stats: Named stats on how much was checked.
     """
     kinds = ((Verdict.INVALID, violations), (Verdict.UNKNOWN, undecided), (Verdict.VOID, missing))
     evidence = [(verdict, tuple(findings)) for verdict, findings in kinds]
     every = [finding for _, findings in evidence for finding in findings]
     verdict = next((verdict for verdict, findings in evidence if findings), Verdict.VALID)
-    return CheckResult(checker, verdict, tuple(every[:FINDINGS_MAX]), len(every), figures or {})
+    return CheckResult(checker, verdict, tuple(every[:FINDINGS_MAX]), len(every), stats or {})
 
 
 def overall(results: Iterable[CheckResult]) -> Verdict:

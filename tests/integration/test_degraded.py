@@ -196,7 +196,7 @@ def site(tmp_path_factory):
 
 
 @pytest.mark.parametrize(("scene", "read", "wanted"), ROWS)
-def test_a_figure_is_true_or_not_known(site, scene, read, wanted):
+def test_reported_stats_are_either_correct_or_marked_unknown(site, scene, read, wanted):
     """Nodes need some seconds to notice a change, and may refuse a command meanwhile."""
     for step in list(SCENES)[site.scene + 1 : scene + 1]:
         step(site)

@@ -190,6 +190,6 @@ def test_consumers_end_with_the_last_write_of_each_key(first):
 
         assert world.rows == world.written, seed
         assert world.mirrored == {item.key: (item.value, bool(item.ttl_ms)) for item in items}, seed
-        assert not any(queue.bytes for _, state in world.shards for queue in state.queue_figures()), seed
+        assert not any(queue.bytes for _, state in world.shards for queue in state.queue_stats()), seed
         refusals |= world.refusals
     assert refusals == {0, Reason.BUSY, Reason.OUT_OF_SPACE}

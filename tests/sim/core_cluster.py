@@ -106,7 +106,7 @@ class CoreNode(SimNode):
             SimClock(cluster.world, number),
             cluster.beginning,
             saved_metadata=self._news[-1] if self._news else None,
-            figures=NoLoad(),
+            stats=NoLoad(),
             levels=StoredLevel(),
         )
         core.sim = self

@@ -341,7 +341,7 @@ class QueueSchedule(ReshapeSchedule):
             each for node in self.cluster.core_nodes() for each in node.core.local_replicas.shards.values()
         ]
         for shard in shards:
-            queued = shard.queue_figures()
+            queued = shard.queue_stats()
             if shard.state.next_deadline() or any(figures.bytes for figures in queued):
                 for worker in self.workers:
                     worker.empty_rounds = 0

@@ -59,7 +59,7 @@ class Users:
         self._violations: list[Finding] = []
 
     def result(self) -> CheckResult:
-        return conclude("promises", violations=self._violations, figures=dict(self._judged))
+        return conclude("promises", violations=self._violations, stats=dict(self._judged))
 
     async def run(self) -> None:
         """Until it is cancelled."""

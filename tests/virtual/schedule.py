@@ -142,7 +142,7 @@ def _for_a_short_run(result: CheckResult, record: Record, options: runner.RunOpt
         return result
     has_hit = any(fault.proofs for fault in faults_of(notes(record.events), FOREVER))
     has_served = result.figures["answered"] >= options.rate_min * options.seconds
-    return conclude(result.checker, figures=result.figures) if has_hit and has_served else result
+    return conclude(result.checker, stats=result.figures) if has_hit and has_served else result
 
 
 def _counts(record: Record) -> Counter[str]:

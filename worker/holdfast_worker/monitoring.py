@@ -24,7 +24,7 @@ JOB_LABELS: Final = ("namespace", "name", "kind")
 MQTT_EXPIRY: Final = "holdfast_mqtt_expiry_timestamp_seconds"
 
 
-class Figure(NamedTuple):
+class JobMetric(NamedTuple):
     """A metric of each job that the worker holds. One whose name ends with _total is a counter."""
 
     name: str
@@ -32,26 +32,26 @@ class Figure(NamedTuple):
     value: Callable[[Holder], float | None]
 
 
-JOB_FIGURES: Final = (
-    Figure(
+JOB_STATS: Final = (
+    JobMetric(
         "holdfast_job_running",
         "1 while the job is working, 0 while it is starting or retrying.",
         lambda h: h.phase == "running",
     ),
-    Figure("holdfast_job_failures_total", "Attempts that have failed.", lambda h: h.failures),
-    Figure("holdfast_job_items_total", "Items that have reached the destination.", lambda h: h.items),
-    Figure(
+    JobMetric("holdfast_job_failures_total", "Attempts that have failed.", lambda h: h.failures),
+    JobMetric("holdfast_job_items_total", "Items that have reached the destination.", lambda h: h.items),
+    JobMetric(
         "holdfast_job_lag_seconds",
         "Age of the oldest change that has not reached the destination.",
         lambda h: h.progress.lag_s,
     ),
-    Figure(
+    JobMetric(
         "holdfast_job_set_aside", "Items that the destination has refused.", lambda h: h.progress.set_aside
     ),
 )
 
 
-class _Figures:
+class _Stats:
     def __init__(self, worker: WorkerProcess) -> None:
         self._worker = worker
 
@@ -65,7 +65,7 @@ class _Figures:
             "0 while the worker is still using an earlier configuration.",
             not worker.config_error,
         )
-        for figure in JOB_FIGURES:
+        for figure in JOB_STATS:
             form = CounterMetricFamily if figure.name.endswith("_total") else GaugeMetricFamily
             family = form(figure.name, figure.text, labels=JOB_LABELS)
             for holder in worker.holders.values():
@@ -92,7 +92,7 @@ class _Figures:
 async def serve(worker: WorkerProcess, host: str, port: int, stack: AsyncExitStack) -> None:
     """Starts serving health and metrics until `stack` is closed. Raises OSError if it cannot listen."""
     registry = CollectorRegistry()
-    registry.register(_Figures(worker))
+    registry.register(_Stats(worker))
     ProcessCollector(registry=registry)
     Info("holdfast_build", "The Holdfast version.", registry=registry).info({"version": installed_version()})
 

@@ -202,7 +202,7 @@ class BackupService:
         # With an outdated budget the shard could evict the keys, and queued writes would not be counted.
         bound = shard.memory_bound
         has_policy = self._core.epoch >= request.epoch and shard.has_wanted_policy()
-        if not has_policy or state.level < ACCESS_LEVEL or shard.figures().queue_operations:
+        if not has_policy or state.level < ACCESS_LEVEL or shard.stats().queue_operations:
             raise error(Reason.BUSY, f"shard {entry.group} is not ready yet", retry_after_ms=50)
         if bound.is_paused:
             raise error(Reason.BUSY, f"shard {entry.group} waits for a snapshot", retry_after_ms=50)

@@ -53,7 +53,7 @@ class QueuedChange(NamedTuple):
     marks: tuple[int, int, int, bool, int, int] | None = None
 
 
-class QueueFigures(NamedTuple):
+class QueueStats(NamedTuple):
     """The stats of a consumer's queue in one or more shards, like holdfast.v1.QueueFigures."""
 
     consumer: int
@@ -65,9 +65,9 @@ class QueueFigures(NamedTuple):
     uncopied_keys: int = 0
     copying_shards: int = 0
 
-    def plus(self, other: QueueFigures) -> QueueFigures:
+    def plus(self, other: QueueStats) -> QueueStats:
         """Returns the combined stats of both sets of shards."""
-        return QueueFigures(
+        return QueueStats(
             self.consumer,
             self.keys + other.keys,
             self.bytes + other.bytes,

@@ -51,7 +51,7 @@ from holdfast_node.cache.op import SCAN, TAKE, Op
 from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.cache.queues import consuming
 from holdfast_node.cache.queues.change_queue import ChangeQueue
-from holdfast_node.cache.results import OpResult, Page, QueueFigures
+from holdfast_node.cache.results import OpResult, Page, QueueStats
 from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Sessions
 from holdfast_node.cache.sizes import Sizes
@@ -283,14 +283,14 @@ class State:
         """The change queues by consumer ID, which callers must not modify."""
         return self._space.queues
 
-    def queue_figures(self, span: KeyRange = EVERYWHERE, now_ms: int = 0) -> tuple[QueueFigures, ...]:
+    def queue_stats(self, span: KeyRange = EVERYWHERE, now_ms: int = 0) -> tuple[QueueStats, ...]:
         """Returns the stats of each consumer's queue.
 
         `span` is the shard's range, and `now_ms` is the group's time, or 0 to use the last stamp.
         """
         space = self._space
         return tuple(
-            each.figures(space.pages, span, now_ms or space.stamp_ms) for each in space.queues.values()
+            each.stats(space.pages, span, now_ms or space.stamp_ms) for each in space.queues.values()
         )
 
     def has_missed(self, consumer: str, key: bytes, revision: int) -> bool:

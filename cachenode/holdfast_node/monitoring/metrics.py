@@ -543,15 +543,15 @@ class Traffic:
 class Facts(Protocol):
     """Gauges of the node, read when /metrics is requested. A value of None omits the sample."""
 
-    def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
+    def shard_stats(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
         """Returns each shard's group id and values, named as in `METRICS` without "holdfast_shard_"."""
         ...
 
-    def node_figures(self) -> Mapping[str, float]:
+    def node_stats(self) -> Mapping[str, float]:
         """Returns the node's values, named as in `METRICS` without "holdfast_"."""
         ...
 
-    def labelled_figures(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
+    def labelled_stats(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
         """Returns (name, labels, value) for each sample of the metrics in `_LABELLED`."""
         ...
 
@@ -625,10 +625,10 @@ class Metrics:
         yield from self._histograms()
         yield from self._namespaces()
         yield from self._shards()
-        for name, value in self._facts.node_figures().items():
+        for name, value in self._facts.node_stats().items():
             yield _single(f"holdfast_{name}", value)
         families = {name: _family(f"holdfast_{name}") for name in _LABELLED}
-        for name, labels, value in self._facts.labelled_figures():
+        for name, labels, value in self._facts.labelled_stats():
             families[name].add_metric(list(map(str, labels)), value)
         yield from families.values()
 
@@ -676,8 +676,8 @@ class Metrics:
     def _shards(self) -> Iterator[Metric | None]:
         prefix = "holdfast_shard_"
         rows: dict[str, list[tuple[int, float]]] = {name: [] for name in _BY_NAME if name.startswith(prefix)}
-        for count, (group, figures) in enumerate(self._facts.shard_figures(), 1):
-            for name, value in figures.items():
+        for count, (group, stats) in enumerate(self._facts.shard_stats(), 1):
+            for name, value in stats.items():
                 if value is not None:
                     rows[prefix + name].append((group, value))
             if count % SHARDS_A_STEP == 0:

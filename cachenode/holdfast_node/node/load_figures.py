@@ -24,7 +24,7 @@ CHANGE_SHARE = 0.1
 """The relative change in key count or size above which the middle key is recomputed early."""
 
 
-class LoadFigures:
+class LoadStats:
     """Provides the load stats that the placement agent reports."""
 
     def __init__(

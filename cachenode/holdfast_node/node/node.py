@@ -35,7 +35,7 @@ from holdfast_node.listeners import Listeners
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.local_replicas import LocalReplicas
-from holdfast_node.node.placement_agent import Figures, LevelStore, PlacementAgent
+from holdfast_node.node.placement_agent import LevelStore, PlacementAgent, Stats
 from holdfast_node.node.placement_succession import Succession
 from holdfast_node.node.replica import LocalReplica, ReplicaState
 from holdfast_node.node.shard_routing import Routing
@@ -85,7 +85,7 @@ class NodeCore:
         initial: InitialCluster,
         *,
         saved_metadata: ClusterMetadata | None,
-        figures: Figures,
+        stats: Stats,
         levels: LevelStore,
     ) -> None:
         """Wires up the core, without creating any replica yet.
@@ -98,7 +98,7 @@ class NodeCore:
             clock: The node's clock.
             initial: The cluster at its first start, as the configuration describes it.
             saved_metadata: What `process.save_metadata` stored last, or None.
-            figures: The source of the node's load stats.
+            stats: The source of the node's load stats.
             levels: The data directory, which stores the feature levels.
         """
         self.node = node
@@ -126,7 +126,7 @@ class NodeCore:
         self.level = known.level  # may be outdated, which is safe: it only rises
         self.local_replicas = LocalReplicas(node, driver, self.addresses, self)
         self.agent = PlacementAgent(
-            node, incarnation, driver, self.local_replicas, clock, figures, self.addresses, self, levels
+            node, incarnation, driver, self.local_replicas, clock, stats, self.addresses, self, levels
         )
         self.placement: PlacementReplica | None = None
         """The replica of the newest placement group here, sealed or not."""

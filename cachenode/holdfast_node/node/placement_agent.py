@@ -59,8 +59,8 @@ STALENESS_MS_MAX = 24 * 3600 * 1000
 """The highest staleness that is reported, because the report's field has a limited range."""
 
 
-class Figures(Protocol):
-    """The source of the node's load stats, implemented by `LoadFigures`."""
+class Stats(Protocol):
+    """The source of the node's load stats, implemented by `LoadStats`."""
 
     def busy_percent(self) -> int: ...
     def spare_cpu_percent(self) -> int | None: ...
@@ -101,7 +101,7 @@ class PlacementAgent:
         driver: Driver,
         local_replicas: LocalReplicas,
         clock: Clock,
-        figures: Figures,
+        stats: Stats,
         addresses: AddressBook,
         receiver: MessageReceiver,
         levels: LevelStore,
@@ -111,7 +111,7 @@ class PlacementAgent:
         self._driver = driver
         self._local_replicas = local_replicas
         self._clock = clock
-        self._figures = figures
+        self._stats = stats
         self._addresses = addresses
         self._receiver = receiver
         self._levels = levels
@@ -170,7 +170,7 @@ class PlacementAgent:
 
         Only the last step decides which replicas the report contains.
         """
-        self._figures.busy_percent()  # reads files, and keeps the result
+        self._stats.busy_percent()  # reads files, and keeps the result
         yield
         for number, replica in list(self._local_replicas.replicas.items()):
             if number not in self._local_replicas.replicas:
@@ -179,7 +179,7 @@ class PlacementAgent:
                 self._prepared[number] = self._replica(number)
                 yield
             elif number in self._loads and isinstance(replica, Shard):  # reads do not wake it
-                self._figures.shard_load(replica)
+                self._stats.shard_load(replica)
                 yield
         self._report()
 
@@ -205,11 +205,11 @@ class PlacementAgent:
             self._receiver.epoch,
             self._replicas(),
             tuple(self._copies()),
-            self._figures.busy_percent(),
+            self._stats.busy_percent(),
             self._driver.disk_is_full() or self._driver.disk.is_slow,
             LEVEL_MAX,
             self._levels.stored_level,
-            self._figures.spare_cpu_percent(),
+            self._stats.spare_cpu_percent(),
             self.memory,
             slices=tuple(each for shard in shards if shard.slices.units for each in shard.slices.reports()),
             machine=self.machine,
@@ -281,9 +281,9 @@ class PlacementAgent:
         return report._replace(keys=shard.key_count, size_bytes=shard.byte_count, **load)
 
     def _load_of(self, shard: Shard) -> dict[str, Any]:
-        load = self._figures.shard_load(shard) | {"confirmed_epoch": shard.confirmed_epoch}
+        load = self._stats.shard_load(shard) | {"confirmed_epoch": shard.confirmed_epoch}
         load["memory_bytes"] = shard.state.sizes.memory_bytes  # compression changes it without an entry
-        return load | {"queues": shard.queue_figures()} if shard.state.queues else load
+        return load | {"queues": shard.queue_stats()} if shard.state.queues else load
 
     def _copies(self) -> Iterable[CopyReport]:
         now = self._clock.monotonic()

@@ -26,7 +26,7 @@ from holdfast._shared.protocol.shard_messages import map_message, map_of
 from holdfast.shardmap import ShardMap
 from holdfast.units import Units
 
-from holdfast_node.cache.results import QueueFigures
+from holdfast_node.cache.results import QueueStats
 from holdfast_node.cache.seal import OtherSource, Target
 from holdfast_node.placement.cluster import Namespace
 from holdfast_node.placement.codec import read, write
@@ -57,7 +57,7 @@ class ReplicaReport(NamedTuple):
     middle_by_load: bytes = b""
     hot_key: bytes = b""
     level: int = 0
-    queues: tuple[QueueFigures, ...] = ()
+    queues: tuple[QueueStats, ...] = ()
     confirmed_epoch: int = 0
     memory_bytes: int = 0
 

@@ -55,7 +55,7 @@ from holdfast_node.node.data_directory import (
     RemovedError,
     SecondProcessError,
 )
-from holdfast_node.node.load_figures import LoadFigures
+from holdfast_node.node.load_figures import LoadStats
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
@@ -160,7 +160,7 @@ class NodeParts:
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(disk, committed)
         self._metadata_store = MetadataStore(config, directory, self._driver)
-        self._figures = LoadFigures(self._clock.monotonic, SpareCpu(machine.root).percent, system.process_cpu)
+        self._stats = LoadStats(self._clock.monotonic, SpareCpu(machine.root).percent, system.process_cpu)
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
         self._core = self._make_core(saved_metadata)
@@ -200,7 +200,7 @@ class NodeParts:
             self._clock,
             initial_cluster.of_config(self.config, directory.active_level, self._clock.wall_ms() * 1000),
             saved_metadata=saved_metadata,
-            figures=self._figures,
+            stats=self._stats,
             levels=directory,
         )
 

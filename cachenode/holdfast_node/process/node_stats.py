@@ -30,7 +30,7 @@ from holdfast_node.access.identity import Certificate
 from holdfast_node.backup.times import BackupTimes
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.policy import Role as MirrorRole
-from holdfast_node.cache.results import QueueFigures
+from holdfast_node.cache.results import QueueStats
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
 from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
@@ -52,7 +52,7 @@ from holdfast_node.quotas.tenants.tenants import Tenants
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.group_clock import median
-from holdfast_node.shard.shard import ShardFigures
+from holdfast_node.shard.shard import ShardStats
 from holdfast_node.status.differences import Differences
 from holdfast_node.status.events.diary import Diary, NodeRuns
 from holdfast_node.status.events.recorder import Recorder
@@ -398,13 +398,13 @@ class NodeStats:
 
     # ---- metrics.Facts ------------------------------------------------------------------
 
-    def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
+    def shard_stats(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
         for shard in self._core.routing.local_shards():
             if shard.entry.group in self._driver.groups:  # it may be removed while the page is made
-                yield shard.entry.group, _figures(shard.figures())
+                yield shard.entry.group, _stats(shard.stats())
 
-    def node_figures(self) -> Mapping[str, float]:
-        figures = {
+    def node_stats(self) -> Mapping[str, float]:
+        stats = {
             "wal_disk_full": float(bool(self._disk_shortages())),
             "disk_fault": float(bool(self._driver.disk.fault)),
             "backup_timestamp_seconds": self.backups.whole,
@@ -419,36 +419,36 @@ class NodeStats:
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),
             "auth_stale": float(self._gate.is_stale),
-            **self._diary.figures(),
+            **self._diary.stats(),
         }
-        figures["connections"], figures["connections_limit"] = self._server.connection_usage()
+        stats["connections"], stats["connections_limit"] = self._server.connection_usage()
         if (free_bytes := self.disk_free_bytes()) is not None:
-            figures["disk_free_bytes"] = free_bytes
+            stats["disk_free_bytes"] = free_bytes
         offsets = self._clock_offsets()
         if len(offsets) > 1 or not self._core.addresses.peers_of(self._config.node):
-            figures["clock_offset_seconds"] = offsets[self._config.node] / 1000
+            stats["clock_offset_seconds"] = offsets[self._config.node] / 1000
         if self._gate.enabled or self._gate.is_off:
-            figures["auth_enabled"] = float(self._gate.enabled)
+            stats["auth_enabled"] = float(self._gate.enabled)
         if use := memory.nearest_limit(self._root, setting_bytes=self._config.memory_limit_bytes):
-            figures["memory_used_bytes"], figures["memory_limit_bytes"] = use
-            figures["memory_resident_bytes"] = memory.resident_bytes(self._root)
+            stats["memory_used_bytes"], stats["memory_limit_bytes"] = use
+            stats["memory_resident_bytes"] = memory.resident_bytes(self._root)
         if (own := self._core.agent.memory).limit_bytes:
-            figures["memory_keys_bytes"], figures["memory_keys_limit_bytes"] = (
+            stats["memory_keys_bytes"], stats["memory_keys_limit_bytes"] = (
                 own.keys_bytes,
                 own.keys_bytes_max,
             )
-            figures["memory_full"] = float(own.is_full)
+            stats["memory_full"] = float(own.is_full)
         if (disk := own.disk) is not None:
-            figures["disk_needed_bytes"], figures["disk_limit_bytes"] = disk.needed_bytes, disk.limit_bytes
+            stats["disk_needed_bytes"], stats["disk_limit_bytes"] = disk.needed_bytes, disk.limit_bytes
         if self._tls is not None:
-            figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
-            figures["tls_reload_failed"] = float(bool(self._tls.reload_error))
+            stats["tls_expiry_timestamp_seconds"] = self._tls.valid_until
+            stats["tls_reload_failed"] = float(bool(self._tls.reload_error))
         if self._gate.audit is not None:
-            figures["audit_failing"] = float(bool(self._gate.audit.write_error))
-            figures["audit_dropped_records"] = self._gate.audit.dropped
-        return figures
+            stats["audit_failing"] = float(bool(self._gate.audit.write_error))
+            stats["audit_dropped_records"] = self._gate.audit.dropped
+        return stats
 
-    def labelled_figures(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
+    def labelled_stats(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
         for node in self._core.addresses.peers_of(self._config.node):
             yield "peer_connected", (node,), float(self._peers.is_connected(node))
         yield from self.differences.samples()
@@ -458,7 +458,7 @@ class NodeStats:
                 yield "findings", (kind,), count
         for of, at_s in self._gate.token_expiries().items() if self._gate.enabled else ():
             yield "token_expiry_timestamp_seconds", (of,), at_s
-        yield from self._namespace_figures()
+        yield from self._namespace_stats()
         yield from (("mirror_age_seconds", (name,), age_s) for name, age_s in self.mirror_ages().items())
 
     def mirror_ages(self) -> dict[str, float]:
@@ -484,7 +484,7 @@ class NodeStats:
             and shard.state.refuses_writes_at(shard.time_ms())
         }
 
-    def _namespace_figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+    def _namespace_stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         """Yields the per-namespace metric samples.
 
         Only leaders count their content, so that the sum over all nodes includes each key once. Other nodes
@@ -492,12 +492,12 @@ class NodeStats:
         """
         shard_counts = Counter(shard.namespace for shard in self._core.routing.map.shards)
         led: dict[str, list[State]] = {name: [] for name in self._core.namespaces}
-        queues: dict[int, QueueFigures] = {}
+        queues: dict[int, QueueStats] = {}
         for shard in self._core.routing.local_shards():
             if shard.is_leader and not self._has_ended(shard.entry.group) and shard.entry.namespace in led:
                 led[shard.entry.namespace].append(shard.state)
-                for each in shard.queue_figures():
-                    queues[each.consumer] = each.plus(queues.get(each.consumer, QueueFigures(0)))
+                for each in shard.queue_stats():
+                    queues[each.consumer] = each.plus(queues.get(each.consumer, QueueStats(0)))
         for state in led.get(JOBS_NAMESPACE, ()):
             yield from job_samples(state._space.pages)
         for name, space in sorted(self._core.namespaces.items()):
@@ -515,11 +515,11 @@ class NodeStats:
             yield "namespace_memory_bytes", (name,), sum(state.sizes.memory_bytes for state in led[name])
             yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
             for consumer in space.consumers:
-                yield from _queue_samples((name, consumer.name), queues.get(consumer.id, QueueFigures(0)))
+                yield from _queue_samples((name, consumer.name), queues.get(consumer.id, QueueStats(0)))
 
 
 def _queue_samples(
-    labels: tuple[str, str], queue: QueueFigures
+    labels: tuple[str, str], queue: QueueStats
 ) -> Iterable[tuple[str, tuple[str, ...], float]]:
     yield "queue_keys", labels, queue.keys
     yield "queue_bytes", labels, queue.bytes
@@ -529,7 +529,7 @@ def _queue_samples(
     yield "queue_uncopied_keys", labels, queue.uncopied_keys
 
 
-def _figures(figures: ShardFigures) -> dict[str, float | None]:
+def _stats(figures: ShardStats) -> dict[str, float | None]:
     status, stats, age_ms = figures.status, figures.stats, figures.staleness_ms
     lag = status.commit_index - status.applied_index  # without a leader, the commit index may be old
     return {

@@ -26,7 +26,7 @@ from holdfast_node.status.picture import Picture
 _PER_SECOND = ("reads", "writes", "read_bytes", "write_bytes", "evictions", "expiries", "refusals")
 OF_A_KIND_MAX: Final = 3
 TEXT_CHARS_MAX: Final = 2000
-_OF_FIGURES: Final = frozenset(
+_OF_STATS: Final = frozenset(
     ("queue-full", "queue-stuck", "set-aside", "at-limit", "near-limit", "shard-full", "mirror-behind")
 )
 _REFUSING: Final = UNAVAILABLE | {"source-fenced"}
@@ -169,7 +169,7 @@ def concerns(problem: Problem, grants: Grants) -> bool:
         return may_read_job(grants, problem.namespace, problem.job)
     if problem.kind == "worker-lost":
         return may_read_workers(grants)
-    if problem.kind in _OF_FIGURES:
+    if problem.kind in _OF_STATS:
         return grants.may_count(problem.namespace)
     return problem.kind in _REFUSING and bool(problem.namespace) and grants.sees(problem.namespace)
 

@@ -156,13 +156,13 @@ class Picture:
         Each node's rates use its own measuring period, so a node that restarts or falls silent causes no jump
         in the sum.
         """
-        figures = report.answer.figures.namespaces
-        totals = {name: sums_of(each.total) for name, each in figures.items()}
+        stats = report.answer.figures.namespaces
+        totals = {name: sums_of(each.total) for name, each in stats.items()}
         self._totals[node] = report.at, totals
         then, known = before._totals.get(node, (None, {})) if before is not None else (None, {})
         for name, now in totals.items():
             if then is None:  # the node's own marks give the last 10 to 15 s
-                earlier, span_s = sums_of(figures[name].earlier), figures[name].earlier_ms_ago / 1000
+                earlier, span_s = sums_of(stats[name].earlier), stats[name].earlier_ms_ago / 1000
             else:
                 earlier, span_s = known.get(name, Sums()), report.at - then
             if now != earlier:

@@ -43,8 +43,8 @@ def check(operations: Iterable[Operation]) -> CheckResult:
         violations += one.findings()
         acknowledged += len(one.acknowledged)
         unseen += sum(1 for append in one.acknowledged if append.argument not in one.positions)
-    figures = {"lists": len(lists), "acknowledged": acknowledged, "never_read": unseen}
-    return conclude("append", violations=violations, figures=figures)
+    stats = {"lists": len(lists), "acknowledged": acknowledged, "never_read": unseen}
+    return conclude("append", violations=violations, stats=stats)
 
 
 class _List:

@@ -133,11 +133,11 @@ def check(
     elections = Elections(every, noted)
     latencies = [elections.inside(every, fault.begin_ns, fault.healed_ns) for fault in faults]
     rate = rate_of(every, faults)
-    figures: dict[str, Any] = {"ok": len(good), "operations": len(every), "faults": len(faults)}
-    figures |= rate._asdict()
-    figures["overtaken"] = sum(_is_overtaken(faults, i) for i in range(len(faults)))
-    figures["by_fault"] = [
-        {**_figures(fault, i, faults, writes, end_ns), **latencies[i]._asdict()}
+    stats: dict[str, Any] = {"ok": len(good), "operations": len(every), "faults": len(faults)}
+    stats |= rate._asdict()
+    stats["overtaken"] = sum(_is_overtaken(faults, i) for i in range(len(faults)))
+    stats["by_fault"] = [
+        {**_stats(fault, i, faults, writes, end_ns), **latencies[i]._asdict()}
         for i, fault in enumerate(faults)
     ]
     violations = [
@@ -150,7 +150,7 @@ def check(
     for i, fault in enumerate(faults):
         violations += _late(fault, latencies[i], wanted) if _is_alone(faults, i) else ()
     missing = [*_too_little(every, faults, rate, wanted), *_unproved(faults, wanted)]
-    return conclude("availability", violations=violations, missing=missing, figures=figures)
+    return conclude("availability", violations=violations, missing=missing, stats=stats)
 
 
 class Rate(NamedTuple):
@@ -222,7 +222,7 @@ def recovery_ns(times: Sequence[int], healed_ns: int) -> int | None:
     return times[at] - healed_ns if at < len(times) else None
 
 
-def _figures(
+def _stats(
     fault: Fault, i: int, faults: Sequence[Fault], writes: Sequence[int], end_ns: int
 ) -> dict[str, Any]:
     recovered = recovery_ns(writes, fault.healed_ns)

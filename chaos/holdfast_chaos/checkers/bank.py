@@ -47,7 +47,7 @@ def check(
             if read.f == "read" and read.is_ok:
                 reads += 1
                 violations += _check_read(key, read, sums, balance, overdraft=overdraft)
-    return conclude("bank", violations=violations, figures={"banks": len(banks), "reads": reads})
+    return conclude("bank", violations=violations, stats={"banks": len(banks), "reads": reads})
 
 
 def _moves(operations: Iterable[Operation], account: str) -> Iterator[tuple[Operation, int]]:

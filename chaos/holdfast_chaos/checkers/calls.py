@@ -17,8 +17,8 @@ def check(operations: Sequence[Operation]) -> CheckResult:
     """Checks that every operation was answered."""
     failed = [_finding(o) for o in operations if not is_answered(o) or (o.is_ok and o.error)]
     slowest_ns = max((o.reply.time_ns - o.invoke.time_ns for o in operations if o.reply), default=0)
-    figures = {"calls": len(operations), "failed": len(failed), "slowest_ms": round(slowest_ns / 1e6)}
-    return conclude("calls", violations=failed, figures=figures)
+    stats = {"calls": len(operations), "failed": len(failed), "slowest_ms": round(slowest_ns / 1e6)}
+    return conclude("calls", violations=failed, stats=stats)
 
 
 def _finding(operation: Operation) -> Finding:

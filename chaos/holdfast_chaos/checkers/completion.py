@@ -54,4 +54,4 @@ def check(notes: Iterable[Event], *, has_end: bool) -> CheckResult:
     (missing or violations).extend(unwell)
     if not ended:
         missing.append(Finding("cut off", "the run ended before its final reads"))
-    return conclude("completion", violations=violations, missing=missing, figures={"faults": faults})
+    return conclude("completion", violations=violations, missing=missing, stats={"faults": faults})

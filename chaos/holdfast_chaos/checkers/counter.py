@@ -76,7 +76,7 @@ def check(operations: Iterable[Operation]) -> CheckResult:
                 violations += _outside(key, operation, sums)
         violations += _went_back(key, own)
         violations += _same_sum(key, [o for o, _ in adds if o.is_ok and o.result is not None], adds)
-    return conclude("counter", violations=violations, figures={"counters": len(counters), "sums": sums_seen})
+    return conclude("counter", violations=violations, stats={"counters": len(counters), "sums": sums_seen})
 
 
 def _outside(key: str, operation: Operation, sums: Sums) -> Iterator[Finding]:

@@ -278,5 +278,5 @@ def check(
             violations += sweep.replied(at, what)
     sessions = len({operation.session for operation in every})
     return conclude(
-        "guarantees", violations=violations, figures={"sessions": sessions, "operations": sweep.judged}
+        "guarantees", violations=violations, stats={"sessions": sessions, "operations": sweep.judged}
     )

@@ -61,5 +61,5 @@ def check(notes: Iterable[Event]) -> CheckResult:
                         f" {note.time_ns / 1e9:.3f} s"
                     )
                     violations.setdefault(name, Finding("lost label", message))
-    figures = {"acknowledged": acknowledged, "reads": reads}
-    return conclude("labels", violations=list(violations.values()), undecided=unanswered, figures=figures)
+    stats = {"acknowledged": acknowledged, "reads": reads}
+    return conclude("labels", violations=list(violations.values()), undecided=unanswered, stats=stats)

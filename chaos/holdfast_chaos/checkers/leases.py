@@ -16,6 +16,6 @@ def check(operations: Iterable[Operation]) -> CheckResult:
     """Counts the reads served by a lease, and returns VOID if there were none."""
     replies = (each.reply for each in operations if each.reply is not None)
     proofs = [bool(reply.by_lease) for reply in replies if reply.level == "LINEARIZABLE"]
-    figures = {"linearizable_reads": len(proofs), "served_by_a_lease": sum(proofs)}
+    stats = {"linearizable_reads": len(proofs), "served_by_a_lease": sum(proofs)}
     none = Finding("no lease", f"a lease has served none of the {len(proofs)} linearizable reads")
-    return conclude("leases", missing=[] if any(proofs) else [none], figures=figures)
+    return conclude("leases", missing=[] if any(proofs) else [none], stats=stats)

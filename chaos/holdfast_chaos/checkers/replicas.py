@@ -64,7 +64,7 @@ def check(notes: Iterable[Event]) -> CheckResult:
     missing = (
         [] if compared else [Finding("nothing compared", "no two nodes reported the same index of a group")]
     )
-    return conclude("replicas", violations=violations, missing=missing, figures={"compared": compared})
+    return conclude("replicas", violations=violations, missing=missing, stats={"compared": compared})
 
 
 _Named = Iterator[tuple[tuple[int, ...], Any, int]]

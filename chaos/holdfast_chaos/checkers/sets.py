@@ -44,8 +44,8 @@ def check(operations: Iterable[Operation]) -> CheckResult:
     unread = [Finding("no final read", f"no read covers {missing} of the acknowledged elements")] * (
         missing > 0
     )
-    figures = {"sets": len(sets), "reads": reads}
-    return conclude("set", violations=violations, missing=unread, figures=figures)
+    stats = {"sets": len(sets), "reads": reads}
+    return conclude("set", violations=violations, missing=unread, stats=stats)
 
 
 def _strangers(key: str, own: list[Operation], reads: list[Operation]) -> Iterator[Finding]:

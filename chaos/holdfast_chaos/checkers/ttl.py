@@ -72,19 +72,19 @@ def check(operations: Iterable[Operation], clocks: Clocks | None = None) -> Chec
         if operation.f in ("get", "put", "delete", "increment", "touch"):
             keys.setdefault(operation.key or "", []).append(operation)
     violations: list[Finding] = []
-    figures = Counter(answers=0, just_before_the_end=0, just_after_it=0, under_wrong_clocks=0)
+    stats = Counter(answers=0, just_before_the_end=0, just_after_it=0, under_wrong_clocks=0)
     for own in keys.values():
         # A revision of 0 marks a touch or delete that found no key.
         writes = [o for o in own if o.is_write and o.outcome is not Type.FAIL and o.revision != 0]
         for answer in filter(_shows_existence, own):
             if last := _possibly_last(writes, answer):
-                violations += _judge(answer, last, clocks or Clocks(), figures)
+                violations += _judge(answer, last, clocks or Clocks(), stats)
     missing = [
-        Finding("too little", f"{figures[name]} {label_of(name)}, but {CLOSE_MIN} are needed")
+        Finding("too little", f"{stats[name]} {label_of(name)}, but {CLOSE_MIN} are needed")
         for name in ("just_before_the_end", "just_after_it")
-        if figures[name] < CLOSE_MIN
+        if stats[name] < CLOSE_MIN
     ]
-    return conclude("ttl", violations=violations, missing=missing, figures=dict(figures))
+    return conclude("ttl", violations=violations, missing=missing, stats=dict(stats))
 
 
 def _shows_existence(operation: Operation) -> bool:
@@ -107,17 +107,17 @@ def _possibly_last(writes: Sequence[Operation], answer: Operation) -> list[Opera
 
 
 def _judge(
-    answer: Operation, last: Sequence[Operation], clocks: Clocks, figures: Counter[str]
+    answer: Operation, last: Sequence[Operation], clocks: Clocks, stats: Counter[str]
 ) -> Iterator[Finding]:
     key, story = answer.key or "", tuple(map(text_of, (*last, answer)))
     error_ms = clocks.error_ms(last[0].start_ns, answer.end_ns)
     early_ms = min((w.start_ns - answer.end_ns) / 1e6 + _ttl_ms(w) for w in last)
     late_ms = min((answer.start_ns - w.end_ns) / 1e6 - _ttl_ms(w) for w in last)
-    figures["answers"] += 1
-    figures["under_wrong_clocks"] += error_ms > 0
+    stats["answers"] += 1
+    stats["under_wrong_clocks"] += error_ms > 0
     if error_ms < math.inf:
-        figures["just_before_the_end"] += 0 < early_ms <= CLOSE_MS
-        figures["just_after_it"] += 0 <= late_ms - LATE_MS <= CLOSE_MS
+        stats["just_before_the_end"] += 0 < early_ms <= CLOSE_MS
+        stats["just_after_it"] += 0 <= late_ms - LATE_MS <= CLOSE_MS
     if not answer.revision and early_ms > ROUNDING_MS + error_ms:
         yield Finding("early", f"the key was gone at least {early_ms:.1f} ms before its time", key, story)
     if answer.revision and late_ms >= LATE_MS + error_ms:

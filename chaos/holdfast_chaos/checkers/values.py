@@ -41,7 +41,7 @@ def check(operations: Iterable[Operation]) -> CheckResult:
             violations += _origin(operation, read, writers.get((read.key, read.value), []))
     violations += _versions(every, writers, summed)
     return conclude(
-        "values", violations=violations, figures={"values_read": looked_at, "values_written": len(writers)}
+        "values", violations=violations, stats={"values_read": looked_at, "values_written": len(writers)}
     )
 
 

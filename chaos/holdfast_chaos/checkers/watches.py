@@ -377,10 +377,10 @@ def check(watches: Iterable[Watched], changes: Iterable[Change]) -> CheckResult:
         cuts += sum(isinstance(item, Cut | Resumed) for item in watched.items)
         violations += _WatchChecker(watched, reference).check()
     missing = [] if shown else [Finding("nothing shown", "no watch showed any change")]
-    figures = {
+    stats = {
         "watches": len(every),
         "events": shown,
         "cut_off": cuts,
         "changes": sum(map(len, reference.spans)),
     }
-    return conclude("watch", violations=violations, missing=missing, figures=figures)
+    return conclude("watch", violations=violations, missing=missing, stats=stats)

@@ -86,7 +86,7 @@ class Observed:
 
 def judge(seen: Observed) -> CheckResult:
     """Checks the observations of both rollouts, and returns the verdict with its stats."""
-    figures = {
+    stats = {
         "devices_of_the_bad_rollout": len(seen.bad.desired),
         "had_the_bad_value": len(_reached(seen.bad, BAD)),
         "set_by_hand": len(seen.bad.by_hand),
@@ -101,8 +101,8 @@ def judge(seen: Observed) -> CheckResult:
         "rollout",
         violations=_findings(seen),
         undecided=[Finding("gap", f"the watch fell behind {gaps} times, and missed writes")] if gaps else [],
-        missing=[Finding("too little", name.replace("_", " ")) for name in NEEDED if not figures.get(name)],
-        figures=figures,
+        missing=[Finding("too little", name.replace("_", " ")) for name in NEEDED if not stats.get(name)],
+        stats=stats,
     )
 
 

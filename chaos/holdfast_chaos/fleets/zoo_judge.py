@@ -89,7 +89,7 @@ def judge(seen: Observed) -> CheckResult:
     unique_findings: dict[tuple[str, str], Finding] = {}
     for finding in _findings(seen):
         unique_findings.setdefault((finding.rule, finding.key), finding)
-    figures = {
+    stats = {
         "purpose": seen.plan.purpose,
         "log": "shown" if seen.shows_log else "hidden",
         "states": " ".join(dict.fromkeys(look.state for look in seen.looks)),
@@ -98,7 +98,7 @@ def judge(seen: Observed) -> CheckResult:
         "faults": len(seen.faults),
         "unseen": len(_passed_unseen(seen)),
     }
-    return conclude("zoo", violations=unique_findings.values(), figures=figures)
+    return conclude("zoo", violations=unique_findings.values(), stats=stats)
 
 
 def _reached(look: Look) -> list[str]:

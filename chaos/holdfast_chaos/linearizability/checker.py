@@ -195,8 +195,8 @@ def check(
             unsure.append(Finding("budget", message, key))
     most = max((len(own) for own in keys.values()), default=0)
     judged_count = sum(len(own) for own in keys.values())
-    figures = {"keys": len(keys), "operations": judged_count, "operations_on_one_key": most}
-    return conclude("linearizability", violations=violations, undecided=unsure, figures=figures)
+    stats = {"keys": len(keys), "operations": judged_count, "operations_on_one_key": most}
+    return conclude("linearizability", violations=violations, undecided=unsure, stats=stats)
 
 
 def explain(key: str, operations: Sequence[Operation], of: Model = REGISTER) -> Finding:

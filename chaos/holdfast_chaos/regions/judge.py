@@ -111,33 +111,31 @@ def percentile(ordered: Sequence[float], percent: float) -> float:
 def judge(seen: Observed, limits: Limits) -> CheckResult:
     """Checks the observations of a failover run, and returns the verdict with its stats."""
     lags, seconds = seen.lags_ms(), (seen.measured_ms[1] - seen.measured_ms[0]) / 1000
-    figures: dict[str, float] = {"writes_per_s": round(len(lags) / seconds) if seconds else 0}
+    stats: dict[str, float] = {"writes_per_s": round(len(lags) / seconds) if seconds else 0}
     if lags:
-        figures |= {f"lag_p{percent}_ms": _whole(percentile(lags, percent)) for percent in (50, 99)}
-        figures["lag_max_ms"] = _whole(lags[-1])
+        stats |= {f"lag_p{percent}_ms": _whole(percentile(lags, percent)) for percent in (50, 99)}
+        stats["lag_max_ms"] = _whole(lags[-1])
     if seen.promotion_s is not None and seen.complete_until_ms is not None:
-        figures["promotion_s"] = round(seen.promotion_s, 1)
-        figures["gap_ms"] = round(seen.failed_ms - seen.complete_until_ms)
-        figures["keys_lost_after_that_time"] = len(seen.lost())
+        stats["promotion_s"] = round(seen.promotion_s, 1)
+        stats["gap_ms"] = round(seen.failed_ms - seen.complete_until_ms)
+        stats["keys_lost_after_that_time"] = len(seen.lost())
     missing = []
-    if figures["writes_per_s"] < RATE_SHARE_MIN * limits.rate:
-        missing.append(
-            Finding("too little", f"{figures['writes_per_s']} writes a second, not {limits.rate:g}")
-        )
+    if stats["writes_per_s"] < RATE_SHARE_MIN * limits.rate:
+        missing.append(Finding("too little", f"{stats['writes_per_s']} writes a second, not {limits.rate:g}"))
     if not seen.counts["syncs_with_a_point_of_the_other_region"]:
         missing.append(Finding("too little", "no device has changed over"))
-    violations = [*_of_times(figures, limits), *_of_data(seen)]
-    return conclude("regions", violations=violations, missing=missing, figures=figures | seen.counts)
+    violations = [*_of_times(stats, limits), *_of_data(seen)]
+    return conclude("regions", violations=violations, missing=missing, stats=stats | seen.counts)
 
 
 def _whole(ms: float) -> float:
     return ms if ms == math.inf else round(ms)
 
 
-def _of_times(figures: Mapping[str, float], limits: Limits) -> Iterator[Finding]:
+def _of_times(stats: Mapping[str, float], limits: Limits) -> Iterator[Finding]:
     for rule, name in (("lag", "lag_p99_ms"), ("slow", "promotion_s"), ("gap", "gap_ms")):
-        if abs(figures.get(name, 0)) > (limit := getattr(limits, name)):
-            yield Finding(rule, f"{name} is {figures[name]:g}, but the limit is {limit:g}")
+        if abs(stats.get(name, 0)) > (limit := getattr(limits, name)):
+            yield Finding(rule, f"{name} is {stats[name]:g}, but the limit is {limit:g}")
 
 
 def _of_data(seen: Observed) -> Iterator[Finding]:

@@ -161,11 +161,11 @@ class ReplicaMonitor:
         """Records what the disks held each time that the `freeze` nemesis stopped all nodes."""
         for number in self._cluster.frozen:
             folder = self._cluster.home / FROZEN / str(number)
-            disks = {disk.name: await _figures(disk) for disk in folder.iterdir()}
+            disks = {disk.name: await _stats(disk) for disk in folder.iterdir()}
             self._recorder.note("disks", {"number": number, "disks": disks})
 
 
-async def _figures(disk: Path) -> dict[str, dict[str, Any]]:
+async def _stats(disk: Path) -> dict[str, dict[str, Any]]:
     """Summarises each group's log in a copied WAL.
 
     Raises RuntimeError if the WAL is unreadable, because that must not be mistaken for an empty one.

@@ -83,11 +83,11 @@ class Observed:
 
 def judge(seen: Observed) -> CheckResult:
     """Checks the observations of a write-behind run, and returns the verdict with its stats."""
-    figures = figures_of(seen)
+    stats = stats_of(seen)
     missing = [
-        Finding("too little", f"no {name.replace('_', ' ')}") for name in NEEDED if not figures.get(name)
+        Finding("too little", f"no {name.replace('_', ' ')}") for name in NEEDED if not stats.get(name)
     ]
-    return conclude("write-behind", violations=_findings(seen), missing=missing, figures=figures)
+    return conclude("write-behind", violations=_findings(seen), missing=missing, stats=stats)
 
 
 def _findings(seen: Observed) -> Iterator[Finding]:
@@ -125,11 +125,11 @@ def _of_history(key: str, writes: Sequence[Write], commits: Sequence[Commit]) ->
         before = value
 
 
-def figures_of(seen: Observed) -> dict[str, int]:
+def stats_of(seen: Observed) -> dict[str, int]:
     """Counts the writes, waits, commits, expiries and other events of a run."""
     writes = [write for own in seen.writes.values() for write in own]
     commits = [commit for own in seen.commits.values() for commit in own]
-    figures = seen.counts + Counter(
+    stats = seen.counts + Counter(
         keys=len(seen.writes),
         writes=sum(write.value is not None for write in writes),
         removals=sum(write.value is None for write in writes),
@@ -140,11 +140,11 @@ def figures_of(seen: Observed) -> dict[str, int]:
         rows_deleted=sum(commit.value is None for commit in commits),
     )
     stored = Counter(commit.value for commit in commits if commit.value is not None)
-    figures["rows_written_again"] = stored.total() - len(stored)
+    stats["rows_written_again"] = stored.total() - len(stored)
     for key, cause, seen_ms in seen.departures:
-        figures[cause] += 1
+        stats[cause] += 1
         own = seen.writes.get(key, ())
         # The event may be late, so it is certain only for a key that was written once.
         if len(own) == 1 and not seen.is_stored(key, 0, seen_ms):
-            figures[f"{cause}_before_stored"] += 1
-    return dict(sorted(figures.items()))
+            stats[f"{cause}_before_stored"] += 1
+    return dict(sorted(stats.items()))

@@ -30,7 +30,7 @@ from holdfast_chaos.cluster.worker_process import WorkerProcess
 from holdfast_chaos.workloads.tasks import cancel, is_wanted, now_ms
 from holdfast_chaos.write_behind.callers import PREFIX, SLOTS, Callers
 from holdfast_chaos.write_behind.database import TABLE, Database
-from holdfast_chaos.write_behind.judge import Observed, figures_of
+from holdfast_chaos.write_behind.judge import Observed, stats_of
 
 NAMESPACE, JOB = "default", "rows"
 WORKERS: Final = 2
@@ -169,7 +169,7 @@ class _Run:
         for _ in range(STALLS_MAX):
             so_far = replace(self._seen, departures=list(self._seen.departures))
             so_far.commits = await asyncio.to_thread(self._database.commits)
-            counts = figures_of(so_far)
+            counts = stats_of(so_far)
             if all(
                 counts.get(f"{cause}_before_stored", 0) >= DEPARTURES_MIN for cause in ("expired", "evicted")
             ):

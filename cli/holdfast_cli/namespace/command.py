@@ -191,11 +191,11 @@ def list_namespaces(options: Options) -> None:
     print_rows(options, namespaces, columns, namespace_fields)
 
 
-def _at_least(namespace: Namespace, figure: str) -> str | None:
+def _at_least(namespace: Namespace, text: str) -> str | None:
     """Prefixes a statistic with `>=` if some shards are uncounted, or returns None if all are."""
     if namespace.uncounted_shards >= namespace.shards > 0:
         return None
-    return f">= {figure}" if namespace.uncounted_shards else figure
+    return f">= {text}" if namespace.uncounted_shards else text
 
 
 @click.argument("name")
@@ -222,7 +222,7 @@ def show(options: Options, name: str) -> None:
     if namespace.limits.bytes:  # a byte quota replaces the budget
         del rows["budget bytes"]
     print_table(("FIELD", "VALUE"), list(rows.items()))
-    figures.print_figures(settings | usage)
+    figures.print_stats(settings | usage)
     if consumers:
         click.echo()
         print_consumers(options, consumers)

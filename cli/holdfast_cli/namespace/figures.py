@@ -80,7 +80,7 @@ def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> Fields
 # ---- text ----
 
 
-def print_figures(fields: Fields) -> None:
+def print_stats(fields: Fields) -> None:
     """Prints the tables of limits and stats, given all JSON fields of `namespace show`."""
     total, recent = fields["total"], fields["recent"]
     least = ">= " if fields["unanswered"] else ""
@@ -88,7 +88,7 @@ def print_figures(fields: Fields) -> None:
     print_table(("LIMIT", "USED", "OF", "SHARE"), _limit_rows(fields, least))
     click.echo()
     unknown = [(name, UNKNOWN, UNKNOWN) for name in ("hit ratio", "reads", "writes", "evictions", "refusals")]
-    print_table(("FIGURE", "RECENT", "TOTAL"), _figure_rows(recent, total, least) if total else unknown)
+    print_table(("FIGURE", "RECENT", "TOTAL"), _stat_rows(recent, total, least) if total else unknown)
     note_unanswered(fields["unanswered"])
 
 
@@ -114,7 +114,7 @@ def _limit_rows(fields: Fields, least: str) -> Iterable[tuple[str, str, str, str
             yield name, UNKNOWN if used is None else mark + text(round(used)), text(limit), share
 
 
-def _figure_rows(recent: Fields, total: Fields, least: str) -> Iterable[tuple[str, object, object]]:
+def _stat_rows(recent: Fields, total: Fields, least: str) -> Iterable[tuple[str, object, object]]:
     yield "hit ratio", percent_text(recent["hit_ratio"]), percent_text(total["hit_ratio"])
     for name in (*COUNTS, "refusals"):
         rate, count = recent[f"{name}_per_s"], total[name]

@@ -219,10 +219,10 @@ class FakeChanges:
         """Returns a consumer's message with its stats filled in."""
         queue = self._queues[name]
         consumer = deepcopy(queue.consumer)
-        figures = consumer.figures
-        figures.refused = sum(bool(change.refusal) for change in queue.changes.values())
-        figures.keys = len(queue.changes) - figures.refused
-        figures.copying_shards = int(queue.copied_to is not None)
+        stats = consumer.figures
+        stats.refused = sum(bool(change.refusal) for change in queue.changes.values())
+        stats.keys = len(queue.changes) - stats.refused
+        stats.copying_shards = int(queue.copied_to is not None)
         return consumer
 
     def _queue(self, name: str, number: int) -> _Queue:

@@ -45,7 +45,7 @@ def test_the_number_of_findings_is_limited():
 
 def test_the_json_form():
     """The overall verdict, then each checker with its findings."""
-    told = conclude("c", violations=[Finding("r", "m", "k", ("one", "two"))], figures={"keys": 2})
+    told = conclude("c", violations=[Finding("r", "m", "k", ("one", "two"))], stats={"keys": 2})
 
     assert as_json([told]) == {
         "verdict": "invalid",

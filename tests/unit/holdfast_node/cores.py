@@ -32,7 +32,7 @@ HALVES = (Target(LEFT, b"", b"m", (1, 2, 3)), Target(RIGHT, b"m", b"", (1, 2, 3)
 
 
 class Quiet:
-    """placement_agent.Figures of a node without load."""
+    """placement_agent.Stats of a node without load."""
 
     def busy_percent(self) -> int:
         return 0
@@ -61,7 +61,7 @@ class Core(SimNode):
             SimClock(self.cluster.world, self.number),
             self.cluster.beginning,
             saved_metadata=self.metadata,
-            figures=Quiet(),
+            stats=Quiet(),
             levels=StoredLevel(),
         )
         if self.creates:

@@ -28,7 +28,7 @@ CHECK_BEATS: Final = 3
 
 Like a heartbeat, a check costs a log entry in each shard of the mirror.
 """
-FIGURES_S: Final = 5.0
+STATS_S: Final = 5.0
 """How long a queue's stats may still show a copy after it has finished."""
 TELL_S: Final = 0.25
 CONNECT_S: Final = 3.0
@@ -180,7 +180,7 @@ class _Job:
         """Returns a warning if a complete mirror is being copied again, or else an empty string."""
         now = time.monotonic()
         self._copied_again_at = min(self._copied_again_at, now) if is_copied_again else math.inf
-        if now < self._copied_again_at + FIGURES_S:
+        if now < self._copied_again_at + STATS_S:
             return ""
         return (
             "the source's queue was full, so the keys are copied again. If that does not end, run `holdfast"

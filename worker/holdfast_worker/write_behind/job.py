@@ -76,7 +76,7 @@ class WriteBehind:
         self._storing = Storing(self._table, "overwrite" if settings.unclear == "cache" else settings.copy)
         self._claim = Claim(run, settings, self._consumer, self._storing)
         self._delivery = Delivery(run, self._consumer, self._storing, self._store)
-        self._figures: dict[str, object] = {}
+        self._stats: dict[str, object] = {}
         self._works_at, self._complete_ms = math.inf, 0
 
     async def aclose(self) -> None:
@@ -96,7 +96,7 @@ class WriteBehind:
                 tasks.create_task(self._delivery.store_pages())
                 tasks.create_task(self._delivery.sweep_marks())
                 tasks.create_task(self._delivery.retry_put_off())
-                tasks.create_task(self._report_figures())
+                tasks.create_task(self._report_stats())
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
 
@@ -127,7 +127,7 @@ class WriteBehind:
 
     # ---- reports ----
 
-    async def _report_figures(self) -> None:
+    async def _report_stats(self) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REPORT_S):  # in Python 3.11, `wait_for` can swallow a cancellation
                 await self._delivery.has_scanned.wait()
@@ -141,7 +141,7 @@ class WriteBehind:
                         self._report(done=done, total=None if left is None else done + left)
             await asyncio.sleep(REPORT_S if self._state.is_copying else 2 * REPORT_S)
 
-    def _report(self, **figures: object) -> None:
+    def _report(self, **stats: object) -> None:
         doing = "copying to" if self._state.is_copying else "storing in"
         unsafe = self._table.unsafe
         if (
@@ -152,7 +152,7 @@ class WriteBehind:
         differences = {bytes_text(key[:200]): name for key, name in self._delivery.differences.items()}
         extras = {"retried": self._delivery.retried, "differences": differences, "unsafe": unsafe}
         details: dict[str, object] = {name: each for name, each in extras.items() if each}
-        self._figures |= figures | {"details": details | {"complete_ms": self._complete_ms}}
+        self._stats |= stats | {"details": details | {"complete_ms": self._complete_ms}}
         has_begun = self._complete_ms and self._delivery.has_scanned.is_set()
         if has_begun or time.monotonic() >= self._works_at or (self._state.is_copying and self._run.items):
-            self._run.report(doing=f"{doing} {self._settings.mapping.label}", **self._figures)
+            self._run.report(doing=f"{doing} {self._settings.mapping.label}", **self._stats)

@@ -46,7 +46,7 @@ from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.queues.leases import Leases
 from holdfast_node.cache.queues.lost import LostWrites
 from holdfast_node.cache.queues.marks import ALL_FIELDS, ASIDE_MARKS, LATER_MARKS, Marks
-from holdfast_node.cache.results import ChangePage, QueuedChange, QueueFigures
+from holdfast_node.cache.results import ChangePage, QueuedChange, QueueStats
 from holdfast_node.feature_levels import MARKS_LEVEL, UNCACHED_ROWS_LEVEL
 
 # The first byte of a record whose key is gone: this bit, the kind of the event, and whether a value follows.
@@ -250,12 +250,12 @@ class ChangeQueue:
         for key, record in self.refused.items():
             yield key, _ASIDE.unpack_from(record, HEADER_BYTES)[0]
 
-    def figures(self, keys: Pages, span: KeyRange, now_ms: int) -> QueueFigures:
+    def stats(self, keys: Pages, span: KeyRange, now_ms: int) -> QueueStats:
         """Returns the queue's stats, given the shard's keys, range and current time."""
         is_copying, uncopied_keys = not self._has_copied(span), 0
         if is_copying:
             uncopied_keys = max(0, keys.key_count - sum(keys.count_about(*each) for each in self.copied))
-        return QueueFigures(
+        return QueueStats(
             consumer=self.consumer.id,
             keys=self.records.key_count,
             bytes=self.byte_count,

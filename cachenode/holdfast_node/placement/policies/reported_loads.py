@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from holdfast_node.cache.results import QueueFigures
+from holdfast_node.cache.results import QueueStats
 from holdfast_node.placement.node_messages import MemoryReport
 
 Key = bytes
@@ -79,7 +79,7 @@ class ShardLoad(NamedTuple):
     middle_by_load: Key = b""
     hot_key: Key | None = None
     has_quorum: bool = True
-    queues: tuple[QueueFigures, ...] = ()
+    queues: tuple[QueueStats, ...] = ()
     memory_bytes: int = 0
 
     @property

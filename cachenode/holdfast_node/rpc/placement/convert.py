@@ -16,7 +16,7 @@ from holdfast.v1 import types_pb2
 
 from holdfast_node import limits
 from holdfast_node.cache.policy import Consumer, Eviction
-from holdfast_node.cache.results import QueueFigures
+from holdfast_node.cache.results import QueueStats
 from holdfast_node.config import ConfigError, check_grpc_address
 from holdfast_node.eviction.policies import DEFAULT, POLICIES
 from holdfast_node.feature_levels import EVICTION_LEVEL, LEASES_LEVEL
@@ -274,9 +274,9 @@ def namespace_message(
 
 def _consumer_message(consumer: Consumer, shard_count: int, loads: Sequence[ShardLoad]) -> types_pb2.Consumer:
     queues = [queue for load in loads for queue in load.queues if queue.consumer == consumer.id]
-    unreported = QueueFigures(consumer.id, copying_shards=(shard_count - len(queues)) * consumer.copies)
-    figures = write(types_pb2.QueueFigures, reduce(QueueFigures.plus, queues, unreported))
-    return write(types_pb2.Consumer, consumer, figures=figures)
+    unreported = QueueStats(consumer.id, copying_shards=(shard_count - len(queues)) * consumer.copies)
+    stats = write(types_pb2.QueueFigures, reduce(QueueStats.plus, queues, unreported))
+    return write(types_pb2.Consumer, consumer, figures=stats)
 
 
 def excess_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:

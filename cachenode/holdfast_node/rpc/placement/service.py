@@ -34,7 +34,7 @@ from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.rpc.placement.upgrade import UpgradeCalls
 from holdfast_node.rpc.placement.usage import UsageCalls
 from holdfast_node.run_in_slices import collect_in_slices
-from holdfast_node.shard.shard import Shard, ShardFigures
+from holdfast_node.shard.shard import Shard, ShardStats
 
 HOT_KEYS_MAX = 1000
 STATUS_HOT_KEYS_MAX = 20  # of each namespace
@@ -226,7 +226,7 @@ class PlacementService:
         """
         groups = set(request.groups)
         statuses = (
-            (_replica_message(shard.figures(), group), shard) for shard, group in self._shards_here(groups)
+            (_replica_message(shard.stats(), group), shard) for shard, group in self._shards_here(groups)
         )
         if request.digests == pb.ListReplicasRequest.DIGESTS_UNSPECIFIED:
             shards = list(statuses)  # immediately, because a polled digest must be of the index in its status
@@ -316,11 +316,11 @@ def _node_message(view: NodeView) -> pb.Node:
     )
 
 
-def _replica_message(figures: ShardFigures, group: Group) -> pb.ReplicaStatus:
-    message = _status_message(figures.entry, figures.status)
-    message.revision, message.is_catching_up = figures.revision, is_catching_up(group)
-    message.keys, message.bytes = figures.stats["keys"], figures.stats["bytes"]
-    message.evicted = figures.stats["evicted_total"]
+def _replica_message(stats: ShardStats, group: Group) -> pb.ReplicaStatus:
+    message = _status_message(stats.entry, stats.status)
+    message.revision, message.is_catching_up = stats.revision, is_catching_up(group)
+    message.keys, message.bytes = stats.stats["keys"], stats.stats["bytes"]
+    message.evicted = stats.stats["evicted_total"]
     return message
 
 

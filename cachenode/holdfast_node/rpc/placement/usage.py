@@ -23,7 +23,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
 from holdfast_node.requests.other_nodes import NodeReply, ask_nodes
 
-FIGURES_S: Final = 1.2
+STATS_S: Final = 1.2
 """How long another node may take to return its stats. The command line waits 2 s for all of them."""
 SAMPLE_S: Final = 10.0
 """How long another node may take for its sample if the caller has set no deadline."""
@@ -40,11 +40,11 @@ class UsageCalls:
         self._forwarder = forwarder
 
     def handlers(self) -> dict[str, Handler]:
-        return {"GetNamespaceFigures": self._get_figures, "GetReadSample": self._get_sample}
+        return {"GetNamespaceFigures": self._get_stats, "GetReadSample": self._get_sample}
 
     def served(self) -> pb.ListReplicasResponse.Figures:
         """Returns this node's stats for each namespace for which it has counted something."""
-        by_namespace = {name: self._own_figures(name) for name in self._context.traffic.namespaces.by_name}
+        by_namespace = {name: self._own_stats(name) for name in self._context.traffic.namespaces.by_name}
         used = {
             name: each
             for name, each in by_namespace.items()
@@ -52,7 +52,7 @@ class UsageCalls:
         }
         return pb.ListReplicasResponse.Figures(namespaces=used)
 
-    def _own_figures(self, name: str) -> pb.NodeFigures:
+    def _own_stats(self, name: str) -> pb.NodeFigures:
         traffic, context = self._traffic_of(name), self._context
         since, earlier = traffic.marks[0]
         return pb.NodeFigures(
@@ -63,17 +63,17 @@ class UsageCalls:
             earlier_ms_ago=int(1000 * (context.now() - since)),
         )
 
-    async def _get_figures(self, request: pb.GetNamespaceFiguresRequest, call: Call) -> Any:
-        own, context = self._own_figures(request.name), self._context
+    async def _get_stats(self, request: pb.GetNamespaceFiguresRequest, call: Call) -> Any:
+        own, context = self._own_stats(request.name), self._context
         others = () if call.is_forwarded else self._core.addresses.peers_of(context.node)
         replies = await ask_nodes(
-            context, self._forwarder, others, request, FIGURES_S, caller=call.caller, tries_unconnected=True
+            context, self._forwarder, others, request, STATS_S, caller=call.caller, tries_unconnected=True
         )
-        nodes = sorted([own, *map(_figures_of, replies)], key=lambda figures: figures.node)
+        nodes = sorted([own, *map(_stats_of, replies)], key=lambda stats: stats.node)
         if others and not call.caller.grants("Placement/GetNamespaceFigures").may_monitor:
             shards = [shard for shard in context.routing.map.shards if shard.namespace == request.name]
             known = {context.node, *(replica.node for shard in shards for replica in shard.replicas)}
-            nodes = [figures for figures in nodes if figures.node in known or _has_counts(figures.total)]
+            nodes = [stats for stats in nodes if stats.node in known or _has_counts(stats.total)]
         return pb.GetNamespaceFiguresResponse(nodes=nodes, latency_bounds_s=SECONDS)
 
     async def _get_sample(self, request: pb.GetReadSampleRequest, call: Call) -> Any:
@@ -100,7 +100,7 @@ class UsageCalls:
         return traffic
 
 
-def _figures_of(reply: NodeReply) -> Any:
+def _stats_of(reply: NodeReply) -> Any:
     if reply.answer is None:
         return pb.NodeFigures(node=reply.node, problem=reply.why_missing("these statistics"))
     return reply.answer.nodes[0]

@@ -131,7 +131,7 @@ class Diary:
             return []
         return [f"node {self.node} has crashed {count} times in the last {age_text(CRASHES_MS / 1000)}"]
 
-    def figures(self) -> dict[str, float]:
+    def stats(self) -> dict[str, float]:
         """Returns the uptime, restart and crash metrics, by their names without "holdfast_"."""
         runs, recent = self.runs(), self.recent_crashes()
         return {"uptime_seconds": runs.uptime_ms / 1000, "restarts": runs.restarts, "recent_crashes": recent}

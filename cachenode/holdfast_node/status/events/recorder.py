@@ -60,7 +60,7 @@ _OF_NODES: Final = FOUND_KINDS | {
     "host-crowded",
 }
 """The findings that depend on neither the placement leader's response nor the jobs."""
-_NEED_NO_FIGURES: Final = _OF_NODES | {"plan-overdue", "worker-lost"}
+_NEED_NO_STATS: Final = _OF_NODES | {"plan-overdue", "worker-lost"}
 """The findings that, like those of jobs, can be checked even if a node does not answer."""
 _DONE: Final = {Kind.SPLIT: "split", Kind.MERGE: "merged", Kind.MOVE: "moved"}
 
@@ -302,7 +302,7 @@ def note_findings(
     is_unchecked = any(each.kind == "unchecked" and not each.node for each in problems)
     for subject in [each for each in watched if each[0] == kinds.FINDING and each not in grouped]:
         _, topic, node, _, job, _ = subject
-        is_hidden = node in unanswered if node or job else bool(unanswered) and topic not in _NEED_NO_FIGURES
+        is_hidden = node in unanswered if node or job else bool(unanswered) and topic not in _NEED_NO_STATS
         is_hidden |= (is_unchecked and topic not in _OF_NODES) or counts[topic] > OF_A_KIND_MAX
         events.end(subject, seen_ms if is_hidden else now_ms, is_known=not is_hidden)
     for subject, (first, *more) in grouped.items():

@@ -28,16 +28,16 @@ _ANYBODY: Final = -1
 def check(notes: Iterable[Event]) -> CheckResult:
     """Checks every read against the writes before it."""
     ended: dict[tuple[str | None, int], list[tuple[int, int]]] = defaultdict(lambda: [(-(2**63), 0)])
-    figures, violations = Counter[str](), []
+    stats, violations = Counter[str](), []
     for note in notes:
-        figures["overtaken_loads"] += note.f == OVERTAKEN
+        stats["overtaken_loads"] += note.f == OVERTAKEN
         if note.f == WRITE:
-            figures["writes"] += 1
+            stats["writes"] += 1
             for writes in (ended[note.key, _ANYBODY], ended[note.key, note.value["client"]]):
                 writes.append((note.time_ns, max(writes[-1][1], note.value["version"])))
         elif note.f == READ:
             read, bound_ns = note.value, (note.bound_ms or 0) * 10**6
-            figures[f"reads_from_{read['source']}"] += 1
+            stats[f"reads_from_{read['source']}"] += 1
             rules = (
                 ("bound" if bound_ns else "lost invalidation", _ANYBODY, bound_ns),
                 ("own write", read["client"], 0),
@@ -54,6 +54,6 @@ def check(notes: Iterable[Event]) -> CheckResult:
     missing = [
         Finding("too little", f"no {label_of(name)}")
         for name in ("reads_from_memory", "overtaken_loads")
-        if not figures[name]
+        if not stats[name]
     ]
-    return conclude("cache", violations=violations, missing=missing, figures=dict(figures))
+    return conclude("cache", violations=violations, missing=missing, stats=dict(stats))

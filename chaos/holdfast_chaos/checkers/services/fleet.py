@@ -65,30 +65,30 @@ def check(notes: Iterable[Event]) -> CheckResult:
     for note in notes:
         if note.f in (UPDATE, CHANGES, IDLE, READ):
             by_device[note.key or ""].append(note)
-    figures = Counter[str]()
+    stats = Counter[str]()
     violations = [
         Finding(rule, text, device)
         for device, own in by_device.items()
-        for rule, text in _Device(own, figures).faults()
+        for rule, text in _Device(own, stats).faults()
     ]
     missing = [
         Finding("too little", f"no {label_of(name)}")
         for name in ("catch_ups", "deletions", "pushes")
-        if not figures[name]
+        if not stats[name]
     ]
-    if figures["not_judged"] > figures["syncs"] + figures["pushes"] + figures["updates"]:
+    if stats["not_judged"] > stats["syncs"] + stats["pushes"] + stats["updates"]:
         missing.append(Finding("too little", "most notes follow an update of unknown outcome"))
-    return conclude("fleet", violations=violations, missing=missing, figures=dict(figures))
+    return conclude("fleet", violations=violations, missing=missing, stats=dict(stats))
 
 
 class _Device:
-    def __init__(self, notes: list[Event], figures: Counter[str]) -> None:
+    def __init__(self, notes: list[Event], stats: Counter[str]) -> None:
         updates = [note for note in notes if note.f == UPDATE]
         unknown = [note.value["began_ns"] for note in updates if note.value["revision"] is None]
         self._judged = [note for note in notes if note.time_ns < min(unknown, default=math.inf)]
         self._updates = sorted((n for n in updates if n.value["revision"]), key=lambda n: n.value["revision"])
-        self._figures = figures
-        figures.update(updates=len(self._updates), not_judged=len(notes) - len(self._judged))
+        self._stats = stats
+        stats.update(updates=len(self._updates), not_judged=len(notes) - len(self._judged))
         version: Any = {}
         self._versions = {0: version}
         for update in self._updates:
@@ -121,7 +121,7 @@ class _Device:
 
     def _of_changes(self, seen: dict[str, Any]) -> Iterator[tuple[str, str]]:
         since, revision, fields = seen["since"], seen["revision"], dict(_leaves(seen["patch"]))
-        self._figures["pushes" if seen["began_ns"] is None else "syncs"] += 1
+        self._stats["pushes" if seen["began_ns"] is None else "syncs"] += 1
         if seen["settings"] != self._versions.get(revision):
             yield "wrong document", f"{seen}, but that version is {self._versions.get(revision)}"
         if revision < (due := max(since or 0, self._ended_before(seen["began_ns"] or 0))):
@@ -129,7 +129,7 @@ class _Device:
         if since is None:
             return
         passed = [version for at, version in self._versions.items() if since <= at <= revision]
-        self._figures.update(catch_ups=len(passed) > 2, deletions=None in fields.values())
+        self._stats.update(catch_ups=len(passed) > 2, deletions=None in fields.values())
         if (seen["full"] and since) or any(
             all(_at(each, path) == value for each in passed) for path, value in fields.items()
         ):

@@ -32,12 +32,12 @@ def check(notes: Iterable[Event], clocks: Clocks | None = None) -> CheckResult:
     for note in notes:
         if note.f == HELD:
             locks[note.key or ""].append(note.value)
-    figures, violations = Counter(handovers=0, handovers_of_lost_leases=0), []
+    stats, violations = Counter(handovers=0, handovers_of_lost_leases=0), []
     for key, holds in locks.items():
         before, *later = sorted(holds, key=lambda hold: hold["from_ns"])
         for hold in later:
-            figures["handovers"] += 1
-            figures["handovers_of_lost_leases"] += before["lost"]
+            stats["handovers"] += 1
+            stats["handovers_of_lost_leases"] += before["lost"]
             story = (_text(before), _text(hold))
             overlap_ms = (min(before["until_ns"], hold["until_ns"]) - hold["from_ns"]) / 1e6
             error_ms = (clocks or Clocks()).error_ms(hold["from_ns"] - TTL_MS * 10**6, hold["from_ns"])
@@ -46,8 +46,8 @@ def check(notes: Iterable[Event], clocks: Clocks | None = None) -> CheckResult:
             elif overlap_ms < 0 and hold["token"] <= before["token"]:
                 violations.append(Finding("token", "the later holder has no greater token", key, story))
             before = max(before, hold, key=lambda each: each["until_ns"])
-    missing = [Finding("too little", f"no {label_of(name)}") for name in figures if not figures[name]]
-    return conclude("locks", violations=violations, missing=missing, figures=dict(figures))
+    missing = [Finding("too little", f"no {label_of(name)}") for name in stats if not stats[name]]
+    return conclude("locks", violations=violations, missing=missing, stats=dict(stats))
 
 
 def _text(hold: dict[str, Any]) -> str:

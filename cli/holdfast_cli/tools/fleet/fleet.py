@@ -83,7 +83,7 @@ class Fleet:
         self._offline: list[Simulated] = []
         self._took_bad: dict[str, Simulated] = {}
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         hanging = sum(map(self._hangs, self._took_bad.values()))
         return {"devices": len(self._all), "offline": len(self._offline), "hanging": hanging, **self.counts}
 

@@ -140,13 +140,13 @@ def simulate_devices(
         _check_broker(broker, plan["devices"])
     options.note_cluster()
     try:
-        figures, wrong = run(simulate(options, namespace, fleet.Plan(**plan), duration, broker))
+        stats, wrong = run(simulate(options, namespace, fleet.Plan(**plan), duration, broker))
     except InterruptedCommandError:
         if duration is not None:
             raise
         note("stopped; with --duration, the devices are checked at the end")
         return
-    result = {**figures, "wrong": len(wrong)}
+    result = {**stats, "wrong": len(wrong)}
     print_line(options, result, _line(result))
     if wrong:
         note(f"these differ from their documents: {wrong[:10]}")
@@ -163,8 +163,8 @@ def _check_broker(broker: tuple[str, int], devices: int) -> None:
         raise CommandError(f"no broker answers at {broker[0]}:{broker[1]}: {error}") from None
 
 
-def _line(figures: dict[str, int]) -> str:
-    return ", ".join(f"{count} {name.replace('_', ' ')}" for name, count in figures.items())
+def _line(stats: dict[str, int]) -> str:
+    return ", ".join(f"{count} {name.replace('_', ' ')}" for name, count in stats.items())
 
 
 async def create_namespace(options: Options, namespace: str) -> None:
@@ -221,15 +221,15 @@ async def simulate(
             raise error from None
         finally:
             reporter.cancel()
-    return devices.figures(), wrong
+    return devices.stats(), wrong
 
 
 async def _report(devices: fleet.Fleet) -> None:
     while True:
         await asyncio.sleep(REPORT_S)
-        figures = devices.figures()
+        stats = devices.stats()
         note(
-            _line(figures)
+            _line(stats)
             if devices.phase == "running"
-            else f"{devices.phase}: {devices.done} of {figures['devices']}"
+            else f"{devices.phase}: {devices.done} of {stats['devices']}"
         )

@@ -57,7 +57,7 @@ def test_the_limit_that_is_most_used_is_reported(tmp_path, files, expected):
     assert nearest_limit(tmp_path) == expected
 
 
-def test_a_system_that_does_not_tell_has_no_figure(tmp_path):
+def test_the_memory_metric_is_absent_if_the_system_does_not_report_it(tmp_path):
     """The other metrics are still served."""
     assert nearest_limit(tmp_path) is None
 

@@ -14,10 +14,10 @@ SHARD = {d.name.removeprefix("holdfast_shard_"): 1.0 for d in METRICS if d.name.
 
 
 class Facts:
-    def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
+    def shard_stats(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
         return [(2, SHARD), (3, {"keys": 7, "staleness_seconds": None})]
 
-    def node_figures(self) -> Mapping[str, float]:
+    def node_stats(self) -> Mapping[str, float]:
         zeros = ["wal_disk_full", "disk_fault", "feature_level", "insecure"]
         zeros += ["backup_timestamp_seconds", "backup_partial_timestamp_seconds"]
         zeros += ["replicas_stopped", "shards_short_of_replicas", "memory_limit_bytes", "memory_used_bytes"]
@@ -30,7 +30,7 @@ class Facts:
         zeros += [f"placement_{name}" for name in ("leading", "quorum", "replicas", "replicas_connected")]
         return {**dict.fromkeys(zeros, 0), "clock_offset_seconds": -0.25}
 
-    def labelled_figures(self) -> Iterable[tuple[str, tuple[int, ...], float]]:
+    def labelled_stats(self) -> Iterable[tuple[str, tuple[int, ...], float]]:
         return [("peer_connected", (1,), 1), ("peer_connected", (3,), 0)]
 
 
@@ -76,7 +76,7 @@ def test_many_open_files_are_not_counted_at_every_scrape(tmp_path, monkeypatch, 
 
 def test_no_part_of_the_page_has_more_than_one_metric_of_many_shards() -> None:
     class ManyShards(Facts):
-        def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
+        def shard_stats(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
             return [(group, SHARD) for group in range(48)]
 
     lines = [part.count(b'{shard="') for part in Metrics(Traffic(), ManyShards()).exposition()]
@@ -88,7 +88,7 @@ def test_the_figures_of_many_shards_are_read_in_several_steps() -> None:
     read: list[int] = []
 
     class ManyShards(Facts):
-        def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
+        def shard_stats(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
             for group in range(3 * SHARDS_A_STEP):
                 read.append(group)
                 yield group, SHARD

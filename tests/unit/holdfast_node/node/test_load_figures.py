@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Iterable
 
-from holdfast_node.node.load_figures import REFRESH_EVERY, SAMPLES_MIN, LoadFigures
+from holdfast_node.node.load_figures import REFRESH_EVERY, SAMPLES_MIN, LoadStats
 from holdfast_node.shard.shard import SAMPLES
 
 from tests.unit.holdfast_node.scripted import Replica1
@@ -18,9 +18,9 @@ class Cpu:
         self.seconds = 5.0
 
 
-def figures(replica: Replica1, cpu: Cpu | None = None) -> LoadFigures:
+def figures(replica: Replica1, cpu: Cpu | None = None) -> LoadStats:
     spent = cpu or Cpu()
-    return LoadFigures(replica.clock.monotonic, lambda _: round(spent.seconds), lambda: spent.seconds)
+    return LoadStats(replica.clock.monotonic, lambda _: round(spent.seconds), lambda: spent.seconds)
 
 
 def asked(replica: Replica1, keys: Iterable[bytes]) -> Replica1:

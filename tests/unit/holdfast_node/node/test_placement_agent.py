@@ -68,7 +68,7 @@ def test_a_sleeping_replica_keeps_its_report_until_its_load_changes_or_its_peers
     cluster.world.run_for(REPORT_EVERY)
     assert replica_of(leader) is before
 
-    leader.core.agent._figures.shard_load = lambda _: {"operations_per_s": 7}
+    leader.core.agent._stats.shard_load = lambda _: {"operations_per_s": 7}
     assert replica_of(leader).operations_per_s == 7
 
     cluster.isolate(leader)

@@ -16,7 +16,7 @@ from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror
-from holdfast_node.cache.results import QueueFigures
+from holdfast_node.cache.results import QueueStats
 from holdfast_node.cache.seal import Abort, OtherSource, Seal, Sealed, Target
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import commands as c
@@ -39,7 +39,7 @@ PLANNING = Planning(frozenset((PlannerRule.DRAIN, PlannerRule.MERGE)), 1, 2, 3, 
 UNITS = Units(2, b":", hashed=True)
 MAP = ShardMap(4, [Shard("n", KeyRange(b"", b""), 2, 3, (Replica(1, "a:1"),), 1, UNITS)])
 MEMORY = m.MemoryReport(1, 2, 3, 4, 5, True, 6, 7, (8, 9))
-QUEUE = QueueFigures(1, 2, 3, 4, 5, 0.5, 6, 7)
+QUEUE = QueueStats(1, 2, 3, 4, 5, 0.5, 6, 7)
 REPLICA = m.ReplicaReport(1, True, 2, 3, 4, 5, 6, True, -7, True, 8, 9, 10, b"m", b"n", b"h", 4, (QUEUE,))
 SLICE = m.SliceReport(1, 2, 3, 4, 5, True, True, 6, 7, 8)
 

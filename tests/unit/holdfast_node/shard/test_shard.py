@@ -191,7 +191,7 @@ def test_figures_are_consistent() -> None:
     )
     replica.write(put(b"b"))
 
-    figures = replica.shard.figures()
+    figures = replica.shard.stats()
 
     assert (figures.hits, figures.misses, figures.revision, figures.queue_operations) == (1, 1, 1, 1)
     assert figures.stats["keys"] == 1

@@ -405,8 +405,8 @@ def test_a_refused_first_part_refuses_the_whole_frame() -> None:
 
     [(outcomes, _)] = told
     assert {outcome.outcome for outcome in outcomes} == {Outcome.REFUSED}
-    assert replica.shard.figures().queue_operations == 0
-    assert replica.shard.figures().queue_bytes == 0
+    assert replica.shard.stats().queue_operations == 0
+    assert replica.shard.stats().queue_bytes == 0
 
 
 def test_a_refused_later_part_refuses_the_rest_of_the_frame() -> None:
@@ -465,7 +465,7 @@ def test_a_sealed_shard_refuses_writes() -> None:
         replica.group.follow(seal())
 
         assert error_of(replica.write(put(b"a"))).reason is Reason.WRONG_SHARD
-        assert replica.shard.figures().queue_operations == 0
+        assert replica.shard.stats().queue_operations == 0
 
 
 def test_a_frame_divided_by_the_seal_has_an_outcome_for_each_part() -> None:

@@ -90,7 +90,7 @@ def test_a_write_waits_for_a_lower_slice_only_for_a_while(is_committed):
     replica.turn()
     replica.turn(WAIT_TIMEOUT + 0.01)
 
-    assert replica.shard.figures().queue_operations == 0
+    assert replica.shard.stats().queue_operations == 0
 
 
 def test_an_order_counts_from_its_arrival_and_only_once():

@@ -50,7 +50,7 @@ class Shard:
         return self.state.verdicts(key, revision)["db"]
 
     def figures(self):
-        return self.state.queue_figures(now_ms=self.stamp)[0]
+        return self.state.queue_stats(now_ms=self.stamp)[0]
 
 
 def test_a_refused_value_outlives_its_key_a_snapshot_a_split_and_a_merge():
@@ -155,7 +155,7 @@ def test_many_changes_leave_nothing_behind():
     for number in range(3000):
         shard.put(b"%d" % (number * 7919 % 3000), ttl_ms=60_000 * (number % 3))
     shard.confirm(shard.take(KeyRange(b"2", b"")))
-    assert copy_of(shard.state).queue_figures() == shard.state.queue_figures()
+    assert copy_of(shard.state).queue_stats() == shard.state.queue_stats()
     while (page := shard.take()).changes:
         assert shard.confirm(page) == len(page.changes)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.cache.policy import Eviction
-from holdfast_node.cache.results import QueueFigures
+from holdfast_node.cache.results import QueueStats
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.cluster import PlannerRule, Planning
@@ -131,8 +131,8 @@ def test_neighbours_on_different_nodes_are_moved_first():
         {"ops_per_s": 26},
         {"leader": 0},
         {"has_quorum": False},
-        {"queues": (QueueFigures(1, bytes=16 << 20),)},
-        {"queues": (QueueFigures(1, fullness=0.2),)},
+        {"queues": (QueueStats(1, bytes=16 << 20),)},
+        {"queues": (QueueStats(1, fullness=0.2),)},
     ],
 )
 def test_large_busy_and_leaderless_neighbours_are_not_merged(figures):
