@@ -165,19 +165,19 @@ def main() -> None:
     options = options_of(sys.argv[1:])
     exit_on_sigterm()
     options.folder.mkdir(parents=True, exist_ok=True)
-    facts: dict[str, Any] = {
+    metadata: dict[str, Any] = {
         "commit": machine.commit(),
         "versions": machine.versions(),
         "machine": machine.machine(options.folder),
     }
-    if facts["machine"]["filesystem"] == "tmpfs":
+    if metadata["machine"]["filesystem"] == "tmpfs":
         sys.exit("the data would be on tmpfs, where fsync has no effect: choose a --folder on a disk")
-    print(f"{facts['commit']}; {facts['machine']}; {facts['versions']}", flush=True)
+    print(f"{metadata['commit']}; {metadata['machine']}; {metadata['versions']}", flush=True)
     place = Path(tempfile.mkdtemp(prefix="bench-", dir=options.folder))
     try:
         bench = bench_of(options, place)
         if not options.smoke:
-            bench = replace(bench, keep=evidence.Latest(facts).keep)
+            bench = replace(bench, keep=evidence.Latest(metadata).keep)
         if options.before:
             stolen = StealMeter()
             table = earlier.table(earlier.measured(bench, options.before, options.rows))
@@ -189,7 +189,7 @@ def main() -> None:
         sys.exit(f"{error}. The rows of the standard load need it: choose others with --rows")
     finally:
         shutil.rmtree(place, ignore_errors=True)
-    facts["how"] = {
+    metadata["how"] = {
         "rounds": bench.rounds,
         "turns": bench.turns,
         "seconds": bench.turn_seconds,
@@ -199,7 +199,7 @@ def main() -> None:
     }
     print("\n".join(result.summary() for result in results))
     if options.evidence or is_complete(options, results):
-        print("written: " + ", ".join(evidence.written(facts, results)))
+        print("written: " + ", ".join(evidence.written(metadata, results)))
     if not_shown := [result.row for result in results if result.skipped]:
         sys.exit(f"not shown: {', '.join(not_shown)}")
 

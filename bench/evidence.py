@@ -30,13 +30,13 @@ METHOD = (
 )
 
 
-def written(facts: Mapping[str, Any], results: Sequence[RowResult], place: Path = PLACE) -> list[str]:
+def written(metadata: Mapping[str, Any], results: Sequence[RowResult], place: Path = PLACE) -> list[str]:
     """Writes the three files; returns their names."""
-    document = {**facts, "rows": [result.as_json() for result in results]}
+    document = {**metadata, "rows": [result.as_json() for result in results]}
     pages = {
         "bench.json": json.dumps(document, indent=1, allow_nan=False) + "\n",
-        "bench.md": page(facts, results),
-        "bench.svg": plots.as_svg(charts.drawn(results, environment_of(facts))),
+        "bench.md": page(metadata, results),
+        "bench.svg": plots.as_svg(charts.drawn(results, environment_of(metadata))),
     }
     place.mkdir(parents=True, exist_ok=True)
     for name, text in pages.items():
@@ -47,8 +47,8 @@ def written(facts: Mapping[str, Any], results: Sequence[RowResult], place: Path 
 class Latest:
     """Keeps the results so far in latest.json, in the format of bench.json."""
 
-    def __init__(self, facts: Mapping[str, Any], place: Path = PLACE) -> None:
-        self._facts, self._place = facts, place
+    def __init__(self, metadata: Mapping[str, Any], place: Path = PLACE) -> None:
+        self._facts, self._place = metadata, place
         self._rows: dict[str, dict[str, Any]] = {}
 
     def keep(self, results: Sequence[RowResult]) -> None:
@@ -58,25 +58,25 @@ class Latest:
         (self._place / "latest.json").write_text(json.dumps(document, indent=1, allow_nan=False) + "\n")
 
 
-def environment_of(facts: Mapping[str, Any]) -> str:
+def environment_of(metadata: Mapping[str, Any]) -> str:
     """Describes the machine, the versions and the schedule in one line."""
-    machine, versions, schedule = facts["machine"], facts["versions"], facts["how"]
+    machine, versions, schedule = metadata["machine"], metadata["versions"], metadata["how"]
     peers = ", ".join(f"{name} {versions[name]}" for name in ("etcd", "redis") if versions[name])
     return (
-        f"{facts['commit']}; {machine['cores']} cores ({machine['processor']}), {machine['filesystem']},"
+        f"{metadata['commit']}; {machine['cores']} cores ({machine['processor']}), {machine['filesystem']},"
         f" Linux {machine['kernel']}; Python {versions['python']}, grpcio {versions['grpcio']}; {peers};"
         f" {schedule['rounds']} rounds of {schedule['turns']} turns of {schedule['seconds']:g} s"
     )
 
 
-def page(facts: Mapping[str, Any], results: Sequence[RowResult]) -> str:
+def page(metadata: Mapping[str, Any], results: Sequence[RowResult]) -> str:
     """Renders the results as a Markdown page."""
-    schedule = facts["how"]
+    schedule = metadata["how"]
     parts = [
         "# Bench: beside its peers",
         (
-            f"Written by `make bench` at {environment_of(facts)}. System load before the run:"
-            f" {facts['machine']['load_before']}, after it: {schedule['load_after']}."
+            f"Written by `make bench` at {environment_of(metadata)}. System load before the run:"
+            f" {metadata['machine']['load_before']}, after it: {schedule['load_after']}."
         ),
         METHOD + f" The rows of the Python SDK use {schedule['generators']} process(es).",
         "![ratios and latencies](bench.svg)",

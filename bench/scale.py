@@ -206,8 +206,8 @@ def measure(
     """Measures points of a curve, and records each immediately."""
     began = time.monotonic()
     for x, figures in CURVES[name].run(bench, points):
-        facts = {"machine": machine.machine(options.folder), "versions": machine.versions()}
-        record.add(name, x, figures, {**facts, "seconds": options.seconds})
+        metadata = {"machine": machine.machine(options.folder), "versions": machine.versions()}
+        record.add(name, x, figures, {**metadata, "seconds": options.seconds})
         shown = ", ".join(f"{key} {amount(round(value, 2))}" for key, value in figures.items())
         print(f"{amount(x)}: {shown} ({time.monotonic() - began:.0f} s)", flush=True)
 

@@ -36,9 +36,9 @@ class Record:
         }
         return sorted(latest.items())
 
-    def add(self, curve: str, x: float, figures: Mapping[str, float], facts: Mapping[str, Any]) -> None:
+    def add(self, curve: str, x: float, figures: Mapping[str, float], metadata: Mapping[str, Any]) -> None:
         """Appends a point. It is in the file when this returns."""
-        line = {"curve": curve, "x": x, "figures": dict(figures), "commit": self._commit, **facts}
+        line = {"curve": curve, "x": x, "figures": dict(figures), "commit": self._commit, **metadata}
         self._lines.append(line)
         self._path.parent.mkdir(parents=True, exist_ok=True)
         with self._path.open("a") as file:

@@ -47,16 +47,16 @@ RESHAPE_BUGS = (
         (
             Edit(
                 "holdfast_node.placement.plan_steps",
-                "    if not _is_aborted(plan, plan.decider, facts):\n"
-                "        return _ask(plan, plan.decider, facts, AskAbort)\n",
+                "    if not _is_aborted(plan, plan.decider, status):\n"
+                "        return _ask(plan, plan.decider, status, AskAbort)\n",
                 "    # No abort is requested.\n",
             ),
             Edit(
                 "holdfast_node.placement.plan_steps",
-                "        if not _is_aborted(plan, source, facts):\n"
-                "            return _ask(plan, source, facts, AskUnseal)\n",
-                "        if _is_sealed(plan, source, facts):\n"
-                "            return _ask(plan, source, facts, AskUnseal)\n",
+                "        if not _is_aborted(plan, source, status):\n"
+                "            return _ask(plan, source, status, AskUnseal)\n",
+                "        if _is_sealed(plan, source, status):\n"
+                "            return _ask(plan, source, status, AskUnseal)\n",
             ),
         ),
     ),
@@ -70,7 +70,7 @@ RESHAPE_BUGS = (
                 "holdfast_node.placement.plan_steps",
                 "        decides = source is plan.decider\n        return Next(\n",
                 "        decides = source is plan.decider\n"
-                "        if decides and any(known.applied for known in _reports_of(source, facts)):\n"
+                "        if decides and any(known.applied for known in _reports_of(source, status)):\n"
                 '            return Next((Advance(Phase.RETIRE),), "sealed")\n'
                 "        return Next(\n",
             ),

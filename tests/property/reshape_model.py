@@ -20,9 +20,9 @@ from holdfast_node.placement.plan_steps import (
     AskSeal,
     AskSnapshot,
     AskUnseal,
-    CopyFacts,
-    Facts,
-    ReplicaFacts,
+    ReportedCopy,
+    ReportedReplica,
+    ReportedStatus,
     Step,
 )
 
@@ -70,8 +70,8 @@ class Copying:
 class PlacementController:
     """One leader of the placement group: the reports it has received and the orders it has sent."""
 
-    replicas: dict[tuple[int, int], ReplicaFacts] = field(default_factory=dict)
-    copies: dict[tuple[int, int], CopyFacts] = field(default_factory=dict)
+    replicas: dict[tuple[int, int], ReportedReplica] = field(default_factory=dict)
+    copies: dict[tuple[int, int], ReportedCopy] = field(default_factory=dict)
 
 
 class World:
@@ -147,7 +147,7 @@ class World:
         for (group, where), applied in self.applied.items():
             if where == node and (group, node) not in self.retired:
                 known = standing(self.logs[group], applied)
-                conductor.replicas[group, node] = ReplicaFacts(
+                conductor.replicas[group, node] = ReportedReplica(
                     leaders[group] == node,
                     applied,
                     known.sealed,
@@ -160,16 +160,16 @@ class World:
         for target in self.plan.targets:
             key = target.group, node
             if key in self.started:
-                conductor.replicas[key] = ReplicaFacts(has_own_snapshot=key in self.stand)
+                conductor.replicas[key] = ReportedReplica(has_own_snapshot=key in self.stand)
             elif key in self.copying:
                 behind = self.copying[key].followed < len(self.logs[self.plan.sources[0].group])
-                conductor.copies[key] = CopyFacts(True, (1 << 30) * behind)
+                conductor.copies[key] = ReportedCopy(True, (1 << 30) * behind)
 
     def _look(self) -> None:
         conductor = self.rng.choice(self.conductors)
         if not self.plan.is_open:
             return
-        facts = Facts(conductor.replicas, conductor.copies)
+        facts = ReportedStatus(conductor.replicas, conductor.copies)
         for step in plan_steps.advance(self.plan, facts).steps:
             if isinstance(step, Advance):
                 self._advance(step.phase)

@@ -30,7 +30,7 @@ CLOCK_OFFSET_MS_MAX = 500
 INTERVAL_S = 0.5
 
 
-class ReplicaFacts(NamedTuple):
+class ReplicaCondition(NamedTuple):
     """The status of one local replica.
 
     Attributes:
@@ -52,7 +52,7 @@ class ReplicaFacts(NamedTuple):
         return self.has_quorum and not self.stopped and not self.catching_up
 
 
-class NodeFacts(NamedTuple):
+class NodeCondition(NamedTuple):
     """The status of a node at one moment, from which its health is derived.
 
     Attributes:
@@ -66,7 +66,7 @@ class NodeFacts(NamedTuple):
         disk_fault: Why the disk is unusable, or empty if it works.
     """
 
-    replicas: tuple[ReplicaFacts, ...]
+    replicas: tuple[ReplicaCondition, ...]
     clock_offset_ms: int
     disk_full: bool
     closing: bool
@@ -86,23 +86,25 @@ class Health(NamedTuple):
     problems: tuple[str, ...]
 
 
-def assess(facts: NodeFacts) -> Health:
+def assess(condition: NodeCondition) -> Health:
     """Derives the health of a node from its state."""
     problems = [
-        text for text in ("the node is shutting down" if facts.closing else "", facts.disk_fault) if text
+        text
+        for text in ("the node is shutting down" if condition.closing else "", condition.disk_fault)
+        if text
     ]
     ready = not problems
-    if facts.disk_full:  # listed first, because it may be why replicas lack a quorum
+    if condition.disk_full:  # listed first, because it may be why replicas lack a quorum
         ready = False
         problems.append(
-            facts.disk_shortage or "the data disk is full: writes are refused until space is freed"
+            condition.disk_shortage or "the data disk is full: writes are refused until space is freed"
         )
-    for replica in facts.replicas:
+    for replica in condition.replicas:
         if replica.stopped:
             ready = False
             problems.append(f"shard/{replica.group} has stopped: {replica.stopped}")
         elif replica.is_placement and not replica.has_quorum:
-            ready &= facts.knows_rights and any(not other.is_placement for other in facts.replicas)
+            ready &= condition.knows_rights and any(not other.is_placement for other in condition.replicas)
             problems.append("the placement group has no leader confirmed by a majority")
         elif not replica.has_quorum:
             ready = False
@@ -110,22 +112,22 @@ def assess(facts: NodeFacts) -> Health:
         elif replica.catching_up:
             ready = False
             problems.append(f"shard/{replica.group} is still applying its log")
-    if facts.doubts_rights:
+    if condition.doubts_rights:
         ready = False
         problems.append("calls wait until the placement leader has confirmed this node's permissions")
-    if not facts.replicas and not facts.in_cluster:
+    if not condition.replicas and not condition.in_cluster:
         ready = False
         problems.append("the node has no shards, and its cluster has not contacted it yet")
-    if abs(facts.clock_offset_ms) > CLOCK_OFFSET_MS_MAX:
-        problems.append(f"the wall clock is {facts.clock_offset_ms} ms off the nodes' median")
-    return Health(True, ready, (*problems, *facts.warnings))
+    if abs(condition.clock_offset_ms) > CLOCK_OFFSET_MS_MAX:
+        problems.append(f"the wall clock is {condition.clock_offset_ms} ms off the nodes' median")
+    return Health(True, ready, (*problems, *condition.warnings))
 
 
-def serving(facts: NodeFacts) -> dict[str, bool]:
+def serving(condition: NodeCondition) -> dict[str, bool]:
     """Returns, for each name of the gRPC health service, whether it is SERVING."""
-    names = {"": assess(facts).ready}
-    for replica in facts.replicas:
-        names[f"shard/{replica.group}"] = replica.serves and not (facts.closing or facts.disk_fault)
+    names = {"": assess(condition).ready}
+    for replica in condition.replicas:
+        names[f"shard/{replica.group}"] = replica.serves and not (condition.closing or condition.disk_fault)
     return names
 
 
@@ -155,13 +157,13 @@ class HealthReporter:
         changed: An event that is set, and then replaced, when the statuses change.
     """
 
-    def __init__(self, facts: Callable[[], NodeFacts], interval_s: float = INTERVAL_S) -> None:
+    def __init__(self, condition: Callable[[], NodeCondition], interval_s: float = INTERVAL_S) -> None:
         self.statuses = {"": False}
         self.changed = asyncio.Event()
-        self._facts = facts
+        self._condition = condition
         self._interval_s = interval_s
         self._is_clock_off = False
-        self._reported: NodeFacts | None = None
+        self._reported: NodeCondition | None = None
 
     async def run(self) -> None:
         """Updates the statuses periodically until cancelled."""
@@ -171,14 +173,14 @@ class HealthReporter:
 
     def report(self) -> None:
         """Applies the changes since the last report. A shard that is no longer here becomes unknown."""
-        facts = self._facts()
-        was_off, self._is_clock_off = self._is_clock_off, abs(facts.clock_offset_ms) > CLOCK_OFFSET_MS_MAX
+        condition = self._condition()
+        was_off, self._is_clock_off = self._is_clock_off, abs(condition.clock_offset_ms) > CLOCK_OFFSET_MS_MAX
         if self._is_clock_off and not was_off:
-            log.warning("node.clock_off: %d ms from the nodes' median; check NTP", facts.clock_offset_ms)
-        facts = facts._replace(clock_offset_ms=0)  # no status depends on it
-        if facts == self._reported:
+            log.warning("node.clock_off: %d ms from the nodes' median; check NTP", condition.clock_offset_ms)
+        condition = condition._replace(clock_offset_ms=0)  # no status depends on it
+        if condition == self._reported:
             return
-        self._reported, statuses = facts, serving(facts)
+        self._reported, statuses = condition, serving(condition)
         if statuses != self.statuses:
             self.changed.set()
             self.statuses, self.changed = statuses, asyncio.Event()

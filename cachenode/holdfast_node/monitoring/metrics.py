@@ -540,7 +540,7 @@ class Traffic:
         histogram.add(seconds)
 
 
-class Facts(Protocol):
+class GaugeSource(Protocol):
     """Gauges of the node, read when /metrics is requested. A value of None omits the sample."""
 
     def shard_stats(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
@@ -590,10 +590,10 @@ class _ProcessMetrics:
 class Metrics:
     """Collects all metrics of the node."""
 
-    def __init__(self, traffic: Traffic, facts: Facts, root: Path = Path("/")) -> None:
+    def __init__(self, traffic: Traffic, gauges: GaugeSource, root: Path = Path("/")) -> None:
         self._process = _ProcessMetrics(root)
         self._traffic = traffic
-        self._facts = facts
+        self._gauges = gauges
 
     async def page(self) -> bytes:
         """Renders the /metrics page in slices, so that the node keeps serving calls."""
@@ -625,10 +625,10 @@ class Metrics:
         yield from self._histograms()
         yield from self._namespaces()
         yield from self._shards()
-        for name, value in self._facts.node_stats().items():
+        for name, value in self._gauges.node_stats().items():
             yield _single(f"holdfast_{name}", value)
         families = {name: _family(f"holdfast_{name}") for name in _LABELLED}
-        for name, labels, value in self._facts.labelled_stats():
+        for name, labels, value in self._gauges.labelled_stats():
             families[name].add_metric(list(map(str, labels)), value)
         yield from families.values()
 
@@ -676,7 +676,7 @@ class Metrics:
     def _shards(self) -> Iterator[Metric | None]:
         prefix = "holdfast_shard_"
         rows: dict[str, list[tuple[int, float]]] = {name: [] for name in _BY_NAME if name.startswith(prefix)}
-        for count, (group, stats) in enumerate(self._facts.shard_stats(), 1):
+        for count, (group, stats) in enumerate(self._gauges.shard_stats(), 1):
             for name, value in stats.items():
                 if value is not None:
                     rows[prefix + name].append((group, value))

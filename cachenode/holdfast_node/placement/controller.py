@@ -47,7 +47,7 @@ from holdfast_node.placement.node_messages import (
     Report,
 )
 from holdfast_node.placement.plan import Kind, Phase, Plan, Source
-from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
+from holdfast_node.placement.plan_steps import ReportedCopy, ReportedReplica, ReportedStatus
 from holdfast_node.placement.policies.planner import PlanningRound, propose, propose_in_steps
 from holdfast_node.placement.policies.reported_loads import DOWN_AFTER, NO_MEMORY, Loads, NodeLoad, ShardLoad
 from holdfast_node.placement.policies.shares import slices_for
@@ -209,10 +209,10 @@ class PlacementController:
         state = self.replica.state
         self.last_reports = {node: last for node, last in self.last_reports.items() if node in state.nodes}
         if state.plans:
-            facts = self.facts(now)
+            status = self.reported_status(now)
             for plan in list(state.plans.values()):
                 if plan.is_open:
-                    self._carry_out(plan, facts, now)
+                    self._carry_out(plan, status, now)
         for node, order in [*self._unneeded(), *self._missing()]:
             self._send_order(node, order, now)
         self._record_incarnations()
@@ -225,15 +225,15 @@ class PlacementController:
             pause = partial(self._pause_policies, now)
             run_in_slices(self._run_policies(), self._clock.monotonic, self._call_later, pause)
 
-    def _carry_out(self, plan: Plan, facts: Facts, now: float) -> None:
-        due = plan_steps.advance(plan, facts)
+    def _carry_out(self, plan: Plan, status: ReportedStatus, now: float) -> None:
+        due = plan_steps.advance(plan, status)
         self.progress[plan.id] = due.progress
         for step in due.steps:
             if isinstance(step, plan_steps.Advance):
                 self._advance(plan, step.phase)
                 return
             self._send_order(step.node, self._order_for(plan, step), now)
-        self._limit_merge_wait(plan, facts, now)
+        self._limit_merge_wait(plan, status, now)
 
     def _advance(self, plan: Plan, phase: Phase, why: str = "") -> None:
         if plan.id in self._advancing:
@@ -253,13 +253,13 @@ class PlacementController:
 
         self.replica.advance(plan, phase, self._clock.wall_ms(), why, done)
 
-    def _limit_merge_wait(self, plan: Plan, facts: Facts, now: float) -> None:
+    def _limit_merge_wait(self, plan: Plan, status: ReportedStatus, now: float) -> None:
         """Cancels a merge whose second source cannot be sealed, because clients of the first one wait."""
         if plan.kind is not Kind.MERGE or plan.phase is not Phase.SEAL:
             return
         first = plan.sources[0]
         if not any(
-            known.sealed == plan.id for (group, _), known in facts.replicas.items() if group == first.group
+            known.sealed == plan.id for (group, _), known in status.replicas.items() if group == first.group
         ):
             return
         since = self._merge_sealed_since.setdefault(plan.id, now)
@@ -373,20 +373,20 @@ class PlacementController:
 
     # ---- what the reports show -------------------------------------------------------------------------
 
-    def facts(self, now: float) -> Facts:
+    def reported_status(self, now: float) -> ReportedStatus:
         """Converts the latest reports to the form that plan_steps.py uses."""
-        replicas: dict[tuple[int, int], ReplicaFacts] = {}
-        copies: dict[tuple[int, int], CopyFacts] = {}
+        replicas: dict[tuple[int, int], ReportedReplica] = {}
+        copies: dict[tuple[int, int], ReportedCopy] = {}
         for node, last in self.last_reports.items():
             ago = int((now - last.at) * 1000)
             for r in last.report.replicas:
-                replicas[r.group, node] = ReplicaFacts(
+                replicas[r.group, node] = ReportedReplica(
                     r.leads, r.applied, r.sealed, r.seal_index, r.seal_term, r.max_aborted_plan,
                     r.has_own_snapshot, r.staleness_ms, ago,
                 )  # fmt: skip
             for c in last.report.copies:
-                copies[c.target, node] = CopyFacts(c.durable, c.behind_bytes, ago, c.problem, c.started)
-        return Facts(replicas, copies, self.replica.state.superseded())
+                copies[c.target, node] = ReportedCopy(c.durable, c.behind_bytes, ago, c.problem, c.started)
+        return ReportedStatus(replicas, copies, self.replica.state.superseded())
 
     def _unneeded(self) -> Iterator[tuple[int, Order]]:
         """Yields orders to remove the replicas and copies that neither the map nor an open plan needs."""

@@ -38,7 +38,7 @@ heartbeats, a node reports this value for a replica that keeps up.
 """
 
 
-class ReplicaFacts(NamedTuple):
+class ReportedReplica(NamedTuple):
     """A replica's status, from the latest report of its node.
 
     Attributes:
@@ -62,7 +62,7 @@ class ReplicaFacts(NamedTuple):
     report_age_ms: int = 0
 
 
-class CopyFacts(NamedTuple):
+class ReportedCopy(NamedTuple):
     """An unfinished copy, from the latest report of its node.
 
     Attributes:
@@ -78,11 +78,11 @@ class CopyFacts(NamedTuple):
     started: bool = True
 
 
-class Facts(NamedTuple):
+class ReportedStatus(NamedTuple):
     """The latest reports by (group, node), and the targets that a later plan has already ended."""
 
-    replicas: Mapping[tuple[int, int], ReplicaFacts] = {}
-    copies: Mapping[tuple[int, int], CopyFacts] = {}
+    replicas: Mapping[tuple[int, int], ReportedReplica] = {}
+    copies: Mapping[tuple[int, int], ReportedCopy] = {}
     superseded: frozenset[int] = frozenset()
 
 
@@ -144,46 +144,46 @@ class Next(NamedTuple):
     progress: str
 
 
-def advance(plan: Plan, facts: Facts) -> Next:
+def advance(plan: Plan, status: ReportedStatus) -> Next:
     """Returns the next steps of an open plan."""
     if plan.phase is Phase.PREPARE:
-        return _prepare(plan, facts)
+        return _prepare(plan, status)
     if plan.phase is Phase.SEAL:
-        return _seal(plan, facts)
+        return _seal(plan, status)
     if plan.phase is Phase.CANCELLING:
-        return _cancel(plan, facts)
-    return _retire(plan, facts)
+        return _cancel(plan, status)
+    return _retire(plan, status)
 
 
 # ---- phases --------------------------------------------------------------------------------------------
 
 
-def _prepare(plan: Plan, facts: Facts) -> Next:
-    if any(_is_aborted(plan, source, facts) for source in plan.sources):
+def _prepare(plan: Plan, status: ReportedStatus) -> Next:
+    if any(_is_aborted(plan, source, status) for source in plan.sources):
         return Next((Advance(Phase.CANCELLING),), "a source has aborted it")
-    missing = _not_ready(plan, facts)
+    missing = _not_ready(plan, status)
     if missing:
-        return Next(tuple(_copies_to_start(plan, facts)), missing)
+        return Next(tuple(_copies_to_start(plan, status)), missing)
     return Next((Advance(Phase.SEAL),), "ready")
 
 
-def _seal(plan: Plan, facts: Facts) -> Next:
-    if _is_aborted(plan, plan.decider, facts):
+def _seal(plan: Plan, status: ReportedStatus) -> Next:
+    if _is_aborted(plan, plan.decider, status):
         return Next((Advance(Phase.CANCELLING),), "the last source has aborted it")
     others: list[OtherSource] = []
     for source in plan.sources:
-        if _is_sealed(plan, source, facts):
-            others.append(_sealed_at(plan, source, facts))
+        if _is_sealed(plan, source, status):
+            others.append(_sealed_at(plan, source, status))
             continue
-        if _is_aborted(plan, source, facts):
+        if _is_aborted(plan, source, status):
             return Next(
                 (Advance(Phase.CANCELLING),), f"{group_text(source.group, plan.namespace)} has aborted it"
             )
         # When one source of a merge is sealed, its clients wait, so the other one is sealed without delay.
-        missing = "" if others else _not_ready(plan, facts)
+        missing = "" if others else _not_ready(plan, status)
         if missing:
-            return Next(tuple(_copies_to_start(plan, facts)), missing)
-        leader = _leader(source, facts)
+            return Next(tuple(_copies_to_start(plan, status)), missing)
+        leader = _leader(source, status)
         if leader is None:
             return Next((), f"{group_text(source.group, plan.namespace)} has no leader")
         decides = source is plan.decider
@@ -194,19 +194,19 @@ def _seal(plan: Plan, facts: Facts) -> Next:
     return Next((Advance(Phase.RETIRE),), "sealed")
 
 
-def _cancel(plan: Plan, facts: Facts) -> Next:
-    if _is_sealed(plan, plan.decider, facts):
+def _cancel(plan: Plan, status: ReportedStatus) -> Next:
+    if _is_sealed(plan, plan.decider, status):
         return Next((Advance(Phase.RETIRE),), "it was sealed before it could be cancelled, and continues")
-    if not _is_aborted(plan, plan.decider, facts):
-        return _ask(plan, plan.decider, facts, AskAbort)
+    if not _is_aborted(plan, plan.decider, status):
+        return _ask(plan, plan.decider, status, AskAbort)
     for source in plan.sources[:-1]:
-        if not _is_aborted(plan, source, facts):
-            return _ask(plan, source, facts, AskUnseal)
+        if not _is_aborted(plan, source, status):
+            return _ask(plan, source, status, AskUnseal)
     return Next((Advance(Phase.CANCELLED),), "cancelled")
 
 
-def _ask(plan: Plan, source: Source, facts: Facts, what: type[AskAbort | AskUnseal]) -> Next:
-    leader = _leader(source, facts)
+def _ask(plan: Plan, source: Source, status: ReportedStatus, what: type[AskAbort | AskUnseal]) -> Next:
+    leader = _leader(source, status)
     if leader is None:
         return Next((), f"{group_text(source.group, plan.namespace)} has no leader")
     return Next(
@@ -214,14 +214,14 @@ def _ask(plan: Plan, source: Source, facts: Facts, what: type[AskAbort | AskUnse
     )
 
 
-def _retire(plan: Plan, facts: Facts) -> Next:
+def _retire(plan: Plan, status: ReportedStatus) -> Next:
     steps: dict[int, Step] = {}  # by node: one snapshot at a time, because the node also serves clients
     waiting: list[str] = []
     for target in plan.targets:
-        if target.group in facts.superseded:
+        if target.group in status.superseded:
             continue
         for node in target.replicas:
-            known = facts.replicas.get((target.group, node))
+            known = status.replicas.get((target.group, node))
             if known is not None and known.has_own_snapshot:
                 continue
             waiting.append(f"{group_text(target.group, plan.namespace)} on node {node}")
@@ -230,7 +230,7 @@ def _retire(plan: Plan, facts: Facts) -> Next:
     if not waiting:
         return Next((Advance(Phase.DONE),), "done")
     return Next(
-        (*steps.values(), *_copies_to_start(plan, facts)),
+        (*steps.values(), *_copies_to_start(plan, status)),
         "waiting for the first snapshots of " + ", ".join(waiting),
     )
 
@@ -238,59 +238,59 @@ def _retire(plan: Plan, facts: Facts) -> Next:
 # ---- what the reports show -----------------------------------------------------------------------------
 
 
-def _reports_of(source: Source, facts: Facts) -> Iterator[ReplicaFacts]:
+def _reports_of(source: Source, status: ReportedStatus) -> Iterator[ReportedReplica]:
     for node in source.replicas:
-        known = facts.replicas.get((source.group, node))
+        known = status.replicas.get((source.group, node))
         if known is not None:
             yield known
 
 
-def _is_aborted(plan: Plan, source: Source, facts: Facts) -> bool:
+def _is_aborted(plan: Plan, source: Source, status: ReportedStatus) -> bool:
     """Returns whether the source has applied this plan's Abort or Unseal, and so refuses its Seal."""
-    return any(known.max_aborted_plan >= plan.id for known in _reports_of(source, facts))
+    return any(known.max_aborted_plan >= plan.id for known in _reports_of(source, status))
 
 
-def _is_sealed(plan: Plan, source: Source, facts: Facts) -> bool:
+def _is_sealed(plan: Plan, source: Source, status: ReportedStatus) -> bool:
     """Returns whether the source has applied this plan's Seal, and no Unseal."""
-    sealed = any(known.sealed == plan.id for known in _reports_of(source, facts))
+    sealed = any(known.sealed == plan.id for known in _reports_of(source, status))
     # A replica that lags may still report a Seal that an Unseal has lifted.
-    return sealed and not _is_aborted(plan, source, facts)
+    return sealed and not _is_aborted(plan, source, status)
 
 
-def _sealed_at(plan: Plan, source: Source, facts: Facts) -> OtherSource:
-    known = next(known for known in _reports_of(source, facts) if known.sealed == plan.id)
+def _sealed_at(plan: Plan, source: Source, status: ReportedStatus) -> OtherSource:
+    known = next(known for known in _reports_of(source, status) if known.sealed == plan.id)
     return OtherSource(source.group, known.seal_index, known.seal_term)
 
 
-def _leader(source: Source, facts: Facts) -> int | None:
+def _leader(source: Source, status: ReportedStatus) -> int | None:
     """Returns the source's leader according to the most recent report, or None."""
     leading = [
         (known.report_age_ms, node)
         for node in source.replicas
-        if (known := facts.replicas.get((source.group, node))) is not None and known.leads
+        if (known := status.replicas.get((source.group, node))) is not None and known.leads
     ]
     return min(leading)[1] if leading else None
 
 
-def _not_ready(plan: Plan, facts: Facts) -> str:
+def _not_ready(plan: Plan, status: ReportedStatus) -> str:
     """Returns why the plan cannot be sealed yet, or '' if it can."""
     for source in plan.sources:
-        if _leader(source, facts) is None:
+        if _leader(source, status) is None:
             return f"{group_text(source.group, plan.namespace)} has no leader"
     for node, target in plan.newcomers():
-        missing = _copy_missing(node, target, facts)
+        missing = _copy_missing(node, target, status)
         if missing:
             return missing
     for target in plan.targets:
-        missing = _missing_majority(plan, target, facts)
+        missing = _missing_majority(plan, target, status)
         if missing:
             return missing
     if plan.kind is Kind.MERGE:
-        return _merge_not_ready(plan, facts)
+        return _merge_not_ready(plan, status)
     return ""
 
 
-def _missing_majority(plan: Plan, target: Target, facts: Facts) -> str:
+def _missing_majority(plan: Plan, target: Target, status: ReportedStatus) -> str:
     """Returns why a Seal would leave the target without a majority, or '' if it would not.
 
     A source that is new itself may still lack replicas. A node without one that does not copy either cannot
@@ -299,7 +299,9 @@ def _missing_majority(plan: Plan, target: Target, facts: Facts) -> str:
     source = plan.sources[0]
     copying = {node for node, newcomers in plan.newcomers() if newcomers == target}
     without = [
-        node for node in target.replicas if node not in copying and (source.group, node) not in facts.replicas
+        node
+        for node in target.replicas
+        if node not in copying and (source.group, node) not in status.replicas
     ]
     if 2 * (len(target.replicas) - len(without)) > len(target.replicas):
         return ""
@@ -307,11 +309,11 @@ def _missing_majority(plan: Plan, target: Target, facts: Facts) -> str:
     return f"{name} has no replica on node {', '.join(map(str, without))} yet"
 
 
-def _copy_missing(node: int, target: Target, facts: Facts) -> str:
+def _copy_missing(node: int, target: Target, status: ReportedStatus) -> str:
     """Returns why the copy for a new replica is not ready, or '' if it is."""
-    copy = facts.copies.get((target.group, node))
+    copy = status.copies.get((target.group, node))
     missing = ""
-    if (target.group, node) in facts.replicas:
+    if (target.group, node) in status.replicas:
         pass
     elif copy is None or not copy.started:
         missing = f"node {node} has not started its copy"
@@ -326,14 +328,14 @@ def _copy_missing(node: int, target: Target, facts: Facts) -> str:
     return missing
 
 
-def _merge_not_ready(plan: Plan, facts: Facts) -> str:
+def _merge_not_ready(plan: Plan, status: ReportedStatus) -> str:
     """Describes a lagging replica of the merge's sources, or returns '' if there is none.
 
     A lagging replica would delay the clients of both shards.
     """
     for source in plan.sources:
         for node in source.replicas:
-            known = facts.replicas.get((source.group, node))
+            known = status.replicas.get((source.group, node))
             if known is None or known.report_age_ms > REPORT_AGE_MS_MAX:
                 return f"node {node} sends no reports"
             if not 0 <= known.staleness_ms <= MERGE_STALE_MS_MAX:
@@ -341,13 +343,13 @@ def _merge_not_ready(plan: Plan, facts: Facts) -> str:
     return ""
 
 
-def _copies_to_start(plan: Plan, facts: Facts) -> Iterator[AskCopy]:
+def _copies_to_start(plan: Plan, status: ReportedStatus) -> Iterator[AskCopy]:
     source = plan.sources[0]
     for node, target in plan.newcomers():
-        copy = facts.copies.get((target.group, node))
-        if (target.group, node) in facts.replicas or (copy is not None and copy.started):
+        copy = status.copies.get((target.group, node))
+        if (target.group, node) in status.replicas or (copy is not None and copy.started):
             continue
-        reported = {n: facts.replicas.get((source.group, n)) for n in source.replicas}
+        reported = {n: status.replicas.get((source.group, n)) for n in source.replicas}
         # Followers first: they are less busy than the leader. Nodes without a report come last. They are
         # listed because the copy uses only these nodes, and the others may fail before it ends.
         holders = sorted(

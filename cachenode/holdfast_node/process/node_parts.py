@@ -401,8 +401,8 @@ class NodeParts:
 
     async def report_start(self) -> None:
         """Reports the progress of the start to systemd, until the node is serving."""
-        facts, groups = self._node.health, self._driver.groups
-        await self._machine.reporter.follow(facts, groups, lambda: self._is_open, self._stopping)
+        condition, groups = self._node.health, self._driver.groups
+        await self._machine.reporter.follow(condition, groups, lambda: self._is_open, self._stopping)
 
     def make_shard(self, core: NodeCore, entry: MapEntry, state: State | None) -> Shard:
         space = core.namespaces.get(entry.namespace)

@@ -36,7 +36,7 @@ from holdfast_node.config import Config
 from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
 from holdfast_node.jobs.listing import job_samples
 from holdfast_node.monitoring import memory
-from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
+from holdfast_node.monitoring.health import NodeCondition, ReplicaCondition
 from holdfast_node.monitoring.leftovers import Leftovers
 from holdfast_node.monitoring.other_cluster import OtherCluster
 from holdfast_node.monitoring.starvation import Starvation
@@ -89,7 +89,7 @@ class Peers(Protocol):
 
 
 class NodeStats:
-    """The node's status, as `metrics.Facts` and `placement_service.Cluster` expose it."""
+    """The node's status, as `metrics.GaugeSource` and `placement_service.Cluster` expose it."""
 
     def __init__(
         self,
@@ -121,7 +121,7 @@ class NodeStats:
         self._driver = driver
         self._peers = peers
         self._core = core
-        self._replica_facts = NapCache(self._facts_of)
+        self._replica_conditions = NapCache(self._condition_of)
         self.differences = Differences(directory)
         self.other_cluster = OtherCluster(config.cluster_id, driver.clock.monotonic)
         self.starvation = Starvation(driver.clock.monotonic, system.process_cpu)
@@ -311,11 +311,11 @@ class NodeStats:
 
     # ---- health -------------------------------------------------------------------------
 
-    def health(self) -> NodeFacts:
+    def health(self) -> NodeCondition:
         """Collects the input for the health checks."""
         driver = self._driver
-        known = self._replica_facts.values(driver.groups, driver.naps(driver.timing.timeout_max))
-        return NodeFacts(
+        known = self._replica_conditions.values(driver.groups, driver.naps(driver.timing.timeout_max))
+        return NodeCondition(
             tuple(filter(None, known)),
             self._clock_offsets()[self._config.node],
             self._driver.disk_is_full(),
@@ -334,12 +334,14 @@ class NodeStats:
             disk_fault=driver.disk.fault,
         )
 
-    def _facts_of(self, number: int) -> ReplicaFacts | None:
+    def _condition_of(self, number: int) -> ReplicaCondition | None:
         group = self._driver.groups[number]
         if self._has_ended(number):
             return None
         is_placement = isinstance(self._core.local_replicas.replicas.get(number), PlacementReplica)
-        return ReplicaFacts(number, group.has_quorum(), group.stopped, is_catching_up(group), is_placement)
+        return ReplicaCondition(
+            number, group.has_quorum(), group.stopped, is_catching_up(group), is_placement
+        )
 
     def _is_in_cluster(self) -> bool:
         """Returns whether the node has metadata and is connected to a majority of the placement group."""
@@ -396,7 +398,7 @@ class NodeStats:
         middle = median(list(walls.values()))
         return {node: round(wall_ms - middle) for node, wall_ms in walls.items()}
 
-    # ---- metrics.Facts ------------------------------------------------------------------
+    # ---- metrics.GaugeSource ------------------------------------------------------------------
 
     def shard_stats(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
         for shard in self._core.routing.local_shards():

@@ -13,7 +13,7 @@ from holdfast_node.process.start_progress import StartProgress
 
 def probe_pages(
     metrics: Metrics,
-    facts: Callable[[], health.NodeFacts],
+    condition: Callable[[], health.NodeCondition],
     is_open: Callable[[], bool],
     progress: StartProgress,
 ) -> dict[str, Callable[[], Page]]:
@@ -23,13 +23,13 @@ def probe_pages(
     """
 
     def liveness() -> Page:
-        assessment = health.assess(facts())
+        assessment = health.assess(condition())
         return health.page(assessment, assessment.alive)
 
     def readiness() -> Page:
         if not is_open():
             return health.starting_pages(lambda: progress.text)["/readyz"]()
-        assessment = health.assess(facts())
+        assessment = health.assess(condition())
         return health.page(assessment, assessment.ready)
 
     return {

@@ -48,20 +48,22 @@ class Report(NamedTuple):
     has_progressed: bool = False
 
 
-def judge(facts: health.NodeFacts, behind: Collection[int], *, has_progressed: bool) -> Report:
+def judge(condition: health.NodeCondition, behind: Collection[int], *, has_progressed: bool) -> Report:
     """Derives the startup report of a node whose ports are open.
 
     `behind` lists the groups that have a majority, but whose local replica has not caught up with it yet.
     """
-    assessment = health.assess(facts)
+    assessment = health.assess(condition)
     problems = "; ".join(assessment.problems)
-    if facts.disk_fault or any(replica.stopped for replica in facts.replicas):
+    if condition.disk_fault or any(replica.stopped for replica in condition.replicas):
         return Report(Stage.FAILED, problems)
     if behind:
-        text = f"catching up: {len(behind)} of {len(facts.replicas)} replicas are behind"
+        text = f"catching up: {len(behind)} of {len(condition.replicas)} replicas are behind"
         return Report(Stage.STARTING, f"{text}; {problems}" if problems else text, has_progressed)
-    if leaderless := sum(not replica.has_quorum for replica in facts.replicas):
-        text = f"no majority for {leaderless} of {len(facts.replicas)} replicas: waiting for the other hosts"
+    if leaderless := sum(not replica.has_quorum for replica in condition.replicas):
+        text = (
+            f"no majority for {leaderless} of {len(condition.replicas)} replicas: waiting for the other hosts"
+        )
         return Report(Stage.LIMITED, text)
     if not assessment.ready:
         return Report(Stage.LIMITED, f"not serving fully: {problems}")

@@ -24,7 +24,7 @@ from holdfast._redaction import redact
 from holdfast._shared import system
 from holdfast_raft.consensus.group import Group
 
-from holdfast_node.monitoring.health import NodeFacts
+from holdfast_node.monitoring.health import NodeCondition
 from holdfast_node.process.readiness import HostStart, Report, Stage, judge
 
 log = logging.getLogger(__name__)
@@ -87,7 +87,7 @@ class Reporter:
 
     async def follow(
         self,
-        facts: Callable[[], NodeFacts],
+        get_condition: Callable[[], NodeCondition],
         groups: Mapping[int, Group],
         is_open: Callable[[], bool],
         stopping: asyncio.Event,
@@ -98,7 +98,7 @@ class Reporter:
         """
         applied: dict[int, int] = {}
         while not stopping.is_set():
-            condition = facts()
+            condition = get_condition()
             # A replica knows the age of its state once it has applied what a leader had committed.
             unproven = [each for each in condition.replicas if groups[each.group].staleness_ms() is None]
             before, applied = applied, {each.group: groups[each.group].applied_index for each in unproven}

@@ -190,11 +190,11 @@ class Coordinator:
         """
         nodes, step = first.outcome.surveys.keys(), Step(kind=Step.KIND_CLOSE, attempt=attempt)
         before = await self._survey(step, nodes, first.addresses)
-        running = {each.entry.group for each in before.outcome.held if not each.facts.closed}
+        running = {each.entry.group for each in before.outcome.held if not each.status.closed}
         while True:
             surveyed = await self._survey(step, nodes, first.addresses, running)
             closing = surveyed.outcome.to_close()
-            if all(each.facts.closed for each in surveyed.outcome.held if each.entry.group in closing):
+            if all(each.status.closed for each in surveyed.outcome.held if each.entry.group in closing):
                 return surveyed
             step.attempt.closed[:] = sorted(closing)
 
@@ -231,14 +231,14 @@ def _check(outcome: Outcome, me: int) -> None:
     if not outcome.plan_id():
         return
     for source in filter(None, (each.source for each in outcome.rebuilt)):
-        if source.facts.stopped:
+        if source.status.stopped:
             raise _refusal(
                 f"the only replica of {group_text(source.entry.group, source.entry.namespace)} has stopped:"
-                f" {source.facts.stopped}. Restart node {source.node}"
+                f" {source.status.stopped}. Restart node {source.node}"
             )
     for node, survey in outcome.surveys.items():
         sources = {each.source.entry.group: each.source for each in outcome.rebuilt if each.source}
-        needed = sum(source.facts.snapshot_bytes for source in sources.values() if source.node == node)
+        needed = sum(source.status.snapshot_bytes for source in sources.values() if source.node == node)
         if needed > survey.free_bytes:
             raise _refusal(
                 f"node {node} needs {needed >> 20} MiB of disk space for the new snapshots, and has"

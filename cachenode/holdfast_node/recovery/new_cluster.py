@@ -100,7 +100,7 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
     named = {node for row in state.shards.values() for node in row.replicas}
     state.nodes = {number: _node(outcome, number) for number in sorted(named | outcome.surveys.keys())}
     state.next_node = min(max(old.next_node, *state.nodes, *attempt.lost) + NODE_JUMP, NODE_ID_MAX + 1)
-    highest = max((each.facts.revision for each in outcome.held), default=0)
+    highest = max((each.status.revision for each in outcome.held), default=0)
     return NewCluster(state, groups, max(attempt.incarnation, highest + REVISION_JUMP))
 
 
@@ -142,7 +142,7 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
             space = space._replace(
                 replicas=old.replicas, unit_parts=old.unit_parts, unit_separator=old.unit_separator
             )
-    policies = [policy_of(each.facts.policy) for each in outcome.held if each.entry.namespace == name]
+    policies = [policy_of(each.status.policy) for each in outcome.held if each.entry.namespace == name]
     newest = max(policies, key=attrgetter("epoch"), default=Policy())
     if space is None:
         policy = max(policies, default=Policy())

@@ -40,7 +40,7 @@ class Held(NamedTuple):
 
     node: int
     entry: MapEntry
-    facts: pb.SurvivingReplica
+    status: pb.SurvivingReplica
 
 
 class Known(NamedTuple):
@@ -118,8 +118,8 @@ class Outcome(NamedTuple):
         if not (self.unfinished or (self.lost and (losses or self.is_placement_lost))):
             return ""
         epoch = max(self.known.state.epoch, self.known.metadata.map.epoch) if self.is_placement_lost else 0
-        facts = self.known.metadata.incarnation, sorted(self.lost), losses, epoch
-        return hashlib.sha256(repr(facts).encode()).hexdigest()[:8]
+        fingerprint = self.known.metadata.incarnation, sorted(self.lost), losses, epoch
+        return hashlib.sha256(repr(fingerprint).encode()).hexdigest()[:8]
 
     def to_close(self) -> set[int]:
         """Returns the groups that must never run again."""
@@ -137,9 +137,9 @@ def known_by(surveys: Surveys) -> Known:
         key=lambda each: (each.map.epoch, len(each.namespaces)),  # a node that has just joined knows none
     )
     builder = Builder()
-    states = [each for each in _held(surveys) if each.facts.chunks]
+    states = [each for each in _held(surveys) if each.status.chunks]
     if states:
-        for chunk in max(states, key=lambda each: (each.entry.group, _log_end(each))).facts.chunks:
+        for chunk in max(states, key=lambda each: (each.entry.group, _log_end(each))).status.chunks:
             builder.feed(chunk)
     return Known(metadata, builder.content)
 
@@ -163,7 +163,7 @@ def decide(answers: Surveys, running: Container[int] = ()) -> Outcome:
     for each in held:
         groups.setdefault(each.entry.group, []).append(each)
     # An earlier attempt may have given the keys of these groups to a node that is now lost.
-    ended = {each.entry.group for each in held if each.facts.closed and each.entry.group not in running}
+    ended = {each.entry.group for each in held if each.status.closed and each.entry.group not in running}
     groups = {n: replicas for n, replicas in groups.items() if n in ended or not _is_deleted(replicas, known)}
     # Members can be missing from all metadata: those that have just joined, and those that are gone.
     named = {replica.node for entry in known.shards.shards for replica in entry.replicas}
@@ -191,11 +191,13 @@ def _is_deleted(replicas: list[Held], known: Known) -> bool:
     entry = replicas[0].entry
     is_outdated = any(e.group > entry.group for e in known.shards.overlapping(entry.namespace, entry.range))
     # Any majority would include a replica that has the Seal in its log.
-    return is_outdated and _has_majority(replicas) and not any(each.facts.targets for each in replicas)
+    return is_outdated and _has_majority(replicas) and not any(each.status.targets for each in replicas)
 
 
 def _held(surveys: Surveys) -> list[Held]:
-    return [Held(n, shard_of(facts.shard), facts) for n in sorted(surveys) for facts in surveys[n].replicas]
+    return [
+        Held(n, shard_of(status.shard), status) for n in sorted(surveys) for status in surveys[n].replicas
+    ]
 
 
 def _placement_group(known: Known, held: list[Held]) -> int:
@@ -237,23 +239,23 @@ def _winners(sources: list[Held]) -> Iterator[tuple[KeyRange, Held | None]]:
 
 
 def _log_end(replica: Held) -> tuple[int, int]:
-    return replica.facts.last_term, replica.facts.last_index
+    return replica.status.last_term, replica.status.last_index
 
 
 def _rank(replica: Held) -> tuple[object, ...]:
-    facts = replica.facts
-    return not facts.stopped, _log_end(replica), facts.HasField("age_ms"), -facts.age_ms
+    status = replica.status
+    return not status.stopped, _log_end(replica), status.HasField("age_ms"), -status.age_ms
 
 
 def _has_majority(replicas: list[Held]) -> bool:
-    intact = sum(not each.facts.stopped for each in replicas)
+    intact = sum(not each.status.stopped for each in replicas)
     return bool(replicas) and 2 * intact > len(replicas[0].entry.replicas)
 
 
 def _is_replaced(replicas: list[Held], keys: KeyRange, surveys: Surveys) -> bool:
     """Returns whether a group on the lost nodes may have accepted writes to these keys after a Seal."""
-    for facts in (each.facts for each in replicas):
-        for target in facts.targets:
+    for status in (each.status for each in replicas):
+        for target in status.targets:
             overlaps = (not keys.end or target.start < keys.end) and (
                 not target.end or keys.start < target.end
             )
@@ -264,5 +266,7 @@ def _is_replaced(replicas: list[Held], keys: KeyRange, surveys: Surveys) -> bool
 
 def _is_settled(replicas: list[Held], surveys: Surveys) -> bool:
     members = {replica.node for replica in replicas[0].entry.replicas} & surveys.keys()
-    is_running = not any(each.facts.targets or each.facts.closed or each.facts.stopped for each in replicas)
+    is_running = not any(
+        each.status.targets or each.status.closed or each.status.stopped for each in replicas
+    )
     return is_running and _has_majority(replicas) and members == {each.node for each in replicas}

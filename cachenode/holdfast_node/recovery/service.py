@@ -95,7 +95,7 @@ def _plan_message(surveyed: Surveyed) -> pb.RecoveryPlan:
         added = plan.ranges.add(has_majority=has_majority)
         if source is not None:
             shard = shard._replace(group=source.entry.group, replicas=(survivors[source.node],))
-            if source.facts.HasField("age_ms"):
-                added.complete_until_ms = max(0, requested_ms - source.facts.age_ms)
+            if source.status.HasField("age_ms"):
+                added.complete_until_ms = max(0, requested_ms - source.status.age_ms)
         added.source.CopyFrom(shard_message(shard))
     return plan

@@ -68,13 +68,13 @@ class _Closed:
     """A replica that a recovery has closed.
 
     Attributes:
-        facts: The replica's status at the monotonic time `at`.
+        status: The replica's status at the monotonic time `at`.
         applied: The index of the last entry that the replica's state contains.
     """
 
     replica: LocalReplica
     group: Group
-    facts: pb.SurvivingReplica
+    status: pb.SurvivingReplica
     at: float
     applied: int
 
@@ -180,14 +180,14 @@ class Survivor:
             metadata=node_messages.encode(core.metadata),
             access_version=gate.table.version if gate.is_known.is_set() else 0,
             access=gate.table.rows,
-            replicas=[facts_of(each, self._driver) for each in core.local_replicas.replicas.values()],
+            replicas=[describe_replica(each, self._driver) for each in core.local_replicas.replicas.values()],
             attempt=self.latest(),
             strangers=self._strangers,
             free_bytes=shutil.disk_usage(self._directory.path).free,
         )
         for closed in self._closed.values():
-            response.replicas.append(closed.facts)
-            if closed.facts.HasField("age_ms"):
+            response.replicas.append(closed.status)
+            if closed.status.HasField("age_ms"):
                 response.replicas[-1].age_ms += int(1000 * (now - closed.at)) + 1
         return response
 
@@ -274,9 +274,9 @@ class Survivor:
                 replicas.drop_copy(group)
         for group in filter(replicas.replicas.__contains__, attempt.closed):
             replica, now = replicas.replicas[group], self._driver.clock.monotonic()
-            replica_facts, applied = facts_of(replica, self._driver), replica.group.applied_index
-            replica_facts.closed = True
-            self._closed[group] = _Closed(replica, replicas.close(group), replica_facts, now, applied)
+            status, applied = describe_replica(replica, self._driver), replica.group.applied_index
+            status.closed = True
+            self._closed[group] = _Closed(replica, replicas.close(group), status, now, applied)
         self._lost_changed()
 
     async def _own_snapshots(self) -> None:
@@ -365,10 +365,10 @@ class Survivor:
             raise error
 
 
-def facts_of(replica: LocalReplica, driver: Driver) -> pb.SurvivingReplica:
+def describe_replica(replica: LocalReplica, driver: Driver) -> pb.SurvivingReplica:
     """Describes a replica, including the rest of its log, which a rebuild applies."""
     group = driver.groups[replica.entry.group]
-    facts = pb.SurvivingReplica(
+    status = pb.SurvivingReplica(
         shard=shard_message(replica.entry),
         last_term=group.journal.last_term,
         last_index=group.journal.last_index,
@@ -381,24 +381,24 @@ def facts_of(replica: LocalReplica, driver: Driver) -> pb.SurvivingReplica:
             replica.state.copy_into(state)
             for index, term, data in rest:
                 state.apply_entry(data, (index, term))
-            facts.chunks.extend(state.freeze().chunks() if state.epoch else ())
-            return facts
+            status.chunks.extend(state.freeze().chunks() if state.epoch else ())
+            return status
         entries = [decode_entry(data) for _, _, data in rest if data[0] in (SEAL, SET_POLICY)]
     except UnknownEntryError as exc:
-        facts.stopped = f"its log has an entry that cannot be applied: {exc}"
-        return facts
+        status.stopped = f"its log has an entry that cannot be applied: {exc}"
+        return status
     assert isinstance(replica, Shard), "a replica is of a shard or of the placement group"
     sealed, seals = replica.state.sealed, [entry.seal for entry in entries]
     for seal in filter(None, seals if sealed is None else [*seals, sealed.seal()]):
-        facts.targets.extend(seal_message(seal).targets)
-    facts.revision = replica.state.revision
-    facts.snapshot_bytes = replica.state.byte_count - RECORD_OVERHEAD * replica.state.key_count
+        status.targets.extend(seal_message(seal).targets)
+    status.revision = replica.state.revision
+    status.snapshot_bytes = replica.state.byte_count - RECORD_OVERHEAD * replica.state.key_count
     policies = [replica.state.policy, *filter(None, (entry.policy for entry in entries))]
-    facts.policy.CopyFrom(policy_message(max(reversed(policies), key=attrgetter("epoch"))))
+    status.policy.CopyFrom(policy_message(max(reversed(policies), key=attrgetter("epoch"))))
     # A sealed group keeps proving its age, while other groups take the writes.
     age_ms = group.age_ms() if sealed is None else None
     if age_ms is None and replica.state.stamp_ms:  # all earlier writes precede the last applied entry
         age_ms = driver.clock.wall_ms() - replica.state.stamp_ms
     if age_ms is not None and age_ms >= 0:
-        facts.age_ms = age_ms
-    return facts
+        status.age_ms = age_ms
+    return status

@@ -22,7 +22,7 @@ def name_of(port: int) -> str:
     return f"\0holdfast-chaos/{port}"
 
 
-async def command(port: int, do: str, namespace: Path | None = None, **facts: Any) -> dict[str, Any]:
+async def command(port: int, do: str, namespace: Path | None = None, **arguments: Any) -> dict[str, Any]:
     """Sends a command to the node and returns its response.
 
     `namespace` is the network namespace of the node's host. Raises NoControlError if the node cannot be
@@ -30,7 +30,7 @@ async def command(port: int, do: str, namespace: Path | None = None, **facts: An
     """
     try:
         line = await asyncio.to_thread(
-            _round_trip, namespace, port, json.dumps({"do": do, **facts}).encode() + b"\n"
+            _round_trip, namespace, port, json.dumps({"do": do, **arguments}).encode() + b"\n"
         )
     except OSError as error:
         raise NoControlError(f"{do}: {error!r}") from None

@@ -49,8 +49,8 @@ WAL_AGAIN_S: Final = 0.3
 """A period within which a node is certain to write to its WAL."""
 
 
-async def _command(node: NodeProcess, do: str, **facts: Any) -> dict[str, Any]:
-    return await command(node.spec.port, do, node.namespace, **facts)
+async def _command(node: NodeProcess, do: str, **arguments: Any) -> dict[str, Any]:
+    return await command(node.spec.port, do, node.namespace, **arguments)
 
 
 async def _healed(node: NodeProcess) -> None:
@@ -162,13 +162,13 @@ def _reports_loss(node: NodeProcess) -> bool:
     return not node.is_running
 
 
-async def _command_if_running(node: NodeProcess, do: str, **facts: Any) -> None:
+async def _command_if_running(node: NodeProcess, do: str, **arguments: Any) -> None:
     """Sends a command to a node, and ignores the error if the node has exited.
 
     Another fault may have killed it, or this command may have ended it before it could respond.
     """
     with suppress(NoControlError):
-        await _command(node, do, **facts)
+        await _command(node, do, **arguments)
 
 
 async def fsync_error(fault: FaultContext) -> None:
@@ -279,8 +279,8 @@ async def clock_drift(fault: FaultContext) -> None:
     await _clock(fault, node, drift=fault.rng.choice((-1, 1)) * fault.rng.uniform(0.01, 0.1))
 
 
-async def _clock(fault: FaultContext, node: NodeProcess, **facts: float) -> None:
-    await _command(node, "clock", **facts)
+async def _clock(fault: FaultContext, node: NodeProcess, **arguments: float) -> None:
+    await _command(node, "clock", **arguments)
     try:
         await fault.wait_until_end()
         off = (await _command(node, "facts"))["clock_offset_ms"]

@@ -74,8 +74,8 @@ class FaultRunner:
     async def _run_fault(self, number: int, fault: Planned) -> None:
         proof_count = 0
 
-        def note(phase: str, **facts: Any) -> None:
-            self._recorder.note("fault", {"id": number, "name": fault.name, "phase": phase, **facts})
+        def note(phase: str, **fields: Any) -> None:
+            self._recorder.note("fault", {"id": number, "name": fault.name, "phase": phase, **fields})
 
         def proof(text: str) -> None:
             nonlocal proof_count

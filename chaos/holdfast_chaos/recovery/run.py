@@ -72,18 +72,18 @@ async def run_seed(
                 await run.perform(Users(cluster.endpoints, seen, random.Random(f"users {seed}")))
         except (HoldfastError, *CALL_ERRORS) as error:
             seen.failures.append(f"{run.step}: {error!r}")
-    return {"seed": seed, **choices._asdict(), **run.facts, **result(seen, is_patient=is_patient)}
+    return {"seed": seed, **choices._asdict(), **run.details, **result(seen, is_patient=is_patient)}
 
 
 class _Run:
     """The failure and the recovery for one seed.
 
-    `step` describes the current activity for error messages, and `facts` collects fields for the result line.
+    `step` describes the current activity for error messages, and `details` collects fields for the result line.
     """
 
     def __init__(self, cluster: Cluster, choices: Choices, seen: Observed, rng: random.Random) -> None:
         self.step = "start"
-        self.facts: dict[str, Any] = {}
+        self.details: dict[str, Any] = {}
         self._cluster, self._choices, self._seen, self._rng = cluster, choices, seen, rng
         self._lost: list[int] = []
         self._survivors: list[NodeProcess] = []
@@ -130,7 +130,7 @@ class _Run:
                     options.setdefault(kind, []).append(lost)
         self._lost = list(rng.choice(options[rng.choice(sorted(options))]))
         self._survivors = [node for node in self._cluster.nodes.values() if node.number not in self._lost]
-        self.facts["lost"] = self._lost
+        self.details["lost"] = self._lost
 
     # ---- the failure ----
 
@@ -147,7 +147,7 @@ class _Run:
                 else:
                     cluster.links.cut(between([lagging.number], [CLIENTS, *cluster.numbers]))
                 await self._load()
-            self.facts["plan_open"] = await self._finds_open_plan()
+            self.details["plan_open"] = await self._finds_open_plan()
             for number in self._lost:  # stop them all at once, since each kill waits for its process
                 cluster.nodes[number].pause()
             self._seen.killed_ms = now_ms()
@@ -219,7 +219,7 @@ class _Run:
                     "apply", plan["plan"], "--confirm-off", ",".join(map(str, self._lost))
                 ):
                     break
-                self.facts["repeated"] = True
+                self.details["repeated"] = True
             await interruption
         finally:
             interruption.cancel()
@@ -232,8 +232,8 @@ class _Run:
             plan = await self._command("plan")
         self._seen.ranges = plan["ranges"]
         of_shards = not all(each["has_majority"] for each in plan["ranges"])
-        self.facts["majority_of"] = MAJORITY_OF.get((of_shards, plan["placement_lost"]))
-        self.facts["kept"] = plan["shards_kept"]
+        self.details["majority_of"] = MAJORITY_OF.get((of_shards, plan["placement_lost"]))
+        self.details["kept"] = plan["shards_kept"]
         return plan
 
     async def _command(self, *words: str) -> dict[str, Any]:

@@ -100,11 +100,11 @@ def page(record: Record, results: Iterable[CheckResult]) -> str:
     timeline = timeline_of(operations, notes(record.events))
     header, verdict = record.header, overall(results)
     title = f"{header.workload} on {header.nodes} nodes: {verdict}"
-    facts = f"{', '.join(header.nemeses) or 'no faults'}; seed {header.seed}; version {header.version};"
-    facts += f" {timeline.seconds:.0f} s, {len(operations)} operations."
+    subtitle = f"{', '.join(header.nemeses) or 'no faults'}; seed {header.seed}; version {header.version};"
+    subtitle += f" {timeline.seconds:.0f} s, {len(operations)} operations."
     parts = [
         f"<h1>{escape(header.workload)} on {header.nodes} nodes {_badge(verdict)}</h1>",
-        f'<p>{MEANINGS[verdict]} <span class="soft">{escape(facts)}</span></p>',
+        f'<p>{MEANINGS[verdict]} <span class="soft">{escape(subtitle)}</span></p>',
         "<h2>Verdicts</h2>",
         _verdicts(results),
         "<h2>Over time</h2>",

@@ -111,7 +111,7 @@ class WorkloadClient:
         doing = asyncio.ensure_future(self._calls.do(invoke))
         self._under_way[doing] = None
         try:
-            facts = await doing
+            fields = await doing
         except asyncio.CancelledError:
             self._close(request, hand, Type.INFO if is_write else Type.FAIL, {"error": "CRASHED"})
             if doing not in self._ended_by_crash:  # the run itself is being cancelled
@@ -123,8 +123,8 @@ class WorkloadClient:
         finally:
             self._under_way.pop(doing, None)
             self._ended_by_crash.discard(doing)
-        self._recorder.write(self.numbers[hand], Type.OK, request.f, key=request.key, **_without_none(facts))
-        self._remember(request, facts)
+        self._recorder.write(self.numbers[hand], Type.OK, request.f, key=request.key, **_without_none(fields))
+        self._remember(request, fields)
         return True
 
     def _invoke(self, request: Request, hand: int) -> Event:
@@ -149,25 +149,25 @@ class WorkloadClient:
 
     def _failed(self, request: Request, hand: int, error: Exception, *, is_write: bool) -> None:
         type_ = closing_type(error, is_write=is_write)
-        facts: dict[str, Any] = {"error": reason_text(error)}
+        fields: dict[str, Any] = {"error": reason_text(error)}
         revision = present_revision(error)
         # A failed condition on several keys does not say which revision one of them has.
         if revision is not None and request.f in ("put", "delete"):
-            facts["revision"] = revision
-        self._close(request, hand, type_, facts)
+            fields["revision"] = revision
+        self._close(request, hand, type_, fields)
 
-    def _close(self, request: Request, hand: int, type_: Type, facts: dict[str, Any]) -> None:
-        self._recorder.write(self.numbers[hand], type_, request.f, key=request.key, **facts)
+    def _close(self, request: Request, hand: int, type_: Type, fields: dict[str, Any]) -> None:
+        self._recorder.write(self.numbers[hand], type_, request.f, key=request.key, **fields)
         if type_ is Type.INFO:
             self._generator.ended_open(request)
             self.numbers[hand] = self._fresh_number()
 
-    def _remember(self, request: Request, facts: dict[str, Any]) -> None:
+    def _remember(self, request: Request, fields: dict[str, Any]) -> None:
         revisions: dict[str, int] = {}
         if request.f in ("get", "put"):
-            revisions = {request.key: facts.get("revision") or 0}
+            revisions = {request.key: fields.get("revision") or 0}
         elif request.f == "scan":
-            revisions = {key: revision for key, _, revision in facts["value"]}
+            revisions = {key: revision for key, _, revision in fields["value"]}
         self._seen.update(revisions)
         while len(self._seen) > SEEN_MAX:
             self._seen.pop(next(iter(self._seen)))
@@ -202,5 +202,5 @@ class WorkloadClient:
         return f"<Process {self.numbers}, session {self.session}>"
 
 
-def _without_none(facts: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in facts.items() if value is not None}
+def _without_none(fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}

@@ -35,17 +35,17 @@ class Recorder:
         """Seconds since the start of the record."""
         return self.now_ns() / 1e9
 
-    def write(self, process: int, type_: Type, f: str, **facts: Any) -> Event:
+    def write(self, process: int, type_: Type, f: str, **fields: Any) -> Event:
         """Writes an event with the current time. An invoke is flushed when this returns."""
-        event = Event(process, type_, f, self.now_ns(), **facts)
+        event = Event(process, type_, f, self.now_ns(), **fields)
         self._file.append(event)
         if type_ not in (Type.INVOKE, Type.NOTE):
             self.counts[ending_of(event)] += 1
         return event
 
-    def note(self, f: str, value: Any = None, **facts: Any) -> None:
+    def note(self, f: str, value: Any = None, **fields: Any) -> None:
         """Writes a note event on behalf of the harness."""
-        self.write(HARNESS, Type.NOTE, f, value=value, **facts)
+        self.write(HARNESS, Type.NOTE, f, value=value, **fields)
 
     def __repr__(self) -> str:
         return f"<Recorder {dict(self.counts)}>"

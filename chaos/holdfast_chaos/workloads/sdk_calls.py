@@ -22,7 +22,7 @@ from holdfast_chaos.history.record import Event
 from holdfast_chaos.plan.workload_generators import ACCOUNTS, BALANCE
 
 ATTEMPTS_MAX: Final = 20
-Facts = dict[str, Any]
+EventFields = dict[str, Any]
 
 
 class Calls:
@@ -35,17 +35,17 @@ class Calls:
         self._client = client
         self._groups_are_fixed = groups_are_fixed
 
-    async def do(self, request: Event) -> Facts:
+    async def do(self, request: Event) -> EventFields:
         """Runs a request; returns the fields of the reply. Raises HoldfastError."""
         return await _DO[request.f](self, request)
 
     # ---- registers ----
 
-    async def get(self, request: Event) -> Facts:
+    async def get(self, request: Event) -> EventFields:
         reading = await self._reading(request)
         return {"value": _text(reading.value), "revision": reading.revision, **self._served(request, reading)}
 
-    async def put(self, request: Event) -> Facts:
+    async def put(self, request: Event) -> EventFields:
         assert request.key is not None
         expect, ttl_ms = request.expect, request.ttl_ms
         if isinstance(expect, int):
@@ -61,26 +61,26 @@ class Calls:
             )
         return {"revision": result.revision, "value": _text(result.previous)}
 
-    async def delete(self, request: Event) -> Facts:
+    async def delete(self, request: Event) -> EventFields:
         assert request.key is not None
         expect = request.expect if isinstance(request.expect, int) else None
         result = await self._client.delete(request.key, if_revision=expect)
         return {"revision": result.revision}
 
-    async def touch(self, request: Event) -> Facts:
+    async def touch(self, request: Event) -> EventFields:
         assert request.key is not None
         return {"revision": await self._client.touch(request.key, ttl_ms=request.ttl_ms)}
 
     # ---- numbers, lists, sets ----
 
-    async def add(self, request: Event) -> Facts:
+    async def add(self, request: Event) -> EventFields:
         assert request.key is not None
         if not isinstance(request.value, int):
             return await self.append(request)
         result = await self._client.increment(request.key, request.value)
         return {"revision": result.revision, "value": result.value}
 
-    async def append(self, request: Event) -> Facts:
+    async def append(self, request: Event) -> EventFields:
         assert request.key is not None
         last: ConditionFailedError | None = None
         for _ in range(ATTEMPTS_MAX):
@@ -96,7 +96,7 @@ class Calls:
             return {"revision": result.revision}
         raise last or error(Reason.BUSY, "there was no attempt")
 
-    async def read(self, request: Event) -> Facts:
+    async def read(self, request: Event) -> EventFields:
         assert request.key is not None
         if request.key.startswith("bank/"):
             return await self._accounts(request)
@@ -107,7 +107,7 @@ class Calls:
 
     # ---- banks, units ----
 
-    async def _accounts(self, request: Event) -> Facts:
+    async def _accounts(self, request: Event) -> EventFields:
         page = await self._page(request, f"{request.key}/")
         balances = {_account(item.key): int(item.value) for item in page.items}
         return {
@@ -115,7 +115,7 @@ class Calls:
             **self._served(request, page),
         }
 
-    async def transfer(self, request: Event) -> Facts:
+    async def transfer(self, request: Event) -> EventFields:
         source, target = f"{request.key}/{request.value['from']}", f"{request.key}/{request.value['to']}"
         amount = request.value["amount"]
         for _ in range(ATTEMPTS_MAX):
@@ -138,7 +138,7 @@ class Calls:
                 return {"revision": result.revision}
         raise error(Reason.CONDITION_FAILED, "the accounts changed during every attempt")
 
-    async def txn(self, request: Event) -> Facts:
+    async def txn(self, request: Event) -> EventFields:
         compares = [_compare(key, expected) for key, expected in request.value.get("compares", ())]
         result = await self._client.txn(
             compares=compares,
@@ -151,7 +151,7 @@ class Calls:
             "revision": result.revision,
         }
 
-    async def scan(self, request: Event) -> Facts:
+    async def scan(self, request: Event) -> EventFields:
         page = await self._page(request, request.key or "")
         items = [[item.key.decode(), _text(item.value), item.revision] for item in page.items]
         return {"value": items, **self._served(request, page)}
@@ -169,9 +169,9 @@ class Calls:
             raise error(Reason.CROSS_SHARD, f"{prefix} is not in one shard")
         return page
 
-    def _served(self, request: Event, answer: holdfast.Reading | holdfast.Page) -> Facts:
+    def _served(self, request: Event, answer: holdfast.Reading | holdfast.Page) -> EventFields:
         served = answer.served
-        facts = {
+        fields = {
             "level": served.level.name,
             "node": served.node,
             "applied_index": served.applied_index,
@@ -180,11 +180,11 @@ class Calls:
         }
         shard = shard_of(self._client, request.key or "") if self._groups_are_fixed else None
         if isinstance(answer, holdfast.Reading) and answer.ttl_ms:
-            facts["ttl_ms"] = answer.ttl_ms
-        return facts if shard is None else {**facts, "group": shard.group}
+            fields["ttl_ms"] = answer.ttl_ms
+        return fields if shard is None else {**fields, "group": shard.group}
 
 
-_DO: Final[dict[str, Callable[[Calls, Event], Awaitable[Facts]]]] = {
+_DO: Final[dict[str, Callable[[Calls, Event], Awaitable[EventFields]]]] = {
     "get": Calls.get,
     "put": Calls.put,
     "delete": Calls.delete,
@@ -198,7 +198,7 @@ _DO: Final[dict[str, Callable[[Calls, Event], Awaitable[Facts]]]] = {
 }
 
 
-def _freshness(request: Event) -> Facts:
+def _freshness(request: Event) -> EventFields:
     """Returns the SDK keyword arguments for the consistency level of a read."""
     level = holdfast.Level[request.level or "LINEARIZABLE"]
     return {

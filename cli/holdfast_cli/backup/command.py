@@ -86,11 +86,11 @@ def _fields(backup: inventory.Backup | inventory.Unusable) -> Fields:
     if isinstance(backup, inventory.Unusable):
         return {"backup": backup.folder.shown, "state": backup.state, **dict.fromkeys(_FIELDS)}
     s = backup.summary
-    facts = (
+    values = (
         s.cluster_id, s.incarnation, s.created_ms, list(s.keys), s.partial, s.keys_in(()), s.size, s.users,
         s.rights_enabled, s.key_id,
     )  # fmt: skip
-    return {"backup": backup.folder.shown, "state": "complete", **dict(zip(_FIELDS, facts, strict=True))}
+    return {"backup": backup.folder.shown, "state": "complete", **dict(zip(_FIELDS, values, strict=True))}
 
 
 def _summary(fields: Fields) -> str:

@@ -117,9 +117,9 @@ class Router:
             self._leaders.setdefault(shard.group, shard.replicas[0].node)  # the first replica should lead
             self._new_until[shard.group] = now + NEW_GROUP_S
         by_group: tuple[dict[int, Any], ...] = (self._leaders, self._new_until)
-        for facts in by_group:
-            for group in [g for g in facts if changed.group(g) is None]:
-                del facts[group]
+        for table in by_group:
+            for group in [g for g in table if changed.group(g) is None]:
+                del table[group]
         return fresh
 
     def is_new_group(self, shard: Shard, now: float) -> bool:

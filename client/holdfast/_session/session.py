@@ -534,8 +534,8 @@ class Session:
         self._retry_queue.add(call, pause)
         return True
 
-    def _retry_or_fail(self, call: Call, failure: HoldfastError, **facts: bool) -> None:
-        """Schedules a retry of the call or fails it, as `retry.Attempts.failed` decides given `facts`."""
+    def _retry_or_fail(self, call: Call, failure: HoldfastError, **circumstances: bool) -> None:
+        """Schedules a retry of the call or fails it, as `retry.Attempts.failed` decides given `circumstances`."""
         is_write = call.level == WRITE
         if call.failures is None:
             call.failures = retry.Attempts(retry.DEFAULT, call.started, call.deadline, is_write, self._budget)
@@ -547,18 +547,20 @@ class Session:
         if call.paced and has_waited and retry.is_of_limit(failure) and not call.in_doubt:
             self._fail(call, failure)
             return
-        decision = call.failures.failed(failure, now, self._random.random(), **facts)
+        decision = call.failures.failed(failure, now, self._random.random(), **circumstances)
         if isinstance(decision, retry.GiveUp):
             self._fail(call, call.failures.error())
             return
         # The node that refused a call for a new group may know less than this session.
-        if isinstance(decision, retry.RetryWithNewMap) and not (facts.get("is_new_group") and failure.shards):
+        if isinstance(decision, retry.RetryWithNewMap) and not (
+            circumstances.get("is_new_group") and failure.shards
+        ):
             self.refresh_map()
-        if not facts.get("has_untried") and not isinstance(decision, retry.RetrySameNode):
+        if not circumstances.get("has_untried") and not isinstance(decision, retry.RetrySameNode):
             call.tried = 0  # every replica was asked: start over
         self.log.retried(failure)
         # Through the queue even without a pause, so that calls that failed together are sent together.
-        self._retry_queue.add(call, decision.after_ms / 1000, has_hint=facts.get("has_hint", False))
+        self._retry_queue.add(call, decision.after_ms / 1000, has_hint=circumstances.get("has_hint", False))
 
     def _fail(self, call: Call, failure: HoldfastError) -> None:
         """Ends the call with an error that has the operation's final outcome."""

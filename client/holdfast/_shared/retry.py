@@ -377,21 +377,21 @@ class Attempts:
         self.last: HoldfastError | None = None
         self._telling: HoldfastError | None = None
 
-    def failed(self, failure: HoldfastError, now: float, jitter: float, **facts: bool) -> Decision:
+    def failed(self, failure: HoldfastError, now: float, jitter: float, **circumstances: bool) -> Decision:
         """Records a failed attempt and decides what follows.
 
-        `facts` holds the fields of `FailedAttempt` that only the caller knows, such as `has_hint` and
+        `circumstances` holds the fields of `FailedAttempt` that only the caller knows, such as `has_hint` and
         `has_untried`.
         """
         before = self._telling
         self.note(failure)
-        if facts.get("has_hint"):  # a redirect that is followed does not explain what fails after it
+        if circumstances.get("has_hint"):  # a redirect that is followed does not explain what fails after it
             self._telling = before
         self.count += 1
         if is_unstored(failure):  # its value would be just as old later
             return GiveUp()
-        self._redirects = self._redirects + 1 if facts.get("has_hint") else 0
-        self._in_first_round &= facts.get("has_untried", False)
+        self._redirects = self._redirects + 1 if circumstances.get("has_hint") else 0
+        self._in_first_round &= circumstances.get("has_untried", False)
         if failure.reason not in SILENCE:
             self._silent_since = None
         elif self._silent_since is None:
@@ -407,7 +407,7 @@ class Attempts:
             silent_ms=self._silent_ms,
             is_of_limit=is_of_limit(failure),
             stalled_ms=self._stall_before(failure, now),
-            **facts,
+            **circumstances,
         )
         return decide(
             attempt,

@@ -48,8 +48,8 @@ class Copies:
         state_position: Callable[[int, int], tuple[int, int]] | None,
         applied: Callable[[int, int], None] | None,
     ) -> Copy:
-        facts = self._wal.group_state(group)
-        if facts is not None and facts.copying is None:
+        state = self._wal.group_state(group)
+        if state is not None and state.copying is None:
             raise GroupIdUsedError(f"the id of group {group} was used before on this node")
         assert group not in self.table, f"a copy for group {group} is running"
         copy = self.table[group] = Copy(
@@ -69,8 +69,8 @@ class Copies:
         """Ends a copy, also one that an earlier process started. Raises ValueError if it is not a copy."""
         if self._replicas.is_retired(group):
             return
-        facts = self._wal.group_state(group)
-        if facts is None or facts.copying is None:
+        state = self._wal.group_state(group)
+        if state is None or state.copying is None:
             raise ValueError(f"there is no copy for group {group}")
         copy = self.table.pop(group, None)
         if copy is not None:
@@ -81,9 +81,9 @@ class Copies:
     def unfinished(self) -> dict[int, int]:
         """Returns the copies that an earlier process did not finish, with their sources."""
         return {
-            group: facts.copying
-            for group, facts in self._wal.groups()
-            if facts.copying is not None and group not in self.table
+            group: state.copying
+            for group, state in self._wal.groups()
+            if state.copying is not None and group not in self.table
         }
 
     def promote(

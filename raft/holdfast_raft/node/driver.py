@@ -222,8 +222,8 @@ class Driver:
 
     def creation_record(self, group: int) -> Created | None:
         """Returns the creation record of this node's replica, even if retired, or None if it had none."""
-        facts = self._wal.group_state(group)
-        return None if facts is None else facts.created
+        state = self._wal.group_state(group)
+        return None if state is None else state.created
 
     def replay(self, group: int, machine: StateMachine) -> bool:
         """Restores the source's state of a replica that was a copy and has no snapshot of its own yet.

@@ -72,7 +72,7 @@ class Replicas:
 
     def known(self) -> list[int]:
         """Returns the groups that have a replica here, whether open or not."""
-        return sorted(group for group, facts in self._wal.groups() if facts.is_replica)
+        return sorted(group for group, state in self._wal.groups() if state.is_replica)
 
     def create(
         self,
@@ -246,8 +246,8 @@ class Replicas:
     # ---- retiring ------------------------------------------------------------------------------------
 
     def is_retired(self, group: int) -> bool:
-        facts = self._wal.group_state(group)
-        return facts is not None and facts.retired
+        state = self._wal.group_state(group)
+        return state is not None and state.retired
 
     def close(self, group: int) -> Group:
         """Stops an open replica, and keeps its log."""

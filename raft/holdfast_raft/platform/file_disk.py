@@ -202,8 +202,8 @@ class FileDisk:
         _sync_folder(self.root / folder)
 
     def free_bytes(self) -> int:
-        facts = os.statvfs(self.root)
-        return facts.f_bavail * facts.f_frsize if facts.f_blocks else _UNLIMITED_BYTES
+        stats = os.statvfs(self.root)
+        return stats.f_bavail * stats.f_frsize if stats.f_blocks else _UNLIMITED_BYTES
 
     def used_bytes(self) -> int:
         return self._allocations.between(lambda: sum(_size_of(self.root / name) for name in _OWN_FOLDERS))

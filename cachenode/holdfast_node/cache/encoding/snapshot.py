@@ -93,7 +93,7 @@ class Image:
         self.sealed, self.max_aborted_plan = seal_state.sealed, seal_state.max_aborted_plan
         self.oldest_revision = space.history.oldest_revision
         self.ancestors = space.history.groups
-        self._closed = [line.facts() for line in space.history.closed]
+        self._closed = [line.metadata() for line in space.history.closed]
         self.key_count = space.pages.key_count
         self.byte_count = space.pages.byte_count
         self._mirrored = space.mirrored
@@ -298,11 +298,11 @@ class Image:
         yield digest.hexdigest()
 
     def _head_digest(self) -> hashlib._Hash:
-        facts = (
+        fields = (
             self.revision, self.stamp_ms, tuple(map(int, self.policy[:4])), self.hand, self.oldest_revision,
             self.sealed, self.max_aborted_plan, self.ancestors, self._closed, self.sift_entries,
         )  # fmt: skip
-        digest = hashlib.sha256(repr(facts).encode())
+        digest = hashlib.sha256(repr(fields).encode())
         if self.level:  # At level 0, the digest must match the one that release 0.1.0 computes.
             digest.update(b"level %d" % self.level)
         if self.sealed is not None and self.sealed.ahead_ms:

@@ -198,7 +198,7 @@ class ClosedLine:
         self.inherited: Inherited | None = None
         self.byte_count = byte_count
 
-    def facts(self) -> tuple[tuple[int, ...], int, int, int, int]:
+    def metadata(self) -> tuple[tuple[int, ...], int, int, int, int]:
         """Returns all fields of the line except its events and their size."""
         return self.groups, self.oldest_revision, self.revision, self.next, self.at
 
@@ -440,7 +440,7 @@ class History:
         else:
             part.inherited = Inherited(self.events.copy(), keys)
         for line in self.closed:
-            taken = ClosedLine(*line.facts())
+            taken = ClosedLine(*line.metadata())
             if keys == EVERYWHERE:
                 taken.events, taken.byte_count = line.events.copy(), line.byte_count
             else:
@@ -465,7 +465,7 @@ class History:
         for number, (history, _, _) in enumerate(parts, 1):
             base = len(whole.closed)
             for line in history.closed:
-                groups, oldest, last, following, at = line.facts()
+                groups, oldest, last, following, at = line.metadata()
                 leads_to = base + following if following else lines + number
                 whole.add_closed(ClosedLine(groups, oldest, last, leads_to, at, line.events, line.byte_count))
         for history, group, last in parts:

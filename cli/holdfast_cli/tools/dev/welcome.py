@@ -20,8 +20,8 @@ def print_json(shape: Shape, secrets: dict[str, str | None]) -> None:
     `secrets` holds the `tls_ca` and `token` of a secure cluster.
     """
     nodes = [{"id": n, "address": shape.address(n), "http": shape.http(n)} for n in shape.node_ids()]
-    facts = {"cluster_id": shape.cluster_id, "nodes": nodes, "shards": len(shape.splits) + 1}
-    print_json_line({**facts, "console": _console(shape), **secrets})
+    fields = {"cluster_id": shape.cluster_id, "nodes": nodes, "shards": len(shape.splits) + 1}
+    print_json_line({**fields, "console": _console(shape), **secrets})
 
 
 def _console(shape: Shape) -> str:

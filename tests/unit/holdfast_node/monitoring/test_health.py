@@ -12,8 +12,8 @@ import pytest
 from grpc_health.v1 import health_pb2
 from holdfast_node.monitoring.health import (
     HealthReporter,
-    NodeFacts,
-    ReplicaFacts,
+    NodeCondition,
+    ReplicaCondition,
     assess,
     page,
     serving,
@@ -23,7 +23,7 @@ from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.rpc import health_service
 
 NODE_NOT_SERVING = {"": False}
-GOOD = NodeFacts((ReplicaFacts(2, True, ""), ReplicaFacts(3, True, "")), 0, False, False)
+GOOD = NodeCondition((ReplicaCondition(2, True, ""), ReplicaCondition(3, True, "")), 0, False, False)
 
 
 def test_a_node_whose_replicas_all_have_a_quorum_is_ready() -> None:
@@ -32,7 +32,7 @@ def test_a_node_whose_replicas_all_have_a_quorum_is_ready() -> None:
 
 def test_without_a_quorum_a_node_is_alive_but_not_ready() -> None:
     """A supervisor must not restart a node because a majority is lost."""
-    verdict = assess(GOOD._replace(replicas=(ReplicaFacts(2, False, ""),)))
+    verdict = assess(GOOD._replace(replicas=(ReplicaCondition(2, False, ""),)))
 
     assert (verdict.alive, verdict.ready) == (True, False)
     assert "shard/2" in verdict.problems[0]
@@ -40,7 +40,7 @@ def test_without_a_quorum_a_node_is_alive_but_not_ready() -> None:
 
 def test_a_node_with_a_stopped_replica_is_alive_but_not_ready() -> None:
     """An entry that stops all replicas must not make a liveness probe restart all nodes for ever."""
-    verdict = assess(GOOD._replace(replicas=(ReplicaFacts(2, True, "entry of kind 9"),)))
+    verdict = assess(GOOD._replace(replicas=(ReplicaCondition(2, True, "entry of kind 9"),)))
 
     assert (verdict.alive, verdict.ready) == (True, False)
     assert "entry of kind 9" in verdict.problems[0]
@@ -63,7 +63,7 @@ def test_a_wrong_clock_is_reported_but_the_node_stays_ready() -> None:
 
 def test_a_shard_serves_only_with_a_proven_quorum() -> None:
     """The node is SERVING only if every shard is."""
-    facts = GOOD._replace(replicas=(ReplicaFacts(2, True, ""), ReplicaFacts(3, False, "")))
+    facts = GOOD._replace(replicas=(ReplicaCondition(2, True, ""), ReplicaCondition(3, False, "")))
 
     assert serving(facts) == {**NODE_NOT_SERVING, "shard/2": True, "shard/3": False}
     assert serving(GOOD._replace(closing=True)) == {**NODE_NOT_SERVING, "shard/2": False, "shard/3": False}
@@ -71,7 +71,7 @@ def test_a_shard_serves_only_with_a_proven_quorum() -> None:
 
 def test_a_replica_that_still_applies_its_log_is_not_ready() -> None:
     """The node is alive, but callers should use other nodes."""
-    facts = GOOD._replace(replicas=(ReplicaFacts(2, True, "", catching_up=True),))
+    facts = GOOD._replace(replicas=(ReplicaCondition(2, True, "", catching_up=True),))
     verdict = assess(facts)
 
     assert (verdict.alive, verdict.ready) == (True, False)
@@ -97,7 +97,7 @@ def test_a_node_that_loads_its_data_is_alive_but_not_ready() -> None:
 
 def test_a_full_disk_is_listed_first() -> None:
     """Missing quorums may be a consequence of it."""
-    no_quorum = ReplicaFacts(1, False, "")
+    no_quorum = ReplicaCondition(1, False, "")
     verdict = assess(GOOD._replace(disk_full=True, disk_shortage="4 MiB are needed", replicas=(no_quorum,)))
 
     assert verdict.problems[0] == "4 MiB are needed"
@@ -122,7 +122,7 @@ def test_only_changes_are_reported() -> None:
     reporter.report()
     assert not changed.is_set()
 
-    facts[0] = GOOD._replace(replicas=(ReplicaFacts(2, True, ""), ReplicaFacts(3, False, "")))
+    facts[0] = GOOD._replace(replicas=(ReplicaCondition(2, True, ""), ReplicaCondition(3, False, "")))
     reporter.report()
     assert changed.is_set()
     assert reporter.statuses == {**NODE_NOT_SERVING, "shard/2": True, "shard/3": False}
@@ -143,7 +143,7 @@ class Service:
         self._handlers = {method.path.rpartition("/")[2]: method.serve for method in methods}
         self.sent: asyncio.Queue[bytes] = asyncio.Queue()
 
-    def report(self, *replicas: ReplicaFacts) -> None:
+    def report(self, *replicas: ReplicaCondition) -> None:
         self._facts = GOOD._replace(replicas=replicas)
         self._reporter.report()
 
@@ -167,7 +167,7 @@ def test_a_removed_shard_is_not_found() -> None:
     service.report(*GOOD.replicas)
     assert service.check("shard/2") == SERVING
 
-    service.report(ReplicaFacts(3, True, ""))
+    service.report(ReplicaCondition(3, True, ""))
 
     with pytest.raises(StatusError) as caught:
         service.check("shard/2")
@@ -182,10 +182,10 @@ def test_a_watch_receives_every_change_and_the_end() -> None:
         service = Service()
         watch = asyncio.create_task(service.ask("Watch", "shard/2"))
         heard = [await service.sent.get()]
-        for replicas in ([ReplicaFacts(2, True, "")], [ReplicaFacts(2, False, "")], []):
+        for replicas in ([ReplicaCondition(2, True, "")], [ReplicaCondition(2, False, "")], []):
             service.report(*replicas)
             heard.append(await service.sent.get())
-            service.report(*replicas, ReplicaFacts(9, True, ""))
+            service.report(*replicas, ReplicaCondition(9, True, ""))
             await asyncio.sleep(0)  # the watch sees the change of another shard
         watch.cancel()
         return [health_pb2.HealthCheckResponse.FromString(data).status for data in heard]
@@ -195,7 +195,7 @@ def test_a_watch_receives_every_change_and_the_end() -> None:
 
 def test_a_node_whose_shards_serve_is_ready_without_the_placement_group() -> None:
     """Unless it has no shards, or serves nobody because it lacks the rights."""
-    placement = ReplicaFacts(1, False, "", is_placement=True)
+    placement = ReplicaCondition(1, False, "", is_placement=True)
     facts = GOOD._replace(replicas=(placement, *GOOD.replicas))
 
     assert assess(facts) == (True, True, ("the placement group has no leader confirmed by a majority",))

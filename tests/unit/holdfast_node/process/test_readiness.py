@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
+from holdfast_node.monitoring.health import NodeCondition, ReplicaCondition
 from holdfast_node.process.readiness import ATTEMPTS_MAX, STAGE_WAIT_S, HostStart, Report, Stage, judge
 
 SERVING = Report(Stage.SERVING, "serving")
@@ -96,18 +96,18 @@ def test_a_status_is_one_line_of_a_size_that_systemd_takes():
 @pytest.mark.parametrize(
     ("second", "behind", "changes", "stage"),
     [
-        (ReplicaFacts(2, True, ""), [], {}, Stage.SERVING),
-        (ReplicaFacts(2, True, ""), [2], {}, Stage.STARTING),
-        (ReplicaFacts(2, False, ""), [], {}, Stage.LIMITED),
-        (ReplicaFacts(2, False, ""), [1], {}, Stage.STARTING),
-        (ReplicaFacts(2, False, "", is_placement=True), [], {}, Stage.LIMITED),
-        (ReplicaFacts(2, False, "a defect"), [], {}, Stage.FAILED),
-        (ReplicaFacts(2, False, ""), [], {"disk_fault": "it hangs"}, Stage.FAILED),
-        (ReplicaFacts(2, True, ""), [], {"disk_full": True}, Stage.LIMITED),
-        (ReplicaFacts(2, True, ""), [2], {"disk_full": True}, Stage.STARTING),
+        (ReplicaCondition(2, True, ""), [], {}, Stage.SERVING),
+        (ReplicaCondition(2, True, ""), [2], {}, Stage.STARTING),
+        (ReplicaCondition(2, False, ""), [], {}, Stage.LIMITED),
+        (ReplicaCondition(2, False, ""), [1], {}, Stage.STARTING),
+        (ReplicaCondition(2, False, "", is_placement=True), [], {}, Stage.LIMITED),
+        (ReplicaCondition(2, False, "a defect"), [], {}, Stage.FAILED),
+        (ReplicaCondition(2, False, ""), [], {"disk_fault": "it hangs"}, Stage.FAILED),
+        (ReplicaCondition(2, True, ""), [], {"disk_full": True}, Stage.LIMITED),
+        (ReplicaCondition(2, True, ""), [2], {"disk_full": True}, Stage.STARTING),
     ],
 )
 def test_the_stage_of_a_node_is_that_of_its_worst_replica(second, behind, changes, stage):
-    facts = NodeFacts((ReplicaFacts(1, True, ""), second), 0, False, False)._replace(**changes)
+    facts = NodeCondition((ReplicaCondition(1, True, ""), second), 0, False, False)._replace(**changes)
 
     assert judge(facts, behind, has_progressed=False).stage is stage

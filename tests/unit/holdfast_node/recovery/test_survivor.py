@@ -6,7 +6,7 @@ from holdfast_node.cache.encoding.commands import policy_of
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement.commands import SetNamespace
-from holdfast_node.recovery.survivor import facts_of
+from holdfast_node.recovery.survivor import describe_replica
 
 from tests.unit.holdfast_node.cores import SOURCE
 from tests.unit.holdfast_node.node.test_node import planned_by_hand
@@ -28,4 +28,4 @@ def test_a_survivor_tells_a_policy_that_it_has_stored_but_not_applied():
 
     shard = survivor.hosted(SOURCE)
     assert shard.state.policy.eviction.evicts
-    assert policy_of(facts_of(shard, survivor.core.driver).policy) == committed
+    assert policy_of(describe_replica(shard, survivor.core.driver).policy) == committed
