@@ -22,7 +22,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import uvloop
-from holdfast._session.streams.frames import ROW_BYTES_MAX
+from holdfast._session.streams.frames import PACKED_VALUE_BYTES_MAX
 from holdfast._session.streams.stream import FRAME_OPERATIONS_MAX
 from holdfast._shared.protocol import wire
 from holdfast.errors import Reason
@@ -85,7 +85,7 @@ class Stream:
         self._left: list[int] = []  # for each frame: operations without an answer
         self._oldest = 0  # the first frame with operations left
         self._kind = b"v" * options.value_bytes, 0
-        self._as_columns = AS_COLUMNS and options.value_bytes <= ROW_BYTES_MAX
+        self._as_columns = AS_COLUMNS and options.value_bytes <= PACKED_VALUE_BYTES_MAX
         self._place = random.randrange(KEYS)
         self.in_flight = 0
         self.unsent = 0

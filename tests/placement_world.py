@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_node.cache.seal import Seal
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, Refusal, ShardRow
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, Refusal, StoredShard
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.policies.planner import PlanningRound, Proposal, propose
@@ -17,7 +17,7 @@ HOUR_MS = 3_600_000
 class World:
     """A state with the loads that its leaders would report."""
 
-    def __init__(self, nodes: list[Node], namespaces: list[Namespace], shards: list[ShardRow]) -> None:
+    def __init__(self, nodes: list[Node], namespaces: list[Namespace], shards: list[StoredShard]) -> None:
         self.state = PlacementState()
         self.now_ms = HOUR_MS
         self.memory = NO_MEMORY
@@ -99,7 +99,7 @@ def cluster(nodes: int = 3, shards: int = 2, zones: int = 0, replicas: int = 3, 
     rows = []
     for i in range(shards):
         turn = [names[(i + k) % nodes].id for k in range(min(replicas, nodes))]
-        rows.append(ShardRow(2 + i, "default", cuts[i], cuts[i + 1], tuple(turn), 1, kept=kept and i > 0))
+        rows.append(StoredShard(2 + i, "default", cuts[i], cuts[i + 1], tuple(turn), 1, kept=kept and i > 0))
     return World(names, [Namespace("default", replicas=replicas)], rows)
 
 
@@ -107,7 +107,7 @@ def on_hosts(hosts: str, *shards: tuple[int, ...], replicas: int = 3) -> World:
     """Node 1 is on the host named by the first letter, and so on. The placement group is on nodes 1 to 3."""
     nodes = [node(n)._replace(address=f"{host}:{7400 + n}") for n, host in enumerate(hosts, 1)]
     cuts = [b"", *(bytes([i]) for i in range(1, len(shards))), b""]
-    rows = [ShardRow(2 + i, "default", cuts[i], cuts[i + 1], each, 1) for i, each in enumerate(shards)]
+    rows = [StoredShard(2 + i, "default", cuts[i], cuts[i + 1], each, 1) for i, each in enumerate(shards)]
     return World(nodes, [Namespace("default", replicas=replicas)], rows)
 
 
@@ -119,7 +119,7 @@ def refusal(result: object) -> Refusal:
 
 def move(world: World, group: int, *replicas: int) -> c.StartPlan:
     """The command to move a shard or the placement group."""
-    row = world.state.row_of(group)
+    row = world.state.find_group(group)
     assert row is not None
     shape = Shape(Kind.MOVE, (group,), (Part(row.start, row.end, replicas),), world.state.epoch)
     return c.StartPlan(shape, "test", world.now_ms)

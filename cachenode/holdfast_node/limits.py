@@ -107,7 +107,7 @@ SCAN_VISITS_MAX: Final = 2 * SCAN_ITEMS_MAX
 # ---- unary GetMany and PutMany -----------------------------------------------------------------------
 
 # Beyond these the call is refused INVALID.
-MANY_ROWS_MAX: Final = 1000
+MANY_ITEMS_MAX: Final = 1000
 MANY_REQUEST_BYTES_MAX: Final = 4 * MIB
 # The total size of a GetMany's results. Further keys get TOO_MANY_KEYS. Together with 1 MiB of text and the
 # per-key errors, the response stays below the 4 MiB that gRPC clients accept by default.

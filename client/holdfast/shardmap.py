@@ -72,11 +72,11 @@ class ShardMap:
         self._by_group = {shard.group: shard for shard in self.shards}
         self._by_namespace: dict[str, tuple[list[bytes], list[Shard], Units | None]] = {}
         for shard in self.shards:
-            starts, row, _ = self._by_namespace.setdefault(shard.namespace, ([], [], shard.units))
+            starts, ordered, _ = self._by_namespace.setdefault(shard.namespace, ([], [], shard.units))
             starts.append(shard.range.start)
-            row.append(shard)
-        for namespace, (_, row, _) in self._by_namespace.items():
-            _check_row(namespace, row)
+            ordered.append(shard)
+        for namespace, (_, ordered, _) in self._by_namespace.items():
+            _check_coverage(namespace, ordered)
 
     def namespaces(self) -> tuple[str, ...]:
         """Returns the names of all namespaces, in order."""
@@ -96,8 +96,8 @@ class ShardMap:
         layout = self._by_namespace.get(namespace)
         if layout is None:
             return None
-        starts, row, units = layout
-        return row[bisect_right(starts, key if units is None else units.placed(key)) - 1]
+        starts, shards, units = layout
+        return shards[bisect_right(starts, key if units is None else units.placed(key)) - 1]
 
     def at(self, namespace: str, place: bytes) -> Shard | None:
         """Returns the shard that contains a place, or None if the namespace does not exist."""
@@ -125,23 +125,23 @@ class ShardMap:
         Entries of unknown namespaces are ignored. So are entries with other units: their namespace was
         dropped and created again, and its places cannot be mixed with the old ones.
         """
-        rows = {namespace: row for namespace, (_, row, _) in self._by_namespace.items()}
+        by_namespace = {namespace: shards for namespace, (_, shards, _) in self._by_namespace.items()}
         for entry in sorted(entries, key=lambda entry: entry.group):
-            if entry.namespace in rows and entry.units == rows[entry.namespace][0].units:
-                rows[entry.namespace] = _laid_over(rows[entry.namespace], entry)
-        return ShardMap(self.epoch, itertools.chain.from_iterable(rows.values()))
+            if entry.namespace in by_namespace and entry.units == by_namespace[entry.namespace][0].units:
+                by_namespace[entry.namespace] = _laid_over(by_namespace[entry.namespace], entry)
+        return ShardMap(self.epoch, itertools.chain.from_iterable(by_namespace.values()))
 
     def __repr__(self) -> str:
         return f"<ShardMap epoch {self.epoch}, {len(self.shards)} shards>"
 
 
-def _laid_over(row: list[Shard], entry: Shard) -> list[Shard]:
+def _laid_over(shards: list[Shard], entry: Shard) -> list[Shard]:
     """Returns a namespace's shards with `entry` replacing earlier groups wherever they overlap it."""
     (start, end), start_of = entry.range, attrgetter("range.start")
-    low = bisect_right(row, start, key=start_of) - 1
-    high = bisect_left(row, end, low, key=start_of) if end else len(row)
-    laid = row[:low]
-    for known in row[low:high]:
+    low = bisect_right(shards, start, key=start_of) - 1
+    high = bisect_left(shards, end, low, key=start_of) if end else len(shards)
+    laid = shards[:low]
+    for known in shards[low:high]:
         shared = known.range.intersect(entry.range)
         if known.group >= entry.group or shared.is_empty():
             laid.append(known)
@@ -154,14 +154,14 @@ def _laid_over(row: list[Shard], entry: Shard) -> list[Shard]:
             laid.append(entry._replace(range=shared))
         if shared.end != known.range.end:
             laid.append(known._replace(range=KeyRange(shared.end, known.range.end)))
-    return laid + row[high:]
+    return laid + shards[high:]
 
 
-def _check_row(namespace: str, row: list[Shard]) -> None:
+def _check_coverage(namespace: str, shards: list[Shard]) -> None:
     """Raises ValueError unless the shards cover the namespace without gaps or overlaps."""
-    if row[0].range.start != b"" or row[-1].range.end != b"":
+    if shards[0].range.start != b"" or shards[-1].range.end != b"":
         raise ValueError(f"shards of namespace {namespace!r} do not cover all keys")
-    for left, right in itertools.pairwise(row):
+    for left, right in itertools.pairwise(shards):
         if left.range.end != right.range.start or not left.range.end:
             raise ValueError(
                 f"shards {left.group} and {right.group} of namespace {namespace!r} are not adjacent:"

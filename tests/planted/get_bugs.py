@@ -90,7 +90,7 @@ _TESTS = {
         edits=(
             Edit(
                 "holdfast_node.node.shard_routing",
-                '("map", "_serving", "_rows", "_sole")',
+                '("map", "_serving", "_shard_tables", "_sole")',
                 '("map", "_serving", "_sole")',
             ),
         ),

@@ -76,8 +76,8 @@ class Replica:
         self._post, self.driver.post = self.driver.post, self._post_recorded
         self.tape = Tape({})
         self.group = self.driver.create_group(GROUP, (1, *PEERS), self.tape)
-        self.group.take_row = self._counted(Append, self.group.take_row)
-        self.group.take_row_reply = self._counted(AppendReply, self.group.take_row_reply)
+        self.group.handle_row = self._counted(Append, self.group.handle_row)
+        self.group.handle_row_reply = self._counted(AppendReply, self.group.handle_row_reply)
 
     def _post_recorded(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool:
         self.effects += [("post", peer, each, lsn, bulk) for each in _singly(message)]

@@ -97,7 +97,7 @@ class History:
         for part in command.shards:
             check_change(world, (), part.replicas)
         world.state.apply(command)
-        for row in world.state.row(space.name):
+        for row in world.state.shards_of(space.name):
             size = self.rng.choice([0, 50, 300]) * MIB
             middle = row.start.ljust(7, b"\0") + b"\1"
             world.shards[row.group] = ShardLoad(row.replicas[0], bytes=size, middle=middle)

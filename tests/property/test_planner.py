@@ -64,7 +64,7 @@ def check_wishes(world: World, proposals: Any) -> None:
     assert len(plans) + len(state.plans) <= state.planning.plans_max + over_placement
     coming: dict[int, list[int]] = {}
     for proposal in plans:
-        row = state.row_of(proposal.shape.sources[0])
+        row = state.find_group(proposal.shape.sources[0])
         assert row is not None
         size = 0 if row.is_placement else world.shards[row.group].bytes
         for node in set(proposal.shape.targets[0].replicas) - set(row.replicas):
@@ -147,7 +147,7 @@ PHASES = st.sampled_from(Phase)
 def commands(draw: Any, state: PlacementState) -> c.Command:
     """Random commands of every kind. Plans are often plausible ones."""
     kind = draw(st.sampled_from(["split", "merge", "move", "plan", "step", "step", "step", "other"]))
-    rows = state.row("default")
+    rows = state.shards_of("default")
     if kind in ("split", "merge", "move") and rows:
         i = draw(st.integers(0, len(rows) - 1))
         row, following = rows[i], rows[min(i + 1, len(rows) - 1)]

@@ -23,7 +23,7 @@ from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import LocalReplica, ReplicaState
-from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
+from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, StoredShard
 from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_node.placement.replica import PlacementReplica
@@ -403,14 +403,14 @@ def beginning(
     """A cluster with one namespace, as its configuration would define it."""
     numbers = range(1, nodes + 1)
     entries: list[MapEntry] = []
-    rows: list[ShardRow] = []
+    rows: list[StoredShard] = []
     bounds = (b"", *cuts, b"")
     for group, (start, end) in enumerate(itertools.pairwise(bounds), PLACEMENT_GROUP + 1):
         turn = 0 if together else group - PLACEMENT_GROUP - 1
         members = tuple((turn + i) % nodes + 1 for i in range(space.replicas))
         replicas = tuple(Replica(number, address_of(number)) for number in members)
         entries.append(MapEntry(NAMESPACE, KeyRange(start, end), group, 1, replicas, 0))
-        rows.append(ShardRow(group, NAMESPACE, start, end, members, 1))
+        rows.append(StoredShard(group, NAMESPACE, start, end, members, 1))
     spaces = (space._replace(replicas=0, unit_separator=b""),)
     news = tuple(NodeMetadata(number, address_of(number), "", "") for number in numbers)
     placement = tuple(number for number in numbers if number in PLACEMENT_NODES)

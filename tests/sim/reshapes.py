@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from holdfast_node.cache.seal import Target
 from holdfast_node.placement.admin_plans import AdminPlanner
-from holdfast_node.placement.cluster import Refusal, ShardRow
+from holdfast_node.placement.cluster import Refusal, StoredShard
 from holdfast_node.placement.commands import CancelPlan, StartPlan
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.plan import Plan, Shape
@@ -72,7 +72,7 @@ def cancel(cluster: CoreCluster, plan: int) -> bool:
 # ---- shapes --------------------------------------------------------------------------------------------
 
 
-def _free(state: PlacementState) -> list[ShardRow]:
+def _free(state: PlacementState) -> list[StoredShard]:
     rows = sorted(state.shards.values(), key=lambda row: row.start)
     return [row for row in rows if state.plan_over(row.group) is None]
 

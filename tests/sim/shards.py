@@ -158,7 +158,7 @@ class ShardCluster(Cluster):
 
     def _watch_replies(self, node: SimNode, group: Group) -> None:
         """Checks which replies a group counts in its term."""
-        receive, take_row_reply = group.receive, group.take_row_reply
+        receive, handle_row_reply = group.receive, group.handle_row_reply
 
         def watched(sender: int, message: RaftMessage) -> None:
             if message.term >= group.term or not isinstance(message.body, REPLIES):
@@ -171,7 +171,7 @@ class ShardCluster(Cluster):
                 self.oracle.fail(Violation(OLD_REPLY, why))
 
         def watched_row(sender: int, term: int, *rest: Any) -> bool:
-            is_taken = take_row_reply(sender, term, *rest)
+            is_taken = handle_row_reply(sender, term, *rest)
             if is_taken and term < group.term:
                 why = (
                     f"node {node.number} in term {group.term} counts a row of term {term} from node {sender}"
@@ -179,7 +179,7 @@ class ShardCluster(Cluster):
                 self.oracle.fail(Violation(OLD_REPLY, why))
             return is_taken
 
-        group.receive, group.take_row_reply = watched, watched_row
+        group.receive, group.handle_row_reply = watched, watched_row
 
     def open_wal(self, node: SimNode) -> Wal:
         wal = WatchedWal.open(node.disk, self.wal_options, node.check_log)

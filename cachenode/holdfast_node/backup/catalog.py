@@ -143,7 +143,7 @@ class CatalogCalls:
             incarnation=state.incarnation,
             feature_level=state.level,
             namespaces=[
-                convert.namespace_message(space, state.row(name), loads)
+                convert.namespace_message(space, state.shards_of(name), loads)
                 for name, space in sorted(state.namespaces.items())
             ],
             planning=convert.planning_message(state.planning),

@@ -54,16 +54,16 @@ def growth(space: Keyspace, ops: Iterable[Op]) -> Growth:
     Deletes, touches and overwrites that do not lengthen a value add nothing.
     """
     more_bytes = more_keys = most_bytes = most_keys = 0
-    for rows in _writes(ops):
+    for items in _writes(ops):
         written, before = 0, more_bytes
-        for key, value in rows:
+        for key, value in items:
             size = len(key) + len(value) + KEY_OVERHEAD_BYTES
             written += size
             old = space.pages.get(key)
             more_bytes += size if old is None else max(0, len(value) + HEADER_BYTES - len(old))
             more_keys += old is None
         if more_bytes > before:
-            most_bytes, most_keys = max(most_bytes, written), max(most_keys, len(rows))
+            most_bytes, most_keys = max(most_bytes, written), max(most_keys, len(items))
     return Growth(Size(more_bytes, more_keys), Size(most_bytes, most_keys))
 
 
@@ -77,8 +77,8 @@ def none_fits(space: Keyspace, ops: Sequence[Op]) -> bool:
         op.kind in (PUT, PUT_MANY) and op.if_revision == NO_REVISION and op.presence == EITHER for op in ops
     ) and all(
         len(key) + len(value) + KEY_OVERHEAD_BYTES > free_bytes and space.pages.get(key) is None
-        for rows in _writes(ops)
-        for key, value in rows
+        for items in _writes(ops)
+        for key, value in items
     )
 
 
@@ -86,7 +86,7 @@ def _writes(ops: Iterable[Op]) -> Iterator[list[tuple[bytes, bytes]]]:
     """Yields the keys and values of each atomic write."""
     for op in ops:
         if op.many is not None:
-            yield from ([row] for row in zip(op.many.keys, op.many.values, strict=True))
+            yield from ([item] for item in zip(op.many.keys, op.many.values, strict=True))
         elif op.txn is not None:
             yield _values(op.txn.then)
             yield _values(op.txn.otherwise)

@@ -252,7 +252,7 @@ class Op(Struct, frozen=True, gc=False):
         return 1 if self.range is None else limits.DELETE_KEYS_MAX
 
 
-def row_count(ops: Sequence[Op]) -> int:
+def operation_count(ops: Sequence[Op]) -> int:
     """Returns the number of operations as callers see it, counting each item of a GetMany or PutMany."""
     count = len(ops)
     for op in ops:

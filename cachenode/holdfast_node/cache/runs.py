@@ -66,7 +66,7 @@ def _apply_in_order(
         if type(op) is not Op or ((op.feature or op.many) and (is_keyed or op.kind == MIRROR_STEP)):
             result = _apply_without_session(space, op)  # a mirror's step may be applied twice
         elif op.many is not None:
-            result = _apply_rows(space, sessions, session, op.many)
+            result = _apply_columns(space, sessions, session, op.many)
         elif not stamp_ms <= op.not_after <= latest_ms:
             result = _untimely(op, stamp_ms)
         else:
@@ -85,13 +85,22 @@ def _apply_in_order(
     return results
 
 
-def _apply_rows(space: Content, sessions: Sessions, session: Session, rows: Columns) -> OpResult:
+def _apply_columns(space: Content, sessions: Sessions, session: Session, columns: Columns) -> OpResult:
     """Applies each item of a PutMany as a put with its own sequence number."""
     if space.level >= IDEMPOTENCY_LEVEL:
-        rows = with_ttl_checks(rows)
-    ttls = rows.ttls or repeat(0)
+        columns = with_ttl_checks(columns)
+    ttls = columns.ttls or repeat(0)
     puts = list(
-        map(Op, rows.sequences, repeat(PUT), rows.keys, rows.not_afters, rows.checks, rows.values, ttls)
+        map(
+            Op,
+            columns.sequences,
+            repeat(PUT),
+            columns.keys,
+            columns.not_afters,
+            columns.checks,
+            columns.values,
+            ttls,
+        )
     )
     results = _apply_in_order(space, sessions, session, puts)
     revisions = [0 if result.error else result.revision for result in results]

@@ -82,17 +82,17 @@ def is_below_mark(reason: int, message: str) -> bool:
     return reason == Reason.SEQUENCE_REUSED and " is below " in message
 
 
-def with_ttl_checks(rows: Columns) -> Columns:
+def with_ttl_checks(columns: Columns) -> Columns:
     """Returns the columns of a PutMany with checks that cover the TTLs, as used from feature level 5."""
-    extras = map(_ttl_check, rows.ttls) if rows.ttls else repeat(_ttl_check(0))
-    return replace(rows, checks=list(map(xor, rows.checks, extras)))
+    extras = map(_ttl_check, columns.ttls) if columns.ttls else repeat(_ttl_check(0))
+    return replace(columns, checks=list(map(xor, columns.checks, extras)))
 
 
 def _ttl_check(ttl_ms: int) -> int:
     return zlib.crc32(ttl_ms.to_bytes(8))
 
 
-def _was_row(op: Op, check: int) -> bool:
+def _was_in_put_many(op: Op, check: int) -> bool:
     """Returns whether a put was first sent within a PutMany.
 
     Below level 5, the check of such a put covers only its key and value.
@@ -182,7 +182,7 @@ class Session:
         if known is None or known[1] < stamp_ms:
             return None
         known_check, _, revision, outcome = known
-        if known_check != check and not _was_row(op, known_check):
+        if known_check != check and not _was_in_put_many(op, known_check):
             return OpResult(
                 int(Reason.SEQUENCE_REUSED),
                 message=f"sequence {op.sequence} was already used for another operation",

@@ -38,15 +38,15 @@ async def device_history(
     key = cache.Key(namespace=request.namespace, key=request.device.encode())
     kept = await key_history(cache.HistoryRequest(key=key, limit=history.WRITES_MAX), call)
     answer, size = pb.DevicesHistoryResponse(), 0
-    for count, rows in enumerate(history.rows(request.device, [*map(_write, kept.changes)], stamped), 1):
-        for row in rows:
-            if request.section not in ("", row["section"]):
+    for count, changes in enumerate(history.rows(request.device, [*map(_write, kept.changes)], stamped), 1):
+        for change in changes:
+            if request.section not in ("", change["section"]):
                 continue
             if len(answer.changes) >= (request.limit or CHANGES_DEFAULT) or size >= MIB:
                 answer.more = True
                 return answer
-            texts = {name: patches.dumps(row[name]) for name in ("value", "previous") if name in row}
-            size += answer.changes.add(**row | texts).ByteSize()
+            texts = {name: patches.dumps(change[name]) for name in ("value", "previous") if name in change}
+            size += answer.changes.add(**change | texts).ByteSize()
         await (store.make_way(0) if count % WRITES_A_TURN else store.take_turn())
     return answer
 

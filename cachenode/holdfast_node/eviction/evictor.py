@@ -241,8 +241,8 @@ class Evictor:
         if not state.over_budget(most_bytes + state.byte_count // 8, most_keys + state.key_count // 8):
             self._more_bytes, self._more_keys = most_bytes, most_keys
             return _NO_VICTIMS  # they fit easily even if all keys are new, so none is looked up
-        rows = zip(sizes, sizes.values(), state.sizes_of(sizes), strict=True)
-        changed = [row for row in rows if row[1] != row[2] or row[0] in leaving]
+        items = zip(sizes, sizes.values(), state.sizes_of(sizes), strict=True)
+        changed = [item for item in items if item[1] != item[2] or item[0] in leaving]
         is_behind = self.is_behind
         if not changed and not is_behind:
             return _NO_VICTIMS

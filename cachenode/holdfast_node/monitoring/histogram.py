@@ -36,9 +36,9 @@ class Histogram:
 
     def buckets(self) -> tuple[list[tuple[str, float]], float]:
         """Returns the cumulative counts by upper bound, as Prometheus expects them, and the sum."""
-        rows: list[tuple[str, float]] = []
+        cumulative: list[tuple[str, float]] = []
         so_far = 0
         for bound, count in zip((*map(str, SECONDS), "+Inf"), self.counts, strict=True):
             so_far += count
-            rows.append((bound, float(so_far)))
-        return rows, self._sum
+            cumulative.append((bound, float(so_far)))
+        return cumulative, self._sum

@@ -675,14 +675,16 @@ class Metrics:
 
     def _shards(self) -> Iterator[Metric | None]:
         prefix = "holdfast_shard_"
-        rows: dict[str, list[tuple[int, float]]] = {name: [] for name in _BY_NAME if name.startswith(prefix)}
+        samples: dict[str, list[tuple[int, float]]] = {
+            name: [] for name in _BY_NAME if name.startswith(prefix)
+        }
         for count, (group, stats) in enumerate(self._gauges.shard_stats(), 1):
             for name, value in stats.items():
                 if value is not None:
-                    rows[prefix + name].append((group, value))
+                    samples[prefix + name].append((group, value))
             if count % SHARDS_A_STEP == 0:
                 yield None
-        for name, values in rows.items():
+        for name, values in samples.items():
             family = _family(name)
             for group, value in values:
                 family.add_metric([str(group)], value)
@@ -701,10 +703,10 @@ def _single(name: str, value: float) -> Metric:
     return family
 
 
-def _histogram(name: str, rows: Mapping[tuple[str, ...], Histogram]) -> Metric:
+def _histogram(name: str, histograms: Mapping[tuple[str, ...], Histogram]) -> Metric:
     described = _BY_NAME[name]
     family = HistogramMetricFamily(name, described.text, labels=described.labels)
-    for labels, histogram in rows.items():
+    for labels, histogram in histograms.items():
         buckets, total = histogram.buckets()
         family.add_metric(list(labels), buckets, total)
     return family

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 from zlib import crc32
 
-from holdfast_node.cache.op import COMPARE_AND_SET, DELETE, GET, INCREMENT, PUT, TOUCH, Op, row_count
+from holdfast_node.cache.op import COMPARE_AND_SET, DELETE, GET, INCREMENT, PUT, TOUCH, Op, operation_count
 from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import KEY_OVERHEAD_BYTES, MIB
 
@@ -133,7 +133,7 @@ class ReadSample:
         """Records writes that a shard has applied."""
         chunk = self._chunk_at(now_ms)
         if threshold := self._threshold(chunk, group, content):
-            self._record(group, content, now_ms, row_count(ops), _writes(ops, results, threshold))
+            self._record(group, content, now_ms, operation_count(ops), _writes(ops, results, threshold))
 
     def drop_oldest(self) -> int:
         """Drops the oldest chunk and returns its size. There must be at least two chunks."""
@@ -189,7 +189,7 @@ class ReadSample:
         self._chunk_work += keys + len(chunk.events) - before
 
 
-def _sampled_rows(keys: Sequence[bytes], threshold: int) -> Iterator[tuple[int, bytes]]:
+def _sampled_keys(keys: Sequence[bytes], threshold: int) -> Iterator[tuple[int, bytes]]:
     """Yields the position and key of each sampled key.
 
     Few keys are sampled, so searching for their positions is cheaper than enumerating all keys.
@@ -210,7 +210,7 @@ def _reads(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Iter
             yield (MISS, op.key, -1, 0) if value is None else (HIT, op.key, len(value), result.ttl_ms)
         elif op.many is not None and result.many is not None:
             revisions, values, ttls, _ = result.many
-            for at, key in _sampled_rows(op.many.keys[: len(revisions)], threshold):
+            for at, key in _sampled_keys(op.many.keys[: len(revisions)], threshold):
                 yield (HIT, key, len(values[at]), ttls[at]) if revisions[at] else (MISS, key, -1, 0)
 
 
@@ -233,6 +233,11 @@ def _writes(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Ite
             steps = op.txn.then if result.txn.succeeded else op.txn.otherwise
             yield from _writes(steps, result.txn.results, threshold)
         elif op.many is not None and result.many is not None:
-            for row, key in _sampled_rows(op.many.keys, threshold):
-                if result.many.revisions[row]:
-                    yield WRITE, key, len(op.many.values[row]), op.many.ttls[row] if op.many.ttls else 0
+            for position, key in _sampled_keys(op.many.keys, threshold):
+                if result.many.revisions[position]:
+                    yield (
+                        WRITE,
+                        key,
+                        len(op.many.values[position]),
+                        op.many.ttls[position] if op.many.ttls else 0,
+                    )

@@ -21,7 +21,7 @@ from holdfast_node.feature_levels import (
     VERSIONS_LEVEL,
 )
 from holdfast_node.node.data_directory import DataDirectory
-from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
+from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, StoredShard
 from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 
@@ -84,8 +84,8 @@ def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
 
 def bootstrap(config: Config) -> Bootstrap:
     """Builds the first command of the placement group."""
-    rows = tuple(
-        ShardRow(
+    shards = tuple(
+        StoredShard(
             shard.group,
             shard.namespace,
             shard.range.start,
@@ -99,6 +99,6 @@ def bootstrap(config: Config) -> Bootstrap:
     return Bootstrap(
         nodes=tuple(Node(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes),
         namespaces=_namespaces(config, 0),
-        shards=rows,
+        shards=shards,
         replicas=placement_nodes(config),
     )

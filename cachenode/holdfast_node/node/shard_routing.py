@@ -137,12 +137,12 @@ class Routing(Generic[H]):
         """Returns the local shard that serves all keys of the namespace, if there is one."""
         return self._sole.get(namespace)
 
-    def row(self, namespace: str) -> tuple[Sequence[bytes], Sequence[H | None]]:
+    def shard_table(self, namespace: str) -> tuple[Sequence[bytes], Sequence[H | None]]:
         """Returns the start of each of a namespace's shards in order, and the matching local shards.
 
         A shard that is not served here is None, and `locate` returns the error for it.
         """
-        return self._rows.get(namespace) or ((b"",), (None,))
+        return self._shard_tables.get(namespace) or ((b"",), (None,))
 
     def hashed_by(self, namespace: str) -> Units | None:
         """Returns the units of a hashed namespace, or None if it is not hashed or is unknown here."""
@@ -190,7 +190,7 @@ class Routing(Generic[H]):
             return self.locate(namespace, op.key)
         if op.range is None:  # a transaction or columns; a shard with the first and the last key has all
             keys = op.keys() if op.many is None else op.many.keys
-            starts, shards = self.row(namespace)
+            starts, shards = self.shard_table(namespace)
             at = bisect_right(starts, min(keys))
             shard = shards[at - 1] if at == bisect_right(starts, max(keys)) else None
             return self.locate_all(namespace, op.keys()) if shard is None else shard
@@ -200,7 +200,7 @@ class Routing(Generic[H]):
 
     def locate_each(self, namespace: str, ops: Sequence[Op]) -> list[H | HoldfastError]:
         """Returns each operation's local shard, or an error with the map entries for its keys."""
-        starts, shards = self.row(namespace)
+        starts, shards = self.shard_table(namespace)
         return [
             (shards[bisect_right(starts, op.key) - 1] if op.key else None)
             or self.sole(namespace)
@@ -252,7 +252,7 @@ class Routing(Generic[H]):
 
     def _changed(self) -> None:
         self._live = None
-        for derived in ("map", "_serving", "_rows", "_sole"):
+        for derived in ("map", "_serving", "_shard_tables", "_sole"):
             vars(self).pop(derived, None)
 
     @cached_property
@@ -265,19 +265,23 @@ class Routing(Generic[H]):
         }
 
     @cached_property
-    def _rows(self) -> dict[str, tuple[list[bytes], list[H | None]]]:
+    def _shard_tables(self) -> dict[str, tuple[list[bytes], list[H | None]]]:
         """The start of each shard, and the shard if it is served here, by namespace."""
-        rows: dict[str, tuple[list[bytes], list[H | None]]] = {}
+        tables: dict[str, tuple[list[bytes], list[H | None]]] = {}
         for entry in self.map.shards:
-            starts, shards = rows.setdefault(entry.namespace, ([], []))
+            starts, shards = tables.setdefault(entry.namespace, ([], []))
             starts.append(entry.range.start)
             shards.append(self._serving.get(entry.group))
-        return rows
+        return tables
 
     @cached_property
     def _sole(self) -> dict[str, H]:
         """Namespaces whose only shard is here: they need no search."""
-        return {name: row[0] for name, (_, row) in self._rows.items() if len(row) == 1 and row[0] is not None}
+        return {
+            name: shards[0]
+            for name, (_, shards) in self._shard_tables.items()
+            if len(shards) == 1 and shards[0] is not None
+        }
 
     def __repr__(self) -> str:
         return f"<Routing epoch {self.map.epoch}, {len(self._local)} of {len(self.map.shards)} shards here>"

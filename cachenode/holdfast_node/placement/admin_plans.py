@@ -14,7 +14,7 @@ from holdfast._shared.text import seconds_text
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 
-from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ShardRow, ids
+from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, StoredShard, ids
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.namespaces import cut_refusal
 from holdfast_node.placement.nodes import unknown_node
@@ -53,30 +53,32 @@ class AdminPlanner:
         return self._split_at(group, place, "place")
 
     def _is_hashed(self, group: int) -> bool:
-        row = self._content.shards.get(group)
-        return row is not None and self._content.namespaces[row.namespace].hashed
+        shard = self._content.shards.get(group)
+        return shard is not None and self._content.namespaces[shard.namespace].hashed
 
     def _split_at(self, group: int, cut: bytes, field: str) -> Shape | Refusal:
-        row = self._shard(group, Kind.SPLIT)
-        if isinstance(row, Refusal):
-            return row
+        shard = self._shard(group, Kind.SPLIT)
+        if isinstance(shard, Refusal):
+            return shard
         shown = _position(cut) if self._is_hashed(group) else repr(cut)
-        if cut not in KeyRange(row.start, row.end) or cut == row.start:
+        if cut not in KeyRange(shard.start, shard.end) or cut == shard.start:
             return Refusal(
                 Reason.INVALID,
-                f"{shown} is not inside shard {group}, which has the range {self._range(row)}: choose a"
+                f"{shown} is not inside shard {group}, which has the range {self._range(shard)}: choose a"
                 " position after its start and before its end",
                 field,
             )
-        refusal = cut_refusal(self._content.namespaces[row.namespace], cut)
+        refusal = cut_refusal(self._content.namespaces[shard.namespace], cut)
         if refusal is not None:
             return refusal._replace(field=field)
-        left = self._led_as_now(row)
-        others = [node for node in row.replicas if node != left[0] and self._loads.node(node).is_up]
+        left = self._led_as_now(shard)
+        others = [node for node in shard.replicas if node != left[0] and self._loads.node(node).is_up]
         # Another node leads the right part, which divides the load.
         first = (others or left)[0]
-        right = (first, *(node for node in row.replicas if node != first))
-        return self._checked(Kind.SPLIT, (group,), (Part(row.start, cut, left), Part(cut, row.end, right)))
+        right = (first, *(node for node in shard.replicas if node != first))
+        return self._checked(
+            Kind.SPLIT, (group,), (Part(shard.start, cut, left), Part(cut, shard.end, right))
+        )
 
     def split_middle(self, group: int) -> Shape | Refusal:
         """Splits into parts of about the same size."""
@@ -117,15 +119,15 @@ class AdminPlanner:
 
     def merge(self, group: int, other: int) -> Shape | Refusal:
         """Merges two neighbours, given in any order."""
-        rows = []
+        shards = []
         for field, number in (("group", group), ("other", other)):
-            row = self._shard(number, Kind.MERGE, field)
-            if isinstance(row, Refusal):
-                return row
-            rows.append(row)
+            shard = self._shard(number, Kind.MERGE, field)
+            if isinstance(shard, Refusal):
+                return shard
+            shards.append(shard)
         if group == other:
             return Refusal(Reason.INVALID, f"shard {group} cannot be merged with itself", "other")
-        left, right = sorted(rows, key=lambda row: (row.namespace, row.start))
+        left, right = sorted(shards, key=lambda shard: (shard.namespace, shard.start))
         refusal = merge_refusal(left, right)
         if refusal is not None:
             return refusal
@@ -144,48 +146,48 @@ class AdminPlanner:
 
     def move(self, group: int, nodes: Sequence[int]) -> Shape | Refusal:
         """Moves a shard to these nodes. The first one becomes the leader."""
-        row = self._shard(group, Kind.MOVE)
-        if isinstance(row, Refusal):
-            return row
+        shard = self._shard(group, Kind.MOVE)
+        if isinstance(shard, Refusal):
+            return shard
         for node in nodes:
-            refusal = self._newcomer_refusal(row, node, "nodes")
+            refusal = self._newcomer_refusal(shard, node, "nodes")
             if refusal is not None:
                 return refusal
-        return self._checked(Kind.MOVE, (group,), (Part(row.start, row.end, tuple(nodes)),))
+        return self._checked(Kind.MOVE, (group,), (Part(shard.start, shard.end, tuple(nodes)),))
 
     def move_one(self, group: int, from_node: int, to_node: int) -> Shape | Refusal:
         """Moves one replica to another node."""
-        row = self._shard(group, Kind.MOVE)
-        if isinstance(row, Refusal):
-            return row
-        if from_node not in row.replicas:
+        shard = self._shard(group, Kind.MOVE)
+        if isinstance(shard, Refusal):
+            return shard
+        if from_node not in shard.replicas:
             return Refusal(
                 Reason.INVALID,
-                f"node {from_node} has no replica of shard {group}, which is on nodes {ids(row.replicas)}",
+                f"node {from_node} has no replica of shard {group}, which is on nodes {ids(shard.replicas)}",
                 "from_node",
             )
-        if to_node in row.replicas:
+        if to_node in shard.replicas:
             return Refusal(
                 Reason.INVALID,
                 f"node {to_node} already has a replica of shard {group}, which is on nodes"
-                f" {ids(row.replicas)}",
+                f" {ids(shard.replicas)}",
                 "to_node",
             )
-        refusal = self._newcomer_refusal(row, to_node, "to_node")
+        refusal = self._newcomer_refusal(shard, to_node, "to_node")
         if refusal is not None:
             return refusal
-        wanted = tuple(to_node if node == from_node else node for node in self._led_as_now(row))
-        return self._checked(Kind.MOVE, (group,), (Part(row.start, row.end, wanted),))
+        wanted = tuple(to_node if node == from_node else node for node in self._led_as_now(shard))
+        return self._checked(Kind.MOVE, (group,), (Part(shard.start, shard.end, wanted),))
 
-    def _newcomer_refusal(self, row: ShardRow, number: int, field: str) -> Refusal | None:
+    def _newcomer_refusal(self, shard: StoredShard, number: int, field: str) -> Refusal | None:
         """Returns why the node cannot take a replica of the shard now, or None if it can."""
-        if number in row.replicas:
+        if number in shard.replicas:
             return None
         node = self._content.nodes.get(number)
         if node is None:
             return unknown_node(self._content, number, field)
         load = self._loads.node(number)
-        size = self._loads.shards.get(row.group, ShardLoad()).bytes_with_queues
+        size = self._loads.shards.get(shard.group, ShardLoad()).bytes_with_queues
         why = node.why_no_replica(self._now_ms)
         if not why and load.down_ms is None:
             why = "has sent no report yet: try again in a moment"
@@ -201,25 +203,25 @@ class AdminPlanner:
 
     # ---- shared checks ---------------------------------------------------------------------------------
 
-    def _shard(self, group: int, kind: Kind, field: str = "group") -> ShardRow | Refusal:
+    def _shard(self, group: int, kind: Kind, field: str = "group") -> StoredShard | Refusal:
         refusal = source_refusal(self._content, group, kind, field)
-        row = self._content.row_of(group)
-        if refusal is not None or row is None:
+        shard = self._content.find_group(group)
+        if refusal is not None or shard is None:
             assert refusal is not None, "a source without a problem exists"
             return refusal
         load = self._loads.shards.get(group)
-        if (load is not None and not load.has_quorum) or self._loads.lacks_majority(row.replicas):
+        if (load is not None and not load.has_quorum) or self._loads.lacks_majority(shard.replicas):
             return Refusal(
                 Reason.NO_QUORUM,
-                f"shard {group} has no majority of its nodes {ids(row.replicas)}. {START_OR_RECOVER}",
+                f"shard {group} has no majority of its nodes {ids(shard.replicas)}. {START_OR_RECOVER}",
                 field,
             )
-        return row
+        return shard
 
     def _reported(self, group: int, kind: Kind) -> ShardLoad | Refusal:
-        row = self._shard(group, kind)
-        if isinstance(row, Refusal):
-            return row
+        shard = self._shard(group, kind)
+        if isinstance(shard, Refusal):
+            return shard
         load = self._loads.shards.get(group)
         if load is None:
             return Refusal(
@@ -229,15 +231,15 @@ class AdminPlanner:
             )
         return load
 
-    def _range(self, row: ShardRow) -> str:
-        hashed = self._content.namespaces[row.namespace].hashed
-        start, end = (_position(b) if hashed else repr(b) for b in (row.start, row.end))
-        return f"[{start}, {end})" if row.end else f"[{start}, to the last key]"
+    def _range(self, shard: StoredShard) -> str:
+        hashed = self._content.namespaces[shard.namespace].hashed
+        start, end = (_position(b) if hashed else repr(b) for b in (shard.start, shard.end))
+        return f"[{start}, {end})" if shard.end else f"[{start}, to the last key]"
 
-    def _led_as_now(self, row: ShardRow) -> tuple[int, ...]:
-        load = self._loads.shards.get(row.group)
-        leader = load.leader if load is not None and load.leader in row.replicas else row.replicas[0]
-        return (leader, *(node for node in row.replicas if node != leader))
+    def _led_as_now(self, shard: StoredShard) -> tuple[int, ...]:
+        load = self._loads.shards.get(shard.group)
+        leader = load.leader if load is not None and load.leader in shard.replicas else shard.replicas[0]
+        return (leader, *(node for node in shard.replicas if node != leader))
 
     def _checked(self, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]) -> Shape | Refusal:
         shape = Shape(kind, sources, parts, self._content.epoch)

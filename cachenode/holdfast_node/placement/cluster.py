@@ -160,7 +160,7 @@ class Namespace(NamedTuple):
         return self.units if self.hashed else None
 
 
-class ShardRow(NamedTuple):
+class StoredShard(NamedTuple):
     """A shard of the map, or the placement group, which is in no map.
 
     Attributes:

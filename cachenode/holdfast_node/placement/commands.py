@@ -18,7 +18,7 @@ from holdfast_node.cache.encoding.commands import UnknownEntryError, seal_messag
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.namespace_limits import LimitChanges
-from holdfast_node.placement.cluster import Labels, Namespace, Node, PlannerRule, Planning, ShardRow
+from holdfast_node.placement.cluster import Labels, Namespace, Node, PlannerRule, Planning, StoredShard
 from holdfast_node.placement.codec import read, write
 from holdfast_node.placement.plan import Part, Phase, Shape
 from holdfast_node.v1 import placement_pb2 as pb
@@ -35,7 +35,7 @@ class Bootstrap(NamedTuple):
 
     nodes: tuple[Node, ...]
     namespaces: tuple[Namespace, ...]
-    shards: tuple[ShardRow, ...]
+    shards: tuple[StoredShard, ...]
     replicas: tuple[int, ...]
     level: int = 0
     incarnation: int = 0

@@ -33,7 +33,7 @@ from holdfast_node.placement.cluster import (
     PlannerRule,
     Planning,
     Refusal,
-    ShardRow,
+    StoredShard,
 )
 from holdfast_node.placement.plan import Phase, Plan, Source
 
@@ -91,12 +91,12 @@ class Content:
         self.next_plan = 1
         self.nodes: dict[int, Node] = {}
         self.namespaces: dict[str, Namespace] = {}
-        self.shards: dict[int, ShardRow] = {}
+        self.shards: dict[int, StoredShard] = {}
         self.plans: dict[int, Plan] = {}
         self.ended: dict[int, Plan] = {}
         self.by_hand: set[int] = set()
         self.planning = Planning()
-        self.placement = ShardRow(PLACEMENT_GROUP, PLACEMENT_NAMESPACE, b"", b"", (), 0)
+        self.placement = StoredShard(PLACEMENT_GROUP, PLACEMENT_NAMESPACE, b"", b"", (), 0)
         self.sealed: Sealed | None = None
         self.max_aborted_plan = 0
         self._map: ShardMap | None = None
@@ -111,14 +111,16 @@ class Content:
     def shard_map(self) -> ShardMap:
         """Returns the map at the current epoch, with addresses but without leaders."""
         if self._map is None:
-            self._map = ShardMap(self.epoch, (self.entry(row) for row in self.shards.values()))
+            self._map = ShardMap(self.epoch, (self.entry(shard) for shard in self.shards.values()))
         return self._map
 
-    def entry(self, row: ShardRow) -> Shard:
+    def entry(self, shard: StoredShard) -> Shard:
         """Builds the map entry of a shard."""
-        replicas = tuple(Replica(node, self.nodes[node].address) for node in row.replicas)
-        units = self.hashed_by(row.namespace)
-        return Shard(row.namespace, KeyRange(row.start, row.end), row.group, row.epoch, replicas, 0, units)
+        replicas = tuple(Replica(node, self.nodes[node].address) for node in shard.replicas)
+        units = self.hashed_by(shard.namespace)
+        return Shard(
+            shard.namespace, KeyRange(shard.start, shard.end), shard.group, shard.epoch, replicas, 0, units
+        )
 
     def splits_by_size(self) -> bool:
         """Returns whether nodes are told, in ClusterMetadata, that the planner splits large shards."""
@@ -130,27 +132,27 @@ class Content:
         self._map = None
         return self.epoch
 
-    def row(self, namespace: str) -> list[ShardRow]:
+    def shards_of(self, namespace: str) -> list[StoredShard]:
         """Returns a namespace's shards in key order."""
         return sorted((s for s in self.shards.values() if s.namespace == namespace), key=lambda s: s.start)
 
-    def row_of(self, group: int) -> ShardRow | None:
+    def find_group(self, group: int) -> StoredShard | None:
         """Returns the shard or the placement group with this id, or None."""
         return self.placement if group == self.placement.group else self.shards.get(group)
 
-    def space_of(self, row: ShardRow) -> Namespace:
+    def space_of(self, shard: StoredShard) -> Namespace:
         """Returns the namespace whose settings apply to a shard or to the placement group."""
-        if not row.is_placement:
-            return self.namespaces[row.namespace]
+        if not shard.is_placement:
+            return self.namespaces[shard.namespace]
         # Below that level, a placement leader of an older release would shrink the group again.
         replicas = PLACEMENT_REPLICAS if self.level >= FIVE_REPLICAS_LEVEL else REPLICAS_USUAL
         return Namespace(PLACEMENT_NAMESPACE, replicas=replicas)
 
     def source(self, group: int) -> Source:
         """Describes a shard as the source of a plan."""
-        row = self.row_of(group)
-        assert row is not None, f"group {group} exists"
-        return Source(group, row.start, row.end, row.replicas)
+        shard = self.find_group(group)
+        assert shard is not None, f"group {group} exists"
+        return Source(group, shard.start, shard.end, shard.replicas)
 
     def hashed_by(self, namespace: str) -> Units | None:
         """Returns the units of a hashed namespace, or None for any other, including the placement group's."""
@@ -181,7 +183,7 @@ class Content:
 
     def groups_on(self, node: int) -> list[int]:
         """Returns the groups in the map that have a replica on the node."""
-        return sorted(row.group for row in self.shards.values() if node in row.replicas)
+        return sorted(shard.group for shard in self.shards.values() if node in shard.replicas)
 
     def plans_for(self, node: int) -> list[int]:
         """Returns the open plans that have a source or a target on the node."""

@@ -37,7 +37,7 @@ from holdfast_node.cache.seal import Target
 from holdfast_node.feature_levels import POLICY_ORDERS_LEVEL
 from holdfast_node.namespace_limits import NO_LIMITS
 from holdfast_node.placement import node_messages, plan_steps
-from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, ShardRow
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, StoredShard
 from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, StartPlan
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.node_messages import (
@@ -419,7 +419,7 @@ class PlacementController:
                     units = self.replica.state.hashed_by(namespace)
                     yield node, node_messages.CreateOrder(namespace, target, units)
 
-    def _started_empty(self, reported: set[int]) -> Iterator[tuple[str, ShardRow | Source]]:
+    def _started_empty(self, reported: set[int]) -> Iterator[tuple[str, StoredShard | Source]]:
         """Yields the shards that started empty, even if a plan has removed them from the map.
 
         A node needs the source to get its targets. A source that was made by a plan is missing on a node only
@@ -427,9 +427,9 @@ class PlacementController:
         the `reported` groups, because the new replica must get its log from somewhere.
         """
         state = self.replica.state
-        for row in state.shards.values():
-            if not row.plan:
-                yield row.namespace, row
+        for shard in state.shards.values():
+            if not shard.plan:
+                yield shard.namespace, shard
         sources = reported - {target.group for plan in state.plans.values() for target in plan.targets}
         for plan in state.plans.values():
             if plan.phase is Phase.RETIRE and plan.namespace != PLACEMENT_NAMESPACE:
@@ -445,9 +445,9 @@ class PlacementController:
                 if r.leads and r.group == state.placement.group:
                     shards[r.group] = ShardLoad(node, has_quorum=r.has_quorum)
                 elif r.leads and r.group in state.shards:
-                    row = state.shards[r.group]
-                    units = state.namespaces[row.namespace].units
-                    keys = KeyRange(row.start, row.end)
+                    shard = state.shards[r.group]
+                    units = state.namespaces[shard.namespace].units
+                    keys = KeyRange(shard.start, shard.end)
                     shards[r.group] = ShardLoad(
                         node, r.keys, r.size_bytes, r.operations_per_s,
                         (r.middle and units.align(r.middle, keys)) or b"",
@@ -455,8 +455,8 @@ class PlacementController:
                         (r.hot_key and units.key_at(r.hot_key)) or None, r.has_quorum, r.queues,
                         r.memory_bytes,
                     )  # fmt: skip
-        for group, row in state.shards.items():
-            for node in row.replicas:
+        for group, shard in state.shards.items():
+            for node in shard.replicas:
                 held[node] = held.get(node, 0) + (shards[group].bytes if group in shards else 0)
         nodes = {
             number: NodeLoad(
@@ -509,7 +509,7 @@ class PlacementController:
             for replica in last.report.replicas
             if replica.leads
         }
-        for group in sorted(row.group for row in self.replica.state.row(namespace)):
+        for group in sorted(shard.group for shard in self.replica.state.shards_of(namespace)):
             if group not in leaders:
                 unconfirmed.missing.append(group)
                 continue

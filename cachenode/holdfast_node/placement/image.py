@@ -20,7 +20,7 @@ from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import seal_message, seal_of
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
 from holdfast_node.cache.seal import Sealed
-from holdfast_node.placement.cluster import Namespace, Node, Planning, ShardRow
+from holdfast_node.placement.cluster import Namespace, Node, Planning, StoredShard
 from holdfast_node.placement.codec import read, write
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Plan
@@ -152,7 +152,7 @@ class Builder:
         if part == "head":
             self._take_head(message.head)
         elif part == "rows":
-            self._take_rows(message.rows)
+            self._read_rows(message.rows)
         elif part == "tail":
             self._take_tail(message.tail)
         else:
@@ -170,18 +170,18 @@ class Builder:
         content.next_group = head.next_group
         content.next_plan = head.next_plan
         content.planning = read(Planning, head.planning)
-        content.placement = read(ShardRow, head.placement)
+        content.placement = read(StoredShard, head.placement)
         content.max_aborted_plan = head.max_aborted_plan
         if head.HasField("sealed"):
             plan, decides, targets, others, _ = seal_of(head.sealed.seal)
             content.sealed = Sealed(plan, decides, head.sealed.index, head.sealed.term, targets, others)
         self._has_head = True
 
-    def _take_rows(self, rows: pb.PlacementRows) -> None:
+    def _read_rows(self, rows: pb.PlacementRows) -> None:
         content = self.content
         content.nodes.update((m.id, read(Node, m)) for m in rows.nodes)
         content.namespaces.update((m.name, read(Namespace, m)) for m in rows.namespaces)
-        content.shards.update((m.group, read(ShardRow, m)) for m in rows.shards)
+        content.shards.update((m.group, read(StoredShard, m)) for m in rows.shards)
         self._access.update((m.key, m.value) for m in rows.access)
         for m in rows.plans:
             plan = read(Plan, m)

@@ -21,7 +21,7 @@ from holdfast_node.cache.policy import Consumer
 from holdfast_node.config import SHARDS_MAX
 from holdfast_node.limits import BUDGET_BYTES_MAX, CONSUMERS_MAX, MIB, QUEUE_BYTES_DEFAULT
 from holdfast_node.namespace_limits import LIMIT_MAX, LIMITS_MIN
-from holdfast_node.placement.cluster import Namespace, Refusal, ShardRow
+from holdfast_node.placement.cluster import Namespace, Refusal, StoredShard
 from holdfast_node.placement.commands import CreateNamespace, DeleteNamespace, SetNamespace
 from holdfast_node.placement.content import Answer, Content, Result
 from holdfast_node.placement.plan import Part
@@ -50,7 +50,7 @@ def create(content: Content, c: CreateNamespace) -> Result:
     for part in c.shards:
         group = content.next_group
         content.next_group += 1
-        content.shards[group] = ShardRow(
+        content.shards[group] = StoredShard(
             group, c.namespace.name, part.start, part.end, part.replicas, epoch, kept=bool(part.start)
         )
     explanation = f"namespace {c.namespace.name} has {len(c.shards)} shard{'s' * (len(c.shards) != 1)}"
@@ -272,7 +272,7 @@ def consumers_refusal(namespace: Namespace) -> Refusal | None:
 
 
 def _remove(content: Content, name: str) -> Result:
-    namespace, rows = content.namespaces[name], content.row(name)
+    namespace, shards = content.namespaces[name], content.shards_of(name)
     plans = [plan.id for plan in content.plans.values() if plan.namespace == name]
     if plans:
         return Refusal(
@@ -281,12 +281,12 @@ def _remove(content: Content, name: str) -> Result:
             f" `holdfast plan cancel {plans[0]}`",
             "name",
         )
-    for row in rows:
-        del content.shards[row.group]
+    for shard in shards:
+        del content.shards[shard.group]
     del content.namespaces[name]
     return Answer(
         content.step_epoch(),
-        f"namespace {name} and its {len(rows)} shard{'s' * (len(rows) != 1)} are deleted",
+        f"namespace {name} and its {len(shards)} shard{'s' * (len(shards) != 1)} are deleted",
         namespace=namespace,
     )
 

@@ -18,7 +18,7 @@ from holdfast.errors import Reason
 
 from holdfast_node.cache.seal import Target
 from holdfast_node.config import SHARDS_MAX
-from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, ShardRow, ids
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, StoredShard, ids
 from holdfast_node.placement.commands import Advance, CancelPlan, StartPlan
 from holdfast_node.placement.content import ENDED_MAX, Answer, Content, Result
 from holdfast_node.placement.namespaces import REPLICAS_MAX, tiling_refusal
@@ -77,10 +77,10 @@ def as_plan(
     )
 
 
-def _first(content: Content, shape: Shape) -> ShardRow:
-    row = content.row_of(shape.sources[0])
-    assert row is not None, "a valid shape has existing sources"
-    return row
+def _first(content: Content, shape: Shape) -> StoredShard:
+    shard = content.find_group(shape.sources[0])
+    assert shard is not None, "a valid shape has existing sources"
+    return shard
 
 
 def shape_refusal(content: Content, shape: Shape, now_ms: int) -> Refusal | None:
@@ -135,7 +135,7 @@ def source_refusal(content: Content, group: int, kind: Kind, field: str = "") ->
             f" moved: `holdfast shard move {group} --to ...`",
             field,
         )
-    if content.row_of(group) is None:
+    if content.find_group(group) is None:
         return Refusal(
             Reason.INVALID,
             f"there is no shard {group} in the map at epoch {content.epoch}: see `holdfast shard list`",
@@ -158,11 +158,11 @@ def _is_only_target(over: Plan, group: int) -> bool:
 
 
 def _targets_refusal(content: Content, shape: Shape) -> Refusal | None:
-    rows = [row for group in shape.sources if (row := content.row_of(group)) is not None]
-    rows.sort(key=lambda row: row.start)
-    namespace = content.space_of(rows[0])
+    shards = [shard for group in shape.sources if (shard := content.find_group(group)) is not None]
+    shards.sort(key=lambda shard: shard.start)
+    namespace = content.space_of(shards[0])
     if shape.kind is Kind.MERGE:
-        refusal = merge_refusal(rows[0], rows[1])
+        refusal = merge_refusal(shards[0], shards[1])
         if refusal is not None:
             return refusal
     wanted = 2 if shape.kind is Kind.SPLIT else 1
@@ -170,13 +170,13 @@ def _targets_refusal(content: Content, shape: Shape) -> Refusal | None:
         return Refusal(
             Reason.INVALID, f"{shape.kind.name} creates {wanted} shards, not {len(shape.targets)}", "key"
         )
-    tiling = tiling_refusal(namespace, shape.targets, rows[0].start, rows[-1].end)
+    tiling = tiling_refusal(namespace, shape.targets, shards[0].start, shards[-1].end)
     if tiling is not None:
         return tiling._replace(field="key")
-    return _replicas_refusal(rows[0], shape)
+    return _replicas_refusal(shards[0], shape)
 
 
-def merge_refusal(left: ShardRow, right: ShardRow) -> Refusal | None:
+def merge_refusal(left: StoredShard, right: StoredShard) -> Refusal | None:
     """Returns why two shards cannot be merged, or None if they can."""
     if left.namespace != right.namespace or not left.end or left.end != right.start:
         return Refusal(
@@ -195,15 +195,15 @@ def merge_refusal(left: ShardRow, right: ShardRow) -> Refusal | None:
     return None
 
 
-def _where(row: ShardRow) -> str:
+def _where(shard: StoredShard) -> str:
     return (
-        f"{row.namespace} [{row.start!r}, {row.end!r})"
-        if row.end
-        else f"{row.namespace} [{row.start!r}, ...)"
+        f"{shard.namespace} [{shard.start!r}, {shard.end!r})"
+        if shard.end
+        else f"{shard.namespace} [{shard.start!r}, ...)"
     )
 
 
-def _replicas_refusal(row: ShardRow, shape: Shape) -> Refusal | None:
+def _replicas_refusal(shard: StoredShard, shape: Shape) -> Refusal | None:
     for part in shape.targets:
         if not 1 <= len(part.replicas) <= REPLICAS_MAX:
             return Refusal(
@@ -212,26 +212,26 @@ def _replicas_refusal(row: ShardRow, shape: Shape) -> Refusal | None:
         twice = sorted({node for node in part.replicas if part.replicas.count(node) > 1})
         if twice:
             return Refusal(Reason.INVALID, f"node {twice[0]} is named twice", "nodes")
-        stays = set(part.replicas) == set(row.replicas)
+        stays = set(part.replicas) == set(shard.replicas)
         if shape.kind is not Kind.MOVE and not stays:
             return Refusal(
                 Reason.INVALID,
-                f"{shape.kind.name} cannot change the nodes {ids(row.replicas)}: move the shard before or"
+                f"{shape.kind.name} cannot change the nodes {ids(shard.replicas)}: move the shard before or"
                 " after",
                 "nodes",
             )
         if shape.kind is Kind.MOVE and stays:
             return Refusal(
                 Reason.INVALID,
-                f"{_named(row)} is already on nodes {ids(row.replicas)}. To change only the leader, run"
+                f"{_named(shard)} is already on nodes {ids(shard.replicas)}. To change only the leader, run"
                 " `holdfast shard transfer-leader`",
                 "nodes",
             )
     return None
 
 
-def _named(row: ShardRow) -> str:
-    return f"the placement group ({row.group})" if row.is_placement else f"shard {row.group}"
+def _named(shard: StoredShard) -> str:
+    return f"the placement group ({shard.group})" if shard.is_placement else f"shard {shard.group}"
 
 
 def _newcomers_refusal(content: Content, shape: Shape, now_ms: int) -> Refusal | None:
@@ -300,11 +300,11 @@ def update_map(content: Content, plan: Plan, when_ms: int) -> None:
             group=target.group, replicas=target.replicas, epoch=content.step_epoch(), plan=plan.id
         )
         return
-    rows = [content.shards.pop(source.group) for source in plan.sources]
-    rows.sort(key=lambda row: row.start)
+    sources = [content.shards.pop(source.group) for source in plan.sources]
+    sources.sort(key=lambda shard: shard.start)
     epoch = content.step_epoch()
     for target in plan.targets:
-        content.shards[target.group] = ShardRow(
+        content.shards[target.group] = StoredShard(
             target.group,
             plan.namespace,
             target.start,
@@ -312,13 +312,13 @@ def update_map(content: Content, plan: Plan, when_ms: int) -> None:
             target.replicas,
             epoch,
             plan.id,
-            split_ms=_split_ms(plan, rows, when_ms),
-            kept=rows[0].kept if target.start == rows[0].start else plan.id in content.by_hand,
+            split_ms=_split_ms(plan, sources, when_ms),
+            kept=sources[0].kept if target.start == sources[0].start else plan.id in content.by_hand,
         )
 
 
-def _split_ms(plan: Plan, rows: Sequence[ShardRow], when_ms: int) -> int:
-    return when_ms if plan.kind is Kind.SPLIT else max(row.split_ms for row in rows)
+def _split_ms(plan: Plan, sources: Sequence[StoredShard], when_ms: int) -> int:
+    return when_ms if plan.kind is Kind.SPLIT else max(shard.split_ms for shard in sources)
 
 
 def _end(content: Content, plan: Plan) -> None:

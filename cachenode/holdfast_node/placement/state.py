@@ -134,7 +134,7 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
     content.level, content.incarnation = c.level, c.incarnation
     content.nodes = first.nodes
     content.namespaces = {namespace.name: namespace for namespace in c.namespaces}
-    content.shards = {row.group: row._replace(epoch=1, plan=0) for row in c.shards}
+    content.shards = {shard.group: shard._replace(epoch=1, plan=0) for shard in c.shards}
     content.placement = content.placement._replace(replicas=c.replicas, epoch=1)
     content.next_node = max(content.nodes) + 1
     content.next_group = max((content.next_group - 1, *content.shards)) + 1
@@ -151,22 +151,24 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
 
 def _bootstrap_refusal(first: Content, c: Bootstrap) -> Refusal | None:
     named = {namespace.name for namespace in c.namespaces}
-    groups = {row.group for row in c.shards} - {first.placement.group}
+    groups = {shard.group for shard in c.shards} - {first.placement.group}
     good = (
         c.nodes
         and 0 not in first.nodes
         and c.replicas
         and set(c.replicas) <= set(first.nodes)
         and len(groups) == len(c.shards)
-        and {row.namespace for row in c.shards} == named
+        and {shard.namespace for shard in c.shards} == named
     )
     if not good:
         return Refusal(
             Reason.INVALID, "the first map is incomplete or contains a node, namespace or group twice"
         )
     for namespace in c.namespaces:
-        rows = sorted((row for row in c.shards if row.namespace == namespace.name), key=lambda row: row.start)
-        parts = tuple(Part(row.start, row.end, row.replicas) for row in rows)
+        shards = sorted(
+            (shard for shard in c.shards if shard.namespace == namespace.name), key=lambda shard: shard.start
+        )
+        parts = tuple(Part(shard.start, shard.end, shard.replicas) for shard in shards)
         refusal = namespaces.creation_refusal(first, namespace, parts)
         if refusal is not None:
             return refusal

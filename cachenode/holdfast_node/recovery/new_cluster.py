@@ -19,7 +19,7 @@ from holdfast_node.cache.encoding.commands import policy_of
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.feature_levels import RECOVERY_LEVEL
 from holdfast_node.namespace_limits import Limits
-from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, ShardRow
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, StoredShard
 from holdfast_node.placement.codec import read
 from holdfast_node.placement.nodes import NODE_ID_MAX
 from holdfast_node.placement.state import PlacementState
@@ -74,7 +74,7 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
     state.epoch, state.next_plan, state.next_group = first, first + 1, first + 1 + len(groups)
     state.level, state.incarnation = max(active_level(outcome), RECOVERY_LEVEL), attempt.incarnation
     state.planning, state.ended = old.planning, old.ended
-    state.placement = ShardRow(first, PLACEMENT_NAMESPACE, b"", b"", (coordinator,), first, first)
+    state.placement = StoredShard(first, PLACEMENT_NAMESPACE, b"", b"", (coordinator,), first, first)
 
     rights = newest_rights(outcome) or AccessTable()
     note = pb.RecoveryAttempt(finished=True)
@@ -84,20 +84,20 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
     shards = [(entry, entry.group, tuple(r.node for r in entry.replicas)) for entry in outcome.kept]
     for group, (entry, source, _) in zip(groups, outcome.rebuilt, strict=True):
         shards.append((entry, group, (coordinator if source is None else source.node,)))
-    free_cuts = {(row.namespace, row.start) for row in old.shards.values() if not row.kept}
+    free_cuts = {(shard.namespace, shard.start) for shard in old.shards.values() if not shard.kept}
     for entry, group, replicas in shards:
         start, end = entry.range
         is_kept = (
             bool(start) and (entry.namespace, start) not in free_cuts
         )  # an operator may have asked for it
         # With a plan of 0, the controller would create missing replicas empty.
-        state.shards[group] = ShardRow(
+        state.shards[group] = StoredShard(
             group, entry.namespace, start, end, replicas, first, first, kept=is_kept
         )
         if entry.namespace not in state.namespaces:
             state.namespaces[entry.namespace] = _namespace(outcome, entry)
 
-    named = {node for row in state.shards.values() for node in row.replicas}
+    named = {node for shard in state.shards.values() for node in shard.replicas}
     state.nodes = {number: _node(outcome, number) for number in sorted(named | outcome.surveys.keys())}
     state.next_node = min(max(old.next_node, *state.nodes, *attempt.lost) + NODE_JUMP, NODE_ID_MAX + 1)
     highest = max((each.status.revision for each in outcome.held), default=0)

@@ -23,7 +23,7 @@ from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node import limits
 from holdfast_node.cache.estimates import too_large
-from holdfast_node.cache.op import PAGED_KINDS, TXN, Op, row_count
+from holdfast_node.cache.op import PAGED_KINDS, TXN, Op, operation_count
 from holdfast_node.cache.results import (
     RESULT_BYTES,
     OpResult,
@@ -237,13 +237,13 @@ class Answers(Generic[R]):
         if not ops:
             return
         if size is None:
-            size, rows, served = self._measure(read, ops, results)
+            size, count, served = self._measure(read, ops, results)
         else:
-            rows = served = len(ops)
-            size += RESULT_BYTES * rows
+            count = served = len(ops)
+            size += RESULT_BYTES * count
         response.chunks.append((read, ops, results, origin))
         response.size_bytes += size
-        context.traffic.reads += rows
+        context.traffic.reads += count
         shard.traffic.reads.add(response.taken_at - read.batch.began, served)
         shard.traffic.read_bytes += size
         if read.by_lease:
@@ -265,9 +265,9 @@ class Answers(Generic[R]):
                 reply.applied_index,
             )  # fmt: skip
             response.chunks.append((reply, ops, results, origin))
-            size, rows, served = self._measure(reply, ops, results)
+            size, count, served = self._measure(reply, ops, results)
             response.size_bytes += size
-            context.traffic.writes += rows
+            context.traffic.writes += count
             shard.traffic.writes.add(response.taken_at - reply.batch.began, served)
         if reply.owed and reply.at == len(reply.ops):
             self.drop(reply)
@@ -288,8 +288,8 @@ class Answers(Generic[R]):
         origin = Origin(node) if shard is None else Origin(node, shard.leader or 0, shard.stamp_ms())
         response.chunks.append((reply, ops, [exc] * len(ops), origin))
         response.size_bytes += len(ops) * (RESULT_BYTES + messages.error_message(exc).ByteSize())
-        self._count_error(exc.reason, rows := row_count(ops))
-        self._count_refusal(reply, exc.reason, exc.field, rows)
+        self._count_error(exc.reason, count := operation_count(ops))
+        self._count_refusal(reply, exc.reason, exc.field, count)
 
     # ---- statistics -----------------------------------------------------------------
 
@@ -298,16 +298,16 @@ class Answers(Generic[R]):
 
         It also counts the errors.
         """
-        rows = len(ops)
-        size, unserved = RESULT_BYTES * rows, 0
+        count = len(ops)
+        size, unserved = RESULT_BYTES * count, 0
         for at, result in enumerate(results):
             if isinstance(result, OpResult) and not result.error and ops[at].kind in VALUE_KINDS:
                 size += len(result.value or b"")
             else:
                 size += size_of(result) if isinstance(result, OpResult) else len(result.message)
-                rows += row_count((ops[at],)) - 1
+                count += operation_count((ops[at],)) - 1
                 unserved += self._count_unserved(reply, ops[at], result)
-        return size, rows, rows - unserved
+        return size, count, count - unserved
 
     def _count_unserved(self, reply: Reply, op: Op, result: OpResult | HoldfastError) -> int:
         """Records errors, and returns how many items were refused, left out, or only counted devices."""
@@ -316,18 +316,18 @@ class Answers(Generic[R]):
             self._count_error(reason)
             if reason in ANSWERS and isinstance(result, OpResult):
                 return 0
-            self._count_refusal(reply, reason, result.field, rows := row_count((op,)))
-            return rows
+            self._count_refusal(reply, reason, result.field, count := operation_count((op,)))
+            return count
         if op.many is not None and result.many is not None:
-            for row in result.many.errors:
-                self._count_refusal(reply, row.error, row.field)
+            for failure in result.many.errors:
+                self._count_refusal(reply, failure.error, failure.field)
             return len(op.many.keys) - len(result.many.revisions) + len(result.many.errors)
         # An open console must not make an idle fleet look busy and slow.
         return int(result.page is not None and result.page.is_count)
 
-    def _count_refusal(self, reply: Reply, reason: int, field: str, rows: int = 1) -> None:
+    def _count_refusal(self, reply: Reply, reason: int, field: str, count: int = 1) -> None:
         if self._is_for_client:
-            self._context.traffic.namespaces.of(reply.batch.namespace).refused(reason, field, rows)
+            self._context.traffic.namespaces.of(reply.batch.namespace).refused(reason, field, count)
 
     # ---- room -----------------------------------------------------------------------
 

@@ -75,7 +75,7 @@ class Arrivals:
         # write with them.
         kind = None
         if op.kind != GET:
-            kind = request.is_write, answers_values(op), spec.is_row, op.feature and op.consumer
+            kind = request.is_write, answers_values(op), spec.is_item, op.feature and op.consumer
         alike = (
             spec.namespace, spec.session, spec.token, kind, deadline_class, call.caller.batch_key,
             call.is_admitted, call.is_forwarded,

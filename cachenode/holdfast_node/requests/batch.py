@@ -12,7 +12,7 @@ from holdfast_raft.consensus.proposals import EntryTimes
 from msgspec import Struct
 
 from holdfast_node.cache.bounds import DecodeError
-from holdfast_node.cache.op import Op, row_count
+from holdfast_node.cache.op import Op, operation_count
 from holdfast_node.cache.results import OpResult
 from holdfast_node.requests import messages
 from holdfast_node.requests.caller import Caller
@@ -141,7 +141,7 @@ def timed(reply: Reply, now: float, at: int | None = None) -> slow.Timed:
         batch.namespace[: slow.NAME_MAX],
         0 if reply.shard is None else reply.shard.entry.group,
         slow.kind_of(ops),
-        row_count(ops),
+        operation_count(ops),
         ops[0].level,
         _reason(reply, at or 0) if len(ops) == 1 or not isinstance(reply.outcome, list) else "",
         batch.began,

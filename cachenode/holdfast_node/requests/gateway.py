@@ -466,7 +466,7 @@ class Gateway:
             return None
         if batch.address != LOCAL and not request.is_write and not unsent.has_capacity:
             return unsent.refusal()
-        if not request.spec.is_row:
+        if not request.spec.is_item:
             holder = object()
             unsent.hold(holder, size_bytes, self._context.now())
             request.call.on_end(lambda: unsent.release(holder))

@@ -181,7 +181,7 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
         added.error.CopyFrom(error_message(error_of(result)))
     elif result.many is not None:
         revisions, values, ttls, refused = result.many
-        errors = [error_message(error_of(row)) for row in refused]
+        errors = [error_message(error_of(item_error)) for item_error in refused]
         added.many.CopyFrom(pb.ManyResults(revisions=revisions, values=values, ttl_ms=ttls, errors=errors))
     elif (page := result.page) is not None:
         add = added.page.items.add

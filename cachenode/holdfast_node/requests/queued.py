@@ -115,8 +115,8 @@ class QueuedBatch(Work, Generic[Item]):
             self.left -= 1
             items.append(item)
             ops.append(op)
-            rows = len(op.many.keys) if isinstance(op, Op) and op.many else 1
-            cost += rows + size_bytes / (4 * KEY_COST_BYTES)  # its bytes are only copied
+            key_count = len(op.many.keys) if isinstance(op, Op) and op.many else 1
+            cost += key_count + size_bytes / (4 * KEY_COST_BYTES)  # its bytes are only copied
         self._source.refuse_chunk(items, ops, exc)
         return REFUSAL_COST + int(cost) if self.unary is None else CALL_COST
 

@@ -44,7 +44,7 @@ class RequestSpec(Struct, eq=False):
         session: The session of the request ID, or empty if there is none.
         token: The serialized token of a SESSION read.
         answered_below: The request ID's mark of answered writes.
-        is_row: Whether this is one of many items in a call, whose handler counts the memory of the results.
+        is_item: Whether this is one of many items in a call, whose handler counts the memory of the results.
         encoded: The operation's bytes from a session's frame. They are sent unchanged, and so is the error.
         run: The writes of the same key with which this write must stay in order.
         template: The decoded options from `for_gets`, or the error in them.
@@ -55,29 +55,29 @@ class RequestSpec(Struct, eq=False):
     session: bytes = b""
     token: bytes = b""
     answered_below: int = 0
-    is_row: bool = False
+    is_item: bool = False
     encoded: bytes = b""
     run: WriteRun[Request, RequestBatch] | None = None
     template: Op | DecodeError | None = None
 
 
-def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_row: bool = False) -> RequestSpec:
+def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_item: bool = False) -> RequestSpec:
     """Returns an `RequestSpec` that all gets with these options can share, because it has no key."""
     options = get.SerializeToString()
     if len(options) + len(namespace) > _CACHED_BYTES_MAX:
-        spec = _for_gets(namespace, options, is_row)
+        spec = _for_gets(namespace, options, is_item)
     else:
-        spec = _for_frequent_gets(namespace, options, is_row)
+        spec = _for_frequent_gets(namespace, options, is_item)
     return replace(spec, token=token) if token else spec
 
 
-def _for_gets(namespace: str, options: bytes, is_row: bool) -> RequestSpec:
+def _for_gets(namespace: str, options: bytes, is_item: bool) -> RequestSpec:
     get = pb.Get.FromString(options)
     try:
         template: Op | DecodeError = get_template(get)
     except DecodeError as error:  # the gateway reports it, after it has checked the caller
         template = error.with_traceback(None)
-    return RequestSpec(namespace, pb.Operation(get=get), is_row=is_row, template=template)
+    return RequestSpec(namespace, pb.Operation(get=get), is_item=is_item, template=template)
 
 
 _for_frequent_gets = lru_cache(maxsize=256)(_for_gets)

@@ -37,7 +37,7 @@ class HotKeys:
         self._random = random.Random(0)  # a fixed step would always miss a key of a loop
 
     def count(self, keys: Sequence[bytes], now: float) -> None:
-        """Samples the keys of some operations; see `row_keys`."""
+        """Samples the keys of some operations; see `item_keys`."""
         if now - self._began >= WINDOW_S:
             self._end_window(now)
         while self._skip < len(keys):
@@ -66,7 +66,7 @@ class HotKeys:
             self._counts, self._began = {}, now
 
 
-def row_keys(ops: Sequence[Op]) -> list[bytes]:
+def item_keys(ops: Sequence[Op]) -> list[bytes]:
     """Returns one key per item: the first key for a transaction, and b'' for a range."""
     keys: list[bytes] = []
     for op in ops:

@@ -83,11 +83,13 @@ def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Gr
         if not grants.sees(name) or not (shards := gathered.map.overlapping(name, KeyRange(b"", b""))):
             continue
         visible += shards
-        rows = [picture.shards[shard.group] for shard in shards]
-        status = answer.namespaces.add(namespace=space, state=max(row.state for row in rows))
+        shard_statuses = [picture.shards[shard.group] for shard in shards]
+        status = answer.namespaces.add(
+            namespace=space, state=max(shard_status.state for shard_status in shard_statuses)
+        )
         if not grants.may_count(name):
             continue
-        _add_content(status, rows, picture)
+        _add_content(status, shard_statuses, picture)
         for consumer in status.namespace.consumers:
             if consumer.id in queues:
                 consumer.figures.CopyFrom(queues[consumer.id])
@@ -105,13 +107,13 @@ def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Gr
     return visible
 
 
-def _add_content(status: pb.NamespaceStatus, rows: list[pb.ShardStatus], picture: Picture) -> None:
+def _add_content(status: pb.NamespaceStatus, shards: list[pb.ShardStatus], picture: Picture) -> None:
     """Fills in a namespace's size, and its lag if it is a mirror."""
     own = status.namespace
-    own.keys, own.bytes = sum(row.keys for row in rows), sum(row.bytes for row in rows)
-    own.uncounted_shards = sum(not row.HasField("keys") for row in rows)
+    own.keys, own.bytes = sum(shard.keys for shard in shards), sum(shard.bytes for shard in shards)
+    own.uncounted_shards = sum(not shard.HasField("keys") for shard in shards)
     age_s = picture.mirror_ages_s.get(own.name, math.inf)
-    if math.isfinite(age_s) and all(row.leader in picture.reports for row in rows):
+    if math.isfinite(age_s) and all(shard.leader in picture.reports for shard in shards):
         status.mirror_age_s = round(age_s, 3)
 
 
@@ -119,10 +121,10 @@ def _add_shards(
     answer: pb.GetStatusResponse, gathered: Gathered, shards: list[Shard], grants: Grants
 ) -> None:
     answer.shards.extend(gathered.picture.shards[shard.group] for shard in shards)
-    for shard, row in () if grants.may_monitor else zip(shards, answer.shards, strict=True):
+    for shard, status in () if grants.may_monitor else zip(shards, answer.shards, strict=True):
         if not grants.may_count(shard.namespace):
             for field in ("keys", "bytes", "lag", "changes_per_s"):
-                row.ClearField(field)
+                status.ClearField(field)
 
 
 def rates_message(rates: Sums, *, is_partial: bool) -> pb.Rates:

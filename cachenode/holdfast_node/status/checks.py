@@ -228,16 +228,19 @@ def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], picture: Pi
     yield from replica_problems(name, space.replicas, shards, picture)
     if space.eviction != space.EVICTION_NOEVICT:
         return  # a cache is meant to be full
-    rows = [picture.shards[shard.group] for shard in shards]
+    statuses = [picture.shards[shard.group] for shard in shards]
     for limit in ("bytes", "keys"):
         allowed = getattr(space.limits, limit)
-        if allowed and (share := sum(getattr(row, limit) for row in rows) / allowed) > LIMIT_SHARE_MAX:
+        if (
+            allowed
+            and (share := sum(getattr(status, limit) for status in statuses) / allowed) > LIMIT_SHARE_MAX
+        ):
             text = f"namespace {name} uses {_percent(share)} of its limit on {limit}"
             yield Problem("near-limit", text, namespace=name)
-    for row in rows if space.budget_bytes else ():
-        if (share := row.bytes / space.budget_bytes) > BUDGET_SHARE_MAX:
-            text = f"shard {row.group} of {name} uses {_percent(share)} of its budget, and never evicts"
-            yield Problem("shard-full", text, group=row.group, namespace=name)
+    for status in statuses if space.budget_bytes else ():
+        if (share := status.bytes / space.budget_bytes) > BUDGET_SHARE_MAX:
+            text = f"shard {status.group} of {name} uses {_percent(share)} of its budget, and never evicts"
+            yield Problem("shard-full", text, group=status.group, namespace=name)
 
 
 def mirror_problems(picture: Picture) -> Iterable[Problem]:

@@ -103,7 +103,7 @@ class Picture:
             self.shards[shard.group] = self._shard_status(shard, findings, before)
             yield
         self.outages = {(each.node, each.group) for each in self.problems if each.kind in OUTAGES}
-        self.is_served = all(row.leader in reports for row in self.shards.values())
+        self.is_served = all(status.leader in reports for status in self.shards.values())
         for node, report in reports.items():
             if report.answer.HasField("figures"):
                 self._add_rates(node, report, before)
@@ -132,23 +132,23 @@ class Picture:
             behind = min(max(0, status.commit_index - own.applied_index), 2**31 - 1)
             lags[node] = STOPPED if own.stopped_because else behind
         lag = [lags.get(replica.node, NO_ANSWER) for replica in shard.replicas]
-        row = pb.ShardStatus(group=shard.group)
+        shard_status = pb.ShardStatus(group=shard.group)
         if any(lag):
-            row.lag.extend(lag)
+            shard_status.lag.extend(lag)
         if any(problem.kind in UNAVAILABLE for problem in findings):
-            row.state = row.STATE_UNAVAILABLE
+            shard_status.state = shard_status.STATE_UNAVAILABLE
         else:
             is_short = self.replica_count(shard) < self.due.counts.get(shard.namespace, 0)
             is_degraded = findings or is_short or min(lag) < 0 or not self._bad_disks.isdisjoint(lags)
-            row.state = row.STATE_DEGRADED if is_degraded else row.STATE_HEALTHY
-            row.leader = best.node if best.role == "leader" else status.shard.leader
+            shard_status.state = shard_status.STATE_DEGRADED if is_degraded else shard_status.STATE_HEALTHY
+            shard_status.leader = best.node if best.role == "leader" else status.shard.leader
         if (current := self.overview.current(shard)) is None:
-            return row
-        row.keys, row.bytes = current.keys, current.bytes
+            return shard_status
+        shard_status.keys, shard_status.bytes = current.keys, current.bytes
         if before is not None and (earlier := before.overview.current(shard)):
             changes = max(0, current.revision - earlier.revision)
-            row.changes_per_s = min(round(changes / (self.at - before.at)), 2**32 - 1)
-        return row
+            shard_status.changes_per_s = min(round(changes / (self.at - before.at)), 2**32 - 1)
+        return shard_status
 
     def _add_rates(self, node: int, report: Report, before: Picture | None) -> None:
         """Adds one node's rates to the totals.
@@ -173,12 +173,12 @@ class Picture:
         """Fills in each node's details from the reports, since the placement leader's may be old."""
         leaders, replicas, sizes, uncounted = (Counter[int]() for _ in range(4))
         for shard in self.overview.shards:
-            row = self.shards[shard.group]
-            leaders[row.leader] += 1
+            status = self.shards[shard.group]
+            leaders[status.leader] += 1
             for node, _ in shard.replicas:
                 replicas[node] += 1
-                sizes[node] += row.bytes
-                uncounted[node] += not row.HasField("bytes")
+                sizes[node] += status.bytes
+                uncounted[node] += not status.HasField("bytes")
         for each in self.overview.nodes:
             each.leaders, each.replicas = leaders[each.id], replicas[each.id]
             each.bytes, each.uncounted_shards = sizes[each.id], uncounted[each.id]

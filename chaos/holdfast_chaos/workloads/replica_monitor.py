@@ -130,8 +130,8 @@ class ReplicaMonitor:
         answer = out.decode(errors="replace").strip()
         if status and not answer.startswith("["):
             return [answer]
-        rows, _ = json.JSONDecoder().raw_decode(answer)  # text for people follows the JSON
-        return [text for row in rows for text in row["complaints"]]
+        items, _ = json.JSONDecoder().raw_decode(answer)  # text for people follows the JSON
+        return [text for item in items for text in item["complaints"]]
 
     async def note_logs(self) -> None:
         """Records the terms and committed entries in every node's WAL, even if the node is down.

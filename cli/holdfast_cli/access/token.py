@@ -136,7 +136,7 @@ def _create_signed(
     options.note_cluster()
     token_id = id_of(signer.public_key)
     known = call_admin(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
-    revoked = {row.key for row in known.revocations}
+    revoked = {entry.key for entry in known.revocations}
     for name in names if revoked else ():
         if revocation_key(name) in revoked:
             raise CommandError(f"device {name!r} is revoked: leave it out, or see `certs unrevoke --device`")
@@ -147,7 +147,7 @@ def _create_signed(
     fields = json_fields(answer.change) | json_fields(answer.token)
     if as_lines:
         rows = ({"device": name, "id": token_id, "secret": signer.token(name)} for name in names)
-        sys.stdout.buffer.writelines(f"{json_line(row)}\n".encode() for row in rows)
+        sys.stdout.buffer.writelines(f"{json_line(entry)}\n".encode() for entry in rows)
         sys.stdout.buffer.flush()
     else:
         secret = signer.token(names[0])

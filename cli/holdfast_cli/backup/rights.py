@@ -36,7 +36,7 @@ def brings_users(
         return True
     # Within an incarnation, what differs was changed on purpose since the backup.
     is_other = (saved.cluster_id, saved.incarnation or 1) != (present.cluster_id, present.incarnation or 1)
-    rows = (key for key in saved.access if not key.startswith(_SETTINGS))
+    access_keys = (key for key in saved.access if not key.startswith(_SETTINGS))
     if saved.access_enabled and not present.access_enabled:
         risk = (
             "the backup has access control on and this cluster has it off, so anyone could read the restored"
@@ -44,7 +44,7 @@ def brings_users(
         )
     elif is_other and any(key.startswith(_REVOKED) and key not in present.access for key in saved.access):
         risk = "the backup has revoked certificates that this cluster would accept"
-    elif is_all and is_other and any(saved.access[key] != present.access.get(key) for key in rows):
+    elif is_all and is_other and any(saved.access[key] != present.access.get(key) for key in access_keys):
         risk = "the backup has users, roles or tokens that this cluster lacks"
     else:
         return False

@@ -29,8 +29,10 @@ METRIC = "holdfast_mqtt_expiry_timestamp_seconds"
 
 def write_crl(options: Options, signer: authority.Authority, file: Path) -> None:
     """Writes a CRL of the certificates that the cluster or folder has revoked, by key or device."""
-    rows = call_admin(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
-    revoked, cas = Revoked(rows), [ca for _, ca in fields_in(signer.bundle.read_bytes())]
+    entries = call_admin(
+        options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())
+    ).revocations
+    revoked, cas = Revoked(entries), [ca for _, ca in fields_in(signer.bundle.read_bytes())]
     listed, devices = [], set()
     for _, fields in _certificates(signer.folder):
         own = fields_of(authority.encoded(Path(fields["file"])))
@@ -40,7 +42,9 @@ def write_crl(options: Options, signer: authority.Authority, file: Path) -> None
         if by_name or revoked.find(keys) or records.is_revoked(signer.folder, own.key):
             listed += [Path(fields["file"])] * (fields["state"] != "expired")
     until, left_out = signer.write_crl(file, listed)
-    unknown = [row.name for row in rows if row.name.startswith("device ") and row.key not in devices]
+    unknown = [
+        entry.name for entry in entries if entry.name.startswith("device ") and entry.key not in devices
+    ]
     document = {
         "file": str(file), "revoked": [str(each) for each in listed if each not in left_out],
         "valid_until": until.isoformat(),

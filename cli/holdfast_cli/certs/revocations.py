@@ -61,7 +61,10 @@ def revoke(
     earlier, left = [], []
     for file, fields in others:
         if fields["key"] not in revoked and file in present:
-            outcome |= {**_revoke_replaced(options, fields, request.key, folder), **_row_of(outcome)}
+            outcome |= {
+                **_revoke_replaced(options, fields, request.key, folder),
+                **_revocation_fields(outcome),
+            }
             earlier.append(fields["file"])
         elif fields["key"] not in revoked:
             left.append(fields["file"])
@@ -110,7 +113,7 @@ def forget(options: Options, undone: Fields, folder: Path) -> None:
             records.note_unrevoked(folder, key)
 
 
-def _row_of(outcome: Fields) -> Fields:
+def _revocation_fields(outcome: Fields) -> Fields:
     return {name: outcome[name] for name in ("key", "name", "revoked_ms")}
 
 

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, deque
 from typing import Final
 
-from holdfast._admin.clients import put_rows
+from holdfast._admin.clients import put_items
 from holdfast._shared.retry import may_pass
 from holdfast._shared.text_files import TextFileError
 from holdfast.client import Client
@@ -111,7 +111,7 @@ class Loader:
         rows = alive
         try:
             if rows:
-                await put_rows(client, [(row.key, (row.value, ttl_now_ms(row))) for row in rows])
+                await put_items(client, [(row.key, (row.value, ttl_now_ms(row))) for row in rows])
             self.counts["loaded"] += len(rows)
             self._failed_in_turn = 0
         except SomeFailedError as error:

@@ -136,9 +136,9 @@ def client_of(
     return Client(client._backend, client._watches, namespace=namespace, level=level, timeout_s=timeout_s)
 
 
-async def put_rows(client: Client, rows: Sequence[tuple[bytes, tuple[bytes, int]]]) -> None:
+async def put_items(client: Client, items: Sequence[tuple[bytes, tuple[bytes, int]]]) -> None:
     """Writes validated `(key, (value, ttl_ms))` items like `put_many`, but each with its own TTL."""
-    await put_all(client._backend, client.namespace, rows, client.timeout_s)
+    await put_all(client._backend, client.namespace, items, client.timeout_s)
 
 
 def compare_and_set(client: Client, key: str, swap: CompareAndSet) -> Awaitable[wire.Result]:

@@ -851,7 +851,7 @@ class Session:
     def count_claims(self) -> int:
         return self.seen.claims.count
 
-    def on_rows(self, answered: int, left: list[Call | HedgedRead]) -> None:
+    def on_many_results(self, answered: int, left: list[Call | HedgedRead]) -> None:
         """Resends individually the calls that a GetMany or PutMany left unanswered.
 
         This does not count as a failed attempt.

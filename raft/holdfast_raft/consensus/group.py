@@ -92,7 +92,7 @@ class Group:
         asleep: The shared exchange that replaces the group's heartbeats (node/sleep.py), or None while awake.
         eager_until: The time until which a follower learns of commits promptly; see `want_commits`.
         leader_changes: The number of leaders seen since this process started.
-        receive, take_row, take_row_reply, take_heartbeat, take_commit, take_term: Methods of
+        receive, handle_row, handle_row_reply, take_heartbeat, take_commit, take_term: Methods of
             `MessageHandler`.
         barrier, join_round, index_for: Methods of `Barriers`.
         transfer: The method `LeaderTransfer.start`.
@@ -150,7 +150,7 @@ class Group:
         self._is_machine_running = False
         # These are called for every message or read, so they are bound here to save a second call.
         self.receive = handler.receive
-        self.take_row, self.take_row_reply = handler.take_row, handler.take_row_reply
+        self.handle_row, self.handle_row_reply = handler.handle_row, handler.handle_row_reply
         self.take_heartbeat = handler.take_heartbeat
         self.take_commit = handler.take_commit
         self.take_term = handler.take_term

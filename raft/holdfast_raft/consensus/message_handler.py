@@ -101,7 +101,7 @@ class MessageHandler:
 
     # ---- rows: each returns False, without any effect, for one that is not its case ------------------
 
-    def take_row(
+    def handle_row(
         self, sender: int, term: int, index: int, prev_term: int, commit_index: int, commands: list[bytes],
         now: float,
     ) -> bool:  # fmt: skip
@@ -116,7 +116,7 @@ class MessageHandler:
         group.took_entries(is_due=now < group.eager_until or commit_index > index or behind >= APPLY_TOGETHER)
         return True
 
-    def take_row_reply(self, sender: int, term: int, index: int, is_patient: int, now: float) -> bool:
+    def handle_row_reply(self, sender: int, term: int, index: int, is_patient: int, now: float) -> bool:
         """Records that a follower has made the entries up to `index` durable."""
         group = self._group
         leadership = group.leadership

@@ -62,7 +62,7 @@ class EntryRows:
             if (
                 has_capacity
                 and number in groups
-                and (group := groups[number]).take_row(peer, term, index, prev_term, commit_index, own, now)
+                and (group := groups[number]).handle_row(peer, term, index, prev_term, commit_index, own, now)
             ):
                 confirmed += (number, term, index + count, 1 if now >= group.eager_until else 0)
             else:
@@ -74,5 +74,7 @@ class EntryRows:
         """Passes a follower's confirmations to the groups that this node leads."""
         groups, rows, now = self._groups, iter(reply.rows), self._node.clock.monotonic()
         for number, term, index, is_patient in zip(*[rows] * 4, strict=True):
-            if number not in groups or not groups[number].take_row_reply(peer, term, index, is_patient, now):
+            if number not in groups or not groups[number].handle_row_reply(
+                peer, term, index, is_patient, now
+            ):
                 self._take(peer, append_reply_of(number, term, index))

@@ -7,7 +7,7 @@ from functools import partial
 
 from holdfast_node.cache.seal import Abort, Seal, Target
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Namespace, PlannerRule, ShardRow
+from holdfast_node.placement.cluster import Namespace, PlannerRule, StoredShard
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from holdfast_node.placement.state import PlacementState
 
@@ -19,7 +19,7 @@ def _plan(kind: Kind, sources: tuple[int, ...], *targets: Part) -> c.StartPlan:
     return c.StartPlan(Shape(kind, sources, targets, 1), "why", 5)
 
 
-_SHARDS = ShardRow(2, "default", b"", b"m", (1,), 1), ShardRow(3, "default", b"m", b"", (1,), 1)
+_SHARDS = StoredShard(2, "default", b"", b"m", (1,), 1), StoredShard(3, "default", b"m", b"", (1,), 1)
 _FIRST = c.Bootstrap((node(1), node(2)), (Namespace("default", replicas=1),), _SHARDS, (1,))
 _STEPS = [c.Advance(1, Phase(phase), Phase(phase + 1), 6) for phase in (1, 2, 3)]
 _WHOLE = Part(b"", b"", (1,))

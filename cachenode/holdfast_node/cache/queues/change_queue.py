@@ -633,12 +633,12 @@ def _page_length(keys: list[bytes], records: list[bytes], limit: PageLimit) -> i
 
 def _changes_of(keys: list[bytes], records: list[bytes], stamp_ms: int) -> list[QueuedChange]:
     """Converts records to changes. Most are values without a deadline, so that case is inlined."""
-    rows = zip(keys, records, map(HEADER.unpack_from, records), strict=True)
+    items = zip(keys, records, map(HEADER.unpack_from, records), strict=True)
     return [
         _change_of(key, record, stamp_ms)
         if deadline_ms or first & _GONE
         else _new(QueuedChange, (PUT, key, record[HEADER_BYTES:], revision, 0, False, "", None))
-        for key, record, (first, revision, deadline_ms) in rows
+        for key, record, (first, revision, deadline_ms) in items
     ]
 
 

@@ -49,7 +49,7 @@ class Share(NamedTuple):
 def balance_bytes(cluster: ProjectedCluster) -> None:
     """Moves single replicas from nodes above their share to nodes below it."""
     policy, limit = PlannerRule.BALANCE, skew_limit(cluster)
-    unreported = [s.row.group for s in cluster.ordered() if s.load is None]
+    unreported = [s.stored.group for s in cluster.ordered() if s.load is None]
     if unreported or cluster.unknown():
         cluster.explain_idle(
             policy, f"waiting for the reports of shards {ids(unreported)}, nodes {ids(cluster.unknown())}"
@@ -172,7 +172,7 @@ def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: 
             there = sum(node in below for node in shard.replicas)
             stays = [node for node in shard.replicas if node != donor.node]
             lost = cluster.ties.shared(donor.node, stays) - cluster.ties.shared(taker.node, stays)
-            candidates.append((gain, there, lost, shard.row.group))
+            candidates.append((gain, there, lost, shard.stored.group))
     if not candidates:
         return 0
     enough = max(candidates)[0] / 2
@@ -247,7 +247,7 @@ def _transfer_path(
     for shard in cluster.ordered():
         if shard.may_be_planned and shard.leader in edges:
             edges[shard.leader] += [
-                (shard.row.group, n)
+                (shard.stored.group, n)
                 for n in shard.replicas
                 if n != shard.leader and n in edges and not _overloads(cluster, served, shard, n)
             ]
@@ -324,7 +324,7 @@ def _movable(
     limit = skew_limit(cluster)
     if start not in held or end not in held or cluster.loads.node(end).disk_full:
         return 0
-    for shard in sorted(cluster.ordered(), key=lambda s: (s.size, s.row.group)):
+    for shard in sorted(cluster.ordered(), key=lambda s: (s.size, s.stored.group)):
         size = shard.size
         stays_even = (
             held[start].over - size >= -limit * held[start].share
@@ -335,7 +335,7 @@ def _movable(
         if shard.leader != start or end in shard.replicas:
             continue
         if _may_swap(cluster, shard, start, end) and not _overloads(cluster, served, shard, end):
-            return shard.row.group
+            return shard.stored.group
     return 0
 
 
@@ -378,7 +378,9 @@ assert ROOMY < NEARLY_FULL, "a node that has taken a replica must not give it aw
 
 def relieve_memory(cluster: ProjectedCluster) -> None:
     """Moves one replica at a time from each nearly full node, the largest that another node can take."""
-    giving = {n for shard in cluster.shards.values() for n in shard.row.replicas if n not in shard.replicas}
+    giving = {
+        n for shard in cluster.shards.values() for n in shard.stored.replicas if n not in shard.replicas
+    }
     giving.update(n for plan in cluster.content.plans.values() for s in plan.sources for n in s.replicas)
     for node in cluster.participants():
         memory = cluster.loads.node(node.id).memory
@@ -409,5 +411,5 @@ def _relieving_move(cluster: ProjectedCluster, donor: int) -> tuple[int, list[in
                 continue
             swapped = [taker.id if node == donor else node for node in shard.replicas]
             if _stays_spread(cluster, shard, swapped):
-                return shard.row.group, swapped
+                return shard.stored.group, swapped
     return None

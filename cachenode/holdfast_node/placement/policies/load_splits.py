@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from statistics import median_low
 
-from holdfast_node.placement.cluster import PlannerRule, ShardRow, ids
+from holdfast_node.placement.cluster import PlannerRule, StoredShard, ids
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S, ROUNDS, Trial
@@ -71,11 +71,11 @@ def split_by_load(cluster: ProjectedCluster) -> None:
 
 def _relieve(cluster: ProjectedCluster, node: int) -> None:
     led = [s for s in cluster.ordered() if s.leader == node]
-    shard = max(led, key=lambda s: (s.ops_per_s, -s.row.group), default=None)
+    shard = max(led, key=lambda s: (s.ops_per_s, -s.stored.group), default=None)
     if shard is None or shard.load is None or shard.ops_per_s < HOT_OPS_PER_S:
         cluster.explain_idle(_POLICY, f"node {node} is busy, but not because of a shard that it leads")
         return
-    group, key = shard.row.group, usable_cut(cluster, shard, shard.load.middle_by_load)
+    group, key = shard.stored.group, usable_cut(cluster, shard, shard.load.middle_by_load)
     if shard.load.hot_key is not None:
         why = f"most of the load of shard {group} is on one key"  # monitors may not see the key itself
         cluster.explain_idle(_POLICY, f"{why}, so a split would not help")
@@ -105,16 +105,16 @@ def _relieve(cluster: ProjectedCluster, node: int) -> None:
 
 def _obstacle(cluster: ProjectedCluster, shard: ProjectedShard) -> str:
     """Returns why the shard cannot be split now regardless of the new leader, or '' if it can."""
-    if undone := _undone_lately(cluster, shard.row):
+    if undone := _undone_lately(cluster, shard.stored):
         return undone
-    if cluster.now_ms - shard.row.split_ms < SPLIT_REST_MS:
+    if cluster.now_ms - shard.stored.split_ms < SPLIT_REST_MS:
         return "it was split less than a minute ago"
     if _is_in_trial(cluster, shard.leader):
         return f"another split on the host of node {shard.leader} must show its effect first"
     if not shard.may_be_planned:
         return "it waits for a leader, or for an open plan"
     least = min(loads.node(shard.leader).busy_percent for loads in cluster.recent)
-    if least <= cluster.planning.busy_percent or _rate(cluster, (shard.row.group,)) is None:
+    if least <= cluster.planning.busy_percent or _rate(cluster, (shard.stored.group,)) is None:
         return f"its load has not been seen for {ROUNDS} seconds yet"
     return ""
 
@@ -150,9 +150,9 @@ def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:
     return any(cluster.ties.machine(n) == cluster.ties.machine(node) for n in leaders)
 
 
-def _undone_lately(cluster: ProjectedCluster, row: ShardRow) -> str:
+def _undone_lately(cluster: ProjectedCluster, shard: StoredShard) -> str:
     """Explains the pause that follows an undone split of these keys, or returns '' if there is none."""
-    undone = [plan for plan in _undone(cluster, UNDONE_COUNTS_MS) if _overlaps(plan, row)]
+    undone = [plan for plan in _undone(cluster, UNDONE_COUNTS_MS) if _overlaps(plan, shard)]
     if not undone:
         return ""
     last = max(undone, key=lambda plan: plan.id)
@@ -169,10 +169,10 @@ def _undone(cluster: ProjectedCluster, within_ms: int) -> list[Plan]:
     return [plan for plan in recent if plan.kind is Kind.MERGE and plan.reason.startswith(UNDONE)]
 
 
-def _overlaps(merge: Plan, row: ShardRow) -> bool:
+def _overlaps(merge: Plan, shard: StoredShard) -> bool:
     (whole,) = merge.targets
-    is_apart = b"" < whole.end <= row.start or b"" < row.end <= whole.start
-    return merge.namespace == row.namespace and not is_apart
+    is_apart = b"" < whole.end <= shard.start or b"" < shard.end <= whole.start
+    return merge.namespace == shard.namespace and not is_apart
 
 
 # ---- trials --------------------------------------------------------------------------------------------
@@ -209,7 +209,7 @@ def _continues(
     cluster: ProjectedCluster, trial: Trial, left: ProjectedShard, right: ProjectedShard, age_ms: int
 ) -> bool:
     """Takes the next step of a trial, and returns False if the trial is over and the split stays."""
-    halves = left.row.group, right.row.group
+    halves = left.stored.group, right.stored.group
     both = f"shards {halves[0]} and {halves[1]}"
     rate = _rate(cluster, halves)
     if age_ms < TRIAL_MS or rate is None:

@@ -142,9 +142,9 @@ def shortage_notes(
     """Returns a warning if there are enough nodes for the namespace's replicas, but too few hosts."""
     cluster = ProjectedCluster(content, loads, now_ms)
     takers = [node.id for node in cluster.with_disk_space()]
-    rows = new_shards or content.row(namespace.name)
-    present = min((len(row.replicas) for row in rows), default=0)
-    nodes = {node for row in rows for node in row.replicas}.union(takers)
+    shards = new_shards or content.shards_of(namespace.name)
+    present = min((len(shard.replicas) for shard in shards), default=0)
+    nodes = {node for shard in shards for node in shard.replicas}.union(takers)
     count = replicas_permitted(cluster.hosts, namespace, present, nodes)
     if count == replicas_wanted(namespace, present, len(nodes)):
         return []
@@ -291,7 +291,7 @@ def spread(cluster: ProjectedCluster) -> None:
     for shard in cluster.everything():
         if not shard.may_be_planned:
             continue
-        namespace, nodes = cluster.content.space_of(shard.row), able.union(shard.replicas)
+        namespace, nodes = cluster.content.space_of(shard.stored), able.union(shard.replicas)
         count = replicas_permitted(cluster.hosts, namespace, len(shard.replicas), nodes)
         change = _better(cluster, shard, count, held, places)
         if change is None:
@@ -300,7 +300,7 @@ def spread(cluster: ProjectedCluster) -> None:
             continue
         if cluster.is_full(policy, shard):
             break
-        cluster.move(policy, shard.row.group, change.replicas, change.why)
+        cluster.move(policy, shard.stored.group, change.replicas, change.why)
         for node in set(change.replicas) - set(shard.replicas):
             held[node] += shard.size
     for why, names in waiting.items():
@@ -315,7 +315,7 @@ def _host_obstacle(cluster: ProjectedCluster, shard: ProjectedShard, count: int,
     present = shard.replicas
     if cluster.hosts.excess(present):
         return f"{cluster.hosts.majority_text(present)}, and no other host can take one now"
-    wanted = replicas_wanted(cluster.content.space_of(shard.row), len(present), available)
+    wanted = replicas_wanted(cluster.content.space_of(shard.stored), len(present), available)
     if wanted > count or count < len(present):
         have = count_text(len(present), "replica")
         return f"{have}, because {wanted} would give one host the majority now"
@@ -358,7 +358,7 @@ def _resized(
     """Returns the replicas after adding all missing ones or dropping one surplus one, or None."""
     present = shard.replicas
     if count > len(present):
-        if shard.row.is_placement and not all(map(cluster.is_up, present)):
+        if shard.stored.is_placement and not all(map(cluster.is_up, present)):
             return None  # the plan would wait for the node that is down, and `replace` would undo it
         return _refilled(cluster, shard, count, held)
     others = [node for node in present if node != shard.leader]
@@ -417,10 +417,10 @@ def _reduced(
 
 
 def _count_why(shard: ProjectedShard, count: int) -> str:
-    row, present = shard.row, len(shard.replicas)
-    if row.is_placement:
+    stored, present = shard.stored, len(shard.replicas)
+    if stored.is_placement:
         return f"the placement group has {present} replicas; it should have {count}"
-    return f"{present} replicas; namespace {row.namespace} wants {count}"
+    return f"{present} replicas; namespace {stored.namespace} wants {count}"
 
 
 def _pairs_min(things: int, places: int) -> int:

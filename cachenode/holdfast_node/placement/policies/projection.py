@@ -23,7 +23,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from holdfast_node.limits import KEPT_SHARE, KEY_MEMORY_BYTES
-from holdfast_node.placement.cluster import Node, PlannerRule, ShardRow
+from holdfast_node.placement.cluster import Node, PlannerRule, StoredShard
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.plans import why_cordons_forbid
@@ -51,7 +51,7 @@ class ProjectedShard(NamedTuple):
     """A shard or the placement group, as it will be.
 
     Attributes:
-        row: The shard as it is in the current map.
+        stored: The shard as it is in the current map.
         replicas: The future replicas.
         load: The reported load, or None if the leader has not reported yet.
         leader: The future leader, or 0 if unknown.
@@ -60,7 +60,7 @@ class ProjectedShard(NamedTuple):
             moved away from lost nodes.
     """
 
-    row: ShardRow
+    stored: StoredShard
     replicas: tuple[int, ...]
     load: ShardLoad | None
     leader: int
@@ -70,7 +70,7 @@ class ProjectedShard(NamedTuple):
     @property
     def name(self) -> str:
         """The shard's name for use in messages."""
-        return "the placement group" if self.row.is_placement else f"shard {self.row.group}"
+        return "the placement group" if self.stored.is_placement else f"shard {self.stored.group}"
 
     @property
     def size(self) -> int:
@@ -129,10 +129,12 @@ class ProjectedCluster:
         self.shards: dict[int, ProjectedShard] = {}
         taken = {source.group for plan in content.plans.values() for source in plan.sources}
         settling = {target.group for plan in content.plans.values() for target in plan.targets}
-        for row in (content.placement, *content.shards.values()):
-            group, load = row.group, loads.shards.get(row.group)
+        for stored in (content.placement, *content.shards.values()):
+            group, load = stored.group, loads.shards.get(stored.group)
             leader = load.leader if load is not None else 0
-            self._put(ProjectedShard(row, row.replicas, load, leader, group in taken, group in settling))
+            self._put(
+                ProjectedShard(stored, stored.replicas, load, leader, group in taken, group in settling)
+            )
         for plan in content.plans.values():
             if plan.phase in (Phase.PREPARE, Phase.SEAL):
                 self._expect(plan)
@@ -154,10 +156,10 @@ class ProjectedCluster:
         return self.placement if group == self.content.placement.group else self.shards[group]
 
     def _put(self, shard: ProjectedShard) -> None:
-        if shard.row.is_placement:
+        if shard.stored.is_placement:
             self.placement = shard
         else:
-            self.shards[shard.row.group] = shard
+            self.shards[shard.stored.group] = shard
 
     # ---- proposals -------------------------------------------------------------------------------------
 
@@ -165,26 +167,26 @@ class ProjectedCluster:
         """Proposes other nodes for a shard or for the placement group."""
         shard = self._shard(group)
         wanted = _led_by(shard.leader, tuple(replicas))
-        row = shard.row
-        assert self.hosts.allows(row.replicas, wanted), "policies ask the host rule first"
-        if not self._propose(policy, why, Kind.MOVE, (group,), (Part(row.start, row.end, wanted),)):
+        stored = shard.stored
+        assert self.hosts.allows(stored.replicas, wanted), "policies ask the host rule first"
+        if not self._propose(policy, why, Kind.MOVE, (group,), (Part(stored.start, stored.end, wanted),)):
             return
-        for node in set(wanted) - set(row.replicas):
+        for node in set(wanted) - set(stored.replicas):
             self.incoming.setdefault(node, []).append(shard.size)
         self._moved(group, wanted)
 
     def split(self, policy: PlannerRule, group: int, key: bytes, right_leader: int, why: str) -> None:
         """Proposes a split at `key`. `right_leader` should lead the right part."""
         shard = self.shards[group]
-        row = shard.row
-        left = Part(row.start, key, _led_by(shard.leader, row.replicas))
-        right = Part(key, row.end, _led_by(right_leader, row.replicas))
+        stored = shard.stored
+        left = Part(stored.start, key, _led_by(shard.leader, stored.replicas))
+        right = Part(key, stored.end, _led_by(right_leader, stored.replicas))
         self._propose(policy, why, Kind.SPLIT, (group,), (left, right))
 
     def merge(self, policy: PlannerRule, left: int, right: int, why: str) -> None:
         """Proposes to merge two neighbours."""
         one, two = self.shards[left], self.shards[right]
-        part = Part(one.row.start, two.row.end, _led_by(one.leader, one.row.replicas))
+        part = Part(one.stored.start, two.stored.end, _led_by(one.leader, one.stored.replicas))
         self._propose(policy, why, Kind.MERGE, (left, right), (part,))
 
     def transfer(self, policy: PlannerRule, group: int, to_node: int, why: str) -> None:
@@ -236,7 +238,7 @@ class ProjectedCluster:
 
     def is_full(self, policy: PlannerRule, shard: ProjectedShard | None = None) -> bool:
         """Returns whether the plan limit rules out another plan for `shard`, and records why if so."""
-        if self.slots > 0 or (shard is not None and shard.row.is_placement):
+        if self.slots > 0 or (shard is not None and shard.stored.is_placement):
             return False
         why = f"{self.planning.plans_max} plans are open or proposed, which is the limit"
         plans = self.content.plans.values()
@@ -282,7 +284,7 @@ class ProjectedCluster:
     def takers(self, shard: ProjectedShard) -> list[Node]:
         """Returns the nodes that can copy the shard now. The placement group is small, so it never waits."""
         able = self.with_disk_space()
-        if shard.row.is_placement:
+        if shard.stored.is_placement:
             return able
         return [node for node in able if self.may_take(node.id, shard.size) and self.fits(node.id, shard)]
 

@@ -75,11 +75,11 @@ def _move_away(
     """
     held = cluster.held()
     hit = [s for s in cluster.everything() if may_be_moved(s) and not leaving.keys().isdisjoint(s.replicas)]
-    hit.sort(key=lambda s: (not s.row.is_placement, sum(cluster.is_up(node) for node in s.replicas)))
+    hit.sort(key=lambda s: (not s.stored.is_placement, sum(cluster.is_up(node) for node in s.replicas)))
     waiting: dict[str, list[str]] = {}
     for shard in hit:
-        group = shard.row.group
-        if not shard.is_served or cluster.loads.lacks_majority(shard.row.replicas):
+        group = shard.stored.group
+        if not shard.is_served or cluster.loads.lacks_majority(shard.stored.replicas):
             cluster.explain_idle(
                 policy, f"{shard.name} cannot move without a majority of its replicas. {START_OR_RECOVER}"
             )
@@ -110,7 +110,7 @@ def _successors(
     stays = [node for node in present if node not in leaving]
     able = [node for node in takers if node.id not in leaving]
     wanted = filled_up(cluster, stays, able, len(present), held, present)
-    if wanted is None and shard.row.is_placement and len(present) > REPLICAS_USUAL:
+    if wanted is None and shard.stored.is_placement and len(present) > REPLICAS_USUAL:
         # Too few nodes are left for five. Three that are up survive as many further failures.
         return filled_up(cluster, (), able, REPLICAS_USUAL, held, present)
     return wanted

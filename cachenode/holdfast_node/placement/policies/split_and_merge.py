@@ -44,7 +44,7 @@ def split_by_size(cluster: ProjectedCluster) -> None:
     if not large:
         cluster.explain_idle(policy, f"no shard is larger than {size_text(cluster.planning.split_bytes)}")
     for shard in large:
-        group = shard.row.group
+        group = shard.stored.group
         load = shard.load
         assert load is not None, "only shards with a report are in the list"
         if not shard.may_be_planned:
@@ -71,7 +71,7 @@ def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     A shard that never evicts is split before its budget is full and it refuses writes. One that evicts is
     limited by its budget on purpose. Under a limit on the bytes of the namespace a split gains no room.
     """
-    namespace = cluster.content.namespaces[shard.row.namespace]
+    namespace = cluster.content.namespaces[shard.stored.namespace]
     limit = cluster.planning.split_bytes
     if namespace.eviction.evicts:
         return limit
@@ -103,18 +103,18 @@ def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: Projecte
             memory.limit_bytes
             and sum(each.memory_bytes for each in twice if node in each.replicas) > available
         ):
-            cluster.explain_idle(policy, f"node {node} has no memory to split shard {shard.row.group} now")
+            cluster.explain_idle(policy, f"node {node} has no memory to split shard {shard.stored.group} now")
             return True
     return False
 
 
 def usable_cut(cluster: ProjectedCluster, shard: ProjectedShard, key: bytes) -> bytes:
     """Returns the valid cut nearest to the key, or b"" if the shard has none."""
-    row = shard.row
+    stored = shard.stored
     if not key:
         return b""
-    units = cluster.content.namespaces[row.namespace].units
-    return units.align(key, KeyRange(row.start, row.end)) or b""
+    units = cluster.content.namespaces[stored.namespace].units
+    return units.align(key, KeyRange(stored.start, stored.end)) or b""
 
 
 def _least_leading(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
@@ -149,15 +149,15 @@ def merge(cluster: ProjectedCluster) -> None:
     policy = PlannerRule.MERGE
     small = 0
     for namespace in sorted(cluster.content.namespaces):
-        for left_row, right_row in itertools.pairwise(cluster.content.row(namespace)):
-            left, right = cluster.shards[left_row.group], cluster.shards[right_row.group]
+        for left_stored, right_stored in itertools.pairwise(cluster.content.shards_of(namespace)):
+            left, right = cluster.shards[left_stored.group], cluster.shards[right_stored.group]
             if not _are_small(cluster, left, right):
                 continue
             small += 1
             why_not = _merge_obstacle(cluster, left, right)
             if why_not:
                 cluster.explain_idle(
-                    policy, f"shards {left_row.group} and {right_row.group} are small; {why_not}"
+                    policy, f"shards {left_stored.group} and {right_stored.group} are small; {why_not}"
                 )
             elif cluster.is_full(policy):
                 return
@@ -180,11 +180,11 @@ def _are_small(cluster: ProjectedCluster, left: ProjectedShard, right: Projected
 
 
 def _merge_obstacle(cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard) -> str:
-    if right.row.kept:
+    if right.stored.kept:
         return "an operator requested the cut between them"
     if not (left.may_be_planned and right.may_be_planned):
         return "they wait for a leader, or for an open plan"
-    split_ms = max(left.row.split_ms, right.row.split_ms)
+    split_ms = max(left.stored.split_ms, right.stored.split_ms)
     if cluster.now_ms - split_ms < MERGE_REST_MS:
         return "they were split less than 10 minutes ago"
     down = [node for node in {*left.replicas, *right.replicas} if not cluster.is_up(node)]
@@ -197,18 +197,18 @@ def _merge_obstacle(cluster: ProjectedCluster, left: ProjectedShard, right: Proj
 
 def _propose_merge(cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard) -> None:
     together = size_text(sum(s.load.bytes for s in (left, right) if s.load is not None))
-    why = f"shards {left.row.group} and {right.row.group} have {together} and are rarely used"
+    why = f"shards {left.stored.group} and {right.stored.group} have {together} and are rarely used"
     if set(left.replicas) == set(right.replicas):
-        cluster.merge(PlannerRule.MERGE, left.row.group, right.row.group, why)
+        cluster.merge(PlannerRule.MERGE, left.stored.group, right.stored.group, why)
         return
     pair = _mover_and_stayer(cluster, left, right)
     assert pair is not None, "checked before"
     mover, stayer = pair
     cluster.move(
-        PlannerRule.MERGE, mover.row.group, stayer.replicas, f"{why}; they must be on the same nodes first"
+        PlannerRule.MERGE, mover.stored.group, stayer.replicas, f"{why}; they must be on the same nodes first"
     )
     # The other one must stay on its nodes until they are merged.
-    cluster.keep(stayer.row.group)
+    cluster.keep(stayer.stored.group)
 
 
 def _mover_and_stayer(

@@ -78,7 +78,7 @@ class SliceLedger:
         limited = {(state.shards[group].namespace, unit) for group, unit in known if group in state.shards}
         for name, unit in sorted(limited):
             space = state.namespaces[name]
-            groups = [row.group for row in state.row(name)]
+            groups = [entry.group for entry in state.shards_of(name)]
             # A restore bypasses the leaders' queues and takes the capacity that it needs (handover.py).
             is_restored = restore is not None and name in restore.staged
             if is_restored or not space.limits[unit] or any((group, unit) not in known for group in groups):

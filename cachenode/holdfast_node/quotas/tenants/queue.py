@@ -405,19 +405,19 @@ def _measure(ops: Sequence[Op]) -> tuple[int, int, int, int]:
     """Counts the operations as a rate limit does, the reads, the bytes written and the keys touched."""
     operations = reads = written_bytes = further_keys = 0
     for op in ops:
-        rows = 1
+        count = 1
         if op.many is not None:
-            rows = len(op.many.keys)
+            count = len(op.many.keys)
             if op.many.values:
                 written_bytes += sum(map(len, op.many.keys)) + sum(map(len, op.many.values))
         elif op.value:
             written_bytes += len(op.key) + len(op.value)
         elif op.txn is not None:
-            rows = max(1, len(op.txn.then), len(op.txn.otherwise))
+            count = max(1, len(op.txn.then), len(op.txn.otherwise))
             written_bytes += _measure(op.txn.then + op.txn.otherwise)[2]
         elif op.range is not None:
             further_keys += op.limit or limits.DELETE_KEYS_MAX
-        operations += rows
+        operations += count
         if op.kind in READ_KINDS:
-            reads += rows
+            reads += count
     return operations, reads, written_bytes, operations + further_keys

@@ -23,7 +23,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode, decode_each
-from holdfast_node.cache.op import PUT_MANY, Op, row_count
+from holdfast_node.cache.op import PUT_MANY, Op, operation_count
 from holdfast_node.quotas.tenants.queue import Chunk, Queue
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import messages
@@ -73,8 +73,8 @@ class Frame(Batch):
         "_chunks",
         "_devices",
         "_failed",
+        "_item_count",
         "_owner",
-        "_rows",
         "has_columns",
         "has_passed_queue",
         "has_prepared_updates",
@@ -114,7 +114,7 @@ class Frame(Batch):
         self.has_passed_queue = not raw.forward
         self._devices: DeviceRouter | None = None
         self._owner = owner
-        self._rows = 0  # items in the operations that have started
+        self._item_count = 0  # items in the operations that have started
         self._chunks: list[tuple[Chunk, int]] = []  # each with the number of operations after it
 
     def sequence_at(self, at: int, given: int) -> int:
@@ -127,24 +127,24 @@ class Frame(Batch):
     def run(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         """Starts all operations of the frame, or its next chunk."""
         context = self._owner.context
-        rows, has_features = len(ops), False
+        item_count, has_features = len(ops), False
         for op in ops:
             if type(op) is not Op:
                 continue
             if op.many is not None:
-                rows += len(op.many.keys) - 1
+                item_count += len(op.many.keys) - 1
                 self.has_columns = True
             elif op.feature is not None:
                 has_features = True
-        self._rows += rows
-        if self._rows > limits.FRAME_OPERATIONS_MAX:
-            self.refuse_sequences(messages.sequences_of(data), convert.too_many_operations(self._rows))
+        self._item_count += item_count
+        if self._item_count > limits.FRAME_OPERATIONS_MAX:
+            self.refuse_sequences(messages.sequences_of(data), convert.too_many_operations(self._item_count))
             return
         # The items that a node forwards are independent calls, so they may be refused as a whole.
         if self.has_columns and not self.caller.has_node_secret:
             self._take_apart(data, ops)
-        self.working += rows
-        context.hold(self.tenant, rows, 0)
+        self.working += item_count
+        context.hold(self.tenant, item_count, 0)
         if has_features:
             self._devices = self._devices or DeviceRouter(self._owner, self, self)
             self._devices.route(data, ops)
@@ -181,10 +181,10 @@ class Frame(Batch):
                     namespace, max(op.many.keys)
                 )
                 if is_mixed or (context.gate.enabled and self.caller.lacks(namespace, op, skip)):
-                    rows = data[at : at + 1] = self._rows_of(data[at])
-                    ops[at : at + 1] = decode_each(rows, self.units)
+                    items = data[at : at + 1] = self._split_put_many(data[at])
+                    ops[at : at + 1] = decode_each(items, self.units)
 
-    def _rows_of(self, data: bytes) -> list[bytes]:
+    def _split_put_many(self, data: bytes) -> list[bytes]:
         """Makes an operation of each item of a valid PutMany."""
         operation = pb.Operation.FromString(data)
         sequences = operation.put_many.sequences
@@ -243,7 +243,7 @@ class Frame(Batch):
         if keys == 1 or (keys <= keys_max and len(data) <= bytes_max):
             return ()
         if op.kind == PUT_MANY:
-            return self._rows_of(data)
+            return self._split_put_many(data)
         operation = pb.Operation.FromString(data)  # the client asks again for the keys that are left out
         del operation.get_many.keys[max(1, int(min(keys, keys_max))) :]
         return [operation.SerializeToString()]
@@ -275,7 +275,9 @@ class Frame(Batch):
         # Decoded operations are too large to wait for a slow client. Their reply counts columns as one.
         self.refuse_sequences([op.sequence for op in refused], refusal)
         if self.queue is self.tenant.queue:
-            self._owner.context.count_refusal(self.namespace, refusal, row_count(refused) - len(refused))
+            self._owner.context.count_refusal(
+                self.namespace, refusal, operation_count(refused) - len(refused)
+            )
         self._leave_queue_if_done()
 
     def _leave_queue_if_done(self) -> None:

@@ -33,15 +33,15 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done
 from holdfast_node.requests.request import Answered, Request
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.cache.unary import Rows
+from holdfast_node.rpc.cache.unary import Items
 from holdfast_node.shard.origin import Origin
 
 PASS_S: Final = 0.005
 SHARED_PASS_PARTS: Final = 10
-STEP_ROWS: Final = 64
+STEP_ITEMS: Final = 64
 """The number of items that a call starts before the next call has its turn."""
-WAVE_ROWS_MIN: Final = 16
-WAVE_ROWS_MAX: Final = 256
+WAVE_ITEMS_MIN: Final = 16
+WAVE_ITEMS_MAX: Final = 256
 """The largest number of gets that start in one wave.
 
 A wave has about as many gets as still fit into the response, judging by the earlier results. A get cannot be
@@ -49,7 +49,7 @@ recalled, so without waves another node would send 1000 large values for a respo
 """
 WAVE_S_MAX: Final = 0.05
 """After this long the next wave starts anyway, so that a silent shard does not hold up the others."""
-ROW_BYTES: Final = 512
+ITEM_BYTES: Final = 512
 """The memory counted for an item without its value, and the size to which its error is cut."""
 
 
@@ -82,20 +82,20 @@ class Runner:
         self._pacer = Pacer(PASS_S)
         self._shared_pacers: defaultdict[str, Pacer] = defaultdict(partial(Pacer, PASS_S / SHARED_PASS_PARTS))
 
-    def start(self, rows: Rows, call: Call, answer: Answer, done: Done) -> None:
+    def start(self, items: Items, call: Call, answer: Answer, done: Done) -> None:
         """Starts a call. Raises HoldfastError. `done` is called once, unless the call ends first."""
         context = self.context
         if context.gate.is_active:
-            call.caller.enter(rows.namespace)
+            call.caller.enter(items.namespace)
         size_bytes, timeout_ms = (
-            rows.size_bytes + rows.total * ROW_BYTES,
+            items.size_bytes + items.total * ITEM_BYTES,
             int(1000 * (call.deadline - call.began)),
         )
-        tenant = context.tenants.of(rows.namespace)
-        if refusal := admission.refusal(context, tenant, size_bytes, rows.total, timeout_ms):
-            context.count_refusal(rows.namespace, refusal, rows.total)
+        tenant = context.tenants.of(items.namespace)
+        if refusal := admission.refusal(context, tenant, size_bytes, items.total, timeout_ms):
+            context.count_refusal(items.namespace, refusal, items.total)
             raise refusal
-        _Run(self, tenant, rows, call, answer, done).start(size_bytes)
+        _Run(self, tenant, items, call, answer, done).start(size_bytes)
 
     def pacer_of(self, tenant: Tenant) -> Pacer:
         """Returns the pacer for a tenant.
@@ -114,17 +114,17 @@ class Runner:
 
         `first_sequence` is the sequence in the caller's request id, or 0 if there is none.
         """
-        for at, row in enumerate(outcomes):
+        for at, outcome in enumerate(outcomes):
             result = response.results.add()
-            if isinstance(row, Success):
-                result.MergeFromString(row.result)
+            if isinstance(outcome, Success):
+                result.MergeFromString(outcome.result)
             else:
-                result.error.MergeFromString(errors.fitting(row, ROW_BYTES))
-                result.revision = row.revision
+                result.error.MergeFromString(errors.fitting(outcome, ITEM_BYTES))
+                result.revision = outcome.revision
                 response.failed += 1
-                self.context.traffic.failed(row.reason)
+                self.context.traffic.failed(outcome.reason)
             result.sequence = first_sequence and first_sequence + at
-        self.merge({row.origin for row in outcomes if isinstance(row, Success)}, response.header)
+        self.merge({outcome.origin for outcome in outcomes if isinstance(outcome, Success)}, response.header)
         return response
 
     def merge(self, origins: Collection[Origin], merged: pb.Header) -> None:
@@ -145,35 +145,35 @@ class Runner:
             merged.token.entries.add(**latest._asdict())
 
 
-def _size_of(row: ItemOutcome) -> int:
-    return sum(map(len, row.origin.span)) + len(row.result) if isinstance(row, Success) else 0
+def _size_of(outcome: ItemOutcome) -> int:
+    return sum(map(len, outcome.origin.span)) + len(outcome.result) if isinstance(outcome, Success) else 0
 
 
 class _Run:
     """One call, from its admission to its response."""
 
     def __init__(
-        self, runner: Runner, tenant: Tenant, rows: Rows, call: Call, answer: Answer, done: Done
+        self, runner: Runner, tenant: Tenant, items: Items, call: Call, answer: Answer, done: Done
     ) -> None:
         self._runner = runner
         self._tenant = tenant
         self._hold = partial(runner.context.hold, tenant)
-        self._rows = rows
+        self._items = items
         self._call = call
         self._answer = answer
         self._done = done
-        self._outcomes: list[ItemOutcome] = [_NOT_STARTED] * rows.total
+        self._outcomes: list[ItemOutcome] = [_NOT_STARTED] * items.total
         self._under_way: dict[int, Request] = {}
         self._next = 0  # the first item that has not been started
-        self._end = rows.total  # the first item that is left out
-        self._wave_end = WAVE_ROWS_MIN if rows.keys else rows.total
+        self._end = items.total  # the first item that is left out
+        self._wave_end = WAVE_ITEMS_MIN if items.keys else items.total
         self._own_bytes = self._results_bytes = 0  # both count as in flight
         self._timer: asyncio.TimerHandle | None = None
         self._is_queued = self._is_closed = False
 
     def start(self, size_bytes: int) -> None:
         self._own_bytes = size_bytes
-        self._hold(self._rows.total, size_bytes)
+        self._hold(self._items.total, size_bytes)
         self._wake()
         self._call.on_end(self._close)
 
@@ -189,7 +189,7 @@ class _Run:
         for request in self._under_way.values():
             self._runner.gateway.cancel(request)
         self._under_way, self._outcomes = {}, []
-        self._hold(self._next - self._rows.total, -self._own_bytes - self._results_bytes)
+        self._hold(self._next - self._items.total, -self._own_bytes - self._results_bytes)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -210,7 +210,7 @@ class _Run:
             return
         try:
             if self._next < self._end and self._runner.context.now() < self._call.deadline:
-                self._start_rows()
+                self._start_items()
                 return
             if self._under_way:
                 return
@@ -220,19 +220,19 @@ class _Run:
         self._close()
         self._done(outcome)
 
-    def _start_rows(self) -> None:
+    def _start_items(self) -> None:
         if self._next >= self._wave_end:
             free_bytes = limits.MANY_RESULTS_BYTES_MAX - self._results_bytes
             fitting = free_bytes * self._next // max(1, self._results_bytes)
-            self._wave_end = self._next + max(WAVE_ROWS_MIN, min(WAVE_ROWS_MAX, fitting))
+            self._wave_end = self._next + max(WAVE_ITEMS_MIN, min(WAVE_ITEMS_MAX, fitting))
         stop = min(self._wave_end, self._end)
-        for at in range(self._next, min(stop, self._next + STEP_ROWS)):
+        for at in range(self._next, min(stop, self._next + STEP_ITEMS)):
             self._next += 1
             self._hold(-1, 0)  # the gateway counts it from here
             try:
-                request, key = self._rows.request_at(at), self._rows.keys[at] if self._rows.keys else b""
+                request, key = self._items.request_at(at), self._items.keys[at] if self._items.keys else b""
                 self._under_way[at] = self._runner.gateway.submit(
-                    request, self._call, partial(self._end_row, at), key
+                    request, self._call, partial(self._end_item, at), key
                 )
             except HoldfastError as exc:
                 self._outcomes[at] = exc.with_traceback(None)
@@ -243,7 +243,7 @@ class _Run:
 
     # ---- results ----
 
-    def _end_row(self, at: int, outcome: Answered | HoldfastError) -> None:
+    def _end_item(self, at: int, outcome: Answered | HoldfastError) -> None:
         self._under_way.pop(at, None)
         if isinstance(outcome, Answered):
             self._keep(at, Success(outcome.origin, outcome.encoded(0)))
@@ -252,12 +252,12 @@ class _Run:
         if not self._under_way:
             self._wake()
 
-    def _keep(self, at: int, row: Success) -> None:
-        size_bytes, is_read = _size_of(row), bool(self._rows.keys)
+    def _keep(self, at: int, success: Success) -> None:
+        size_bytes, is_read = _size_of(success), bool(self._items.keys)
         if is_read and (refusal := admission.refusal(self._runner.context, self._tenant, size_bytes, 1, 0)):
             self._outcomes[at] = refusal
             return
-        self._outcomes[at] = row
+        self._outcomes[at] = success
         self._count(size_bytes)
         while is_read and self._results_bytes > limits.MANY_RESULTS_BYTES_MAX:
             self._end -= 1

@@ -392,7 +392,7 @@ class Relay:
         if parsed.access is Access.READ:
             if message.not_after_ms:
                 raise messages.invalid("not_after_ms", "is for writes only")
-            request = for_gets(frame.namespace, message.get, token, is_row=True)
+            request = for_gets(frame.namespace, message.get, token, is_item=True)
             operation.request = relays.gateway.submit(request, operation, done, message.key)
             return
         request = RequestSpec(
@@ -401,7 +401,7 @@ class Relay:
             frame.session,
             token=token,
             answered_below=frame.answered_below if frame.session else 0,
-            is_row=True,
+            is_item=True,
             encoded=operation.data if frame.session and not parsed.is_changed else b"",
             run=turn.run,
         )

@@ -51,8 +51,8 @@ class CacheService:
         self.history = HistoryCalls(context, forwarder).history
         self._streams: dict[CacheStream, None] = {}
         self._news: object = None  # what the streams were last told about
-        self._rows = many.Runner(context, gateway)
-        self._relays = Relays(context, gateway, self._rows.pacer_of)
+        self._many = many.Runner(context, gateway)
+        self._relays = Relays(context, gateway, self._many.pacer_of)
 
     def methods(self) -> list[Method]:
         """Returns the methods for the ports to serve."""
@@ -188,7 +188,7 @@ class CacheService:
         if type(request) in _WITH_TEXT and request.text:
             add_text(response, keys_only=decoded.operation.scan.keys_only)
         if earlier:
-            self._rows.merge((*earlier, outcome.origin), response.header)
+            self._many.merge((*earlier, outcome.origin), response.header)
         header = b"" if earlier else responses.header_field(self._context, outcome.origin)
         done(header + response.SerializeToString())
 
@@ -198,34 +198,37 @@ class CacheService:
         def answer(outcomes: list[many.ItemOutcome]) -> bytes | Exception:
             if failure := _failure_of(outcomes):
                 return failure
-            response = self._rows.fill(pb.GetManyResponse(), outcomes)
+            response = self._many.fill(pb.GetManyResponse(), outcomes)
             if request.text:
                 add_text(response)
             return self._counted(response.SerializeToString(), call)
 
-        self._rows.start(unary.rows_of_get(request), call, answer, done)
+        self._many.start(unary.items_of_get(request), call, answer, done)
 
     def _put_many(self, request: pb.PutManyRequest, call: Call, done: Done) -> None:
         def answer(outcomes: list[many.ItemOutcome]) -> bytes | Exception:
-            for at, row in enumerate(outcomes):
-                if isinstance(row, HoldfastError):
-                    outcomes[at] = unary.as_given(unary.as_given(row, request.rows[at]), request)
+            for at, outcome in enumerate(outcomes):
+                if isinstance(outcome, HoldfastError):
+                    outcomes[at] = unary.as_given(unary.as_given(outcome, request.rows[at]), request)
             if failure := _failure_of(outcomes):
                 return _status_of_write(request, call, failure)
             outcomes = [
-                _of_all_attempts(row, call) if isinstance(row, HoldfastError) else row for row in outcomes
+                _of_all_attempts(outcome, call) if isinstance(outcome, HoldfastError) else outcome
+                for outcome in outcomes
             ]
-            response = self._rows.fill(pb.PutManyResponse(), outcomes, request.request_id.sequence)
+            response = self._many.fill(pb.PutManyResponse(), outcomes, request.request_id.sequence)
             return self._counted(response.SerializeToString(), call)
 
-        rows = unary.rows_of_put(request)
+        items = unary.items_of_put(request)
         if call.idempotency_key:
-            plain = rows.request_at
-            rows = rows._replace(request_at=lambda at: idempotency.identified(plain(at), call, self._context))
+            plain = items.request_at
+            items = items._replace(
+                request_at=lambda at: idempotency.identified(plain(at), call, self._context)
+            )
         elif call.is_repeated and (refusal := unary.put_many_retry_error(request)):
             raise refusal
         try:
-            self._rows.start(rows, call, answer, done)
+            self._many.start(items, call, answer, done)
         except HoldfastError as exc:
             done(_status_of_write(request, call, exc))
 
@@ -239,14 +242,16 @@ def _failure_of(outcomes: list[many.ItemOutcome]) -> HoldfastError | None:
 
     The item with the most doubtful outcome provides the error.
     """
-    rows = [
-        row for row in outcomes if isinstance(row, HoldfastError) and row.reason != Reason.CONDITION_FAILED
+    failures = [
+        item
+        for item in outcomes
+        if isinstance(item, HoldfastError) and item.reason != Reason.CONDITION_FAILED
     ]
-    if len(rows) < len(outcomes):
+    if len(failures) < len(outcomes):
         return None
-    worst = max(rows, key=lambda row: (row.outcome is Outcome.UNKNOWN, row.reason not in _SURE))
-    is_of_all_rows = all(row.message == worst.message for row in rows)
-    which = "" if is_of_all_rows else f"no row has succeeded; row {rows.index(worst)}: "
+    worst = max(failures, key=lambda item: (item.outcome is Outcome.UNKNOWN, item.reason not in _SURE))
+    is_same_for_all = all(item.message == worst.message for item in failures)
+    which = "" if is_same_for_all else f"no row has succeeded; row {failures.index(worst)}: "
     return error(
         worst.reason,
         which + worst.message,

@@ -64,9 +64,9 @@ def _named(namespace: str, operation: pb.Operation, request: Any) -> RequestSpec
 
 
 def check_request_id(
-    session: bytes, sequence: int, not_after_ms: int, answered_below: int, rows: int = 1
+    session: bytes, sequence: int, not_after_ms: int, answered_below: int, count: int = 1
 ) -> None:
-    """Validates a request id that stands for `rows` consecutive sequences, or raises INVALID."""
+    """Validates a request id that stands for `count` consecutive sequences, or raises INVALID."""
     if len(session) != limits.SESSION_ID_BYTES:
         size = len(session)
         raise messages.invalid(
@@ -74,7 +74,7 @@ def check_request_id(
         )
     if session.startswith(IDEMPOTENT):
         raise messages.invalid("request_id.session", "is reserved: use 16 random bytes")
-    if not 1 <= sequence <= limits.SEQUENCE_MAX - (rows - 1):
+    if not 1 <= sequence <= limits.SEQUENCE_MAX - (count - 1):
         raise messages.invalid("request_id.sequence", "is required, at least 1 and below 2^63")
     if not 1 <= not_after_ms < 2**63:
         raise messages.invalid(
@@ -271,7 +271,7 @@ def decode_request(request: Any) -> RequestSpec:
     return _READERS[type(request)](request)
 
 
-class Rows(NamedTuple):
+class Items(NamedTuple):
     """The items of a GetMany or PutMany.
 
     Attributes:
@@ -287,7 +287,7 @@ class Rows(NamedTuple):
     keys: Sequence[bytes] = ()
 
 
-def rows_of_get(request: pb.GetManyRequest) -> Rows:
+def items_of_get(request: pb.GetManyRequest) -> Items:
     """Returns the items of a GetMany, or raises HoldfastError if the call as a whole is invalid."""
     if request.keys and request.keys_text:
         raise messages.invalid("keys_text", "excludes keys")
@@ -297,11 +297,11 @@ def rows_of_get(request: pb.GetManyRequest) -> Rows:
     get.CopyFrom(request.get)
     token = _session_token(get, request.token)
     keys = request.keys or [text.encode() for text in request.keys_text]
-    shared = for_gets(namespace, get, token, is_row=True)
-    return Rows(namespace, total, size_bytes, lambda _: shared, keys)
+    shared = for_gets(namespace, get, token, is_item=True)
+    return Items(namespace, total, size_bytes, lambda _: shared, keys)
 
 
-def rows_of_put(request: pb.PutManyRequest) -> Rows:
+def items_of_put(request: pb.PutManyRequest) -> Items:
     """Returns the items of a PutMany, or raises HoldfastError if the call as a whole is invalid."""
     total, namespace = len(request.rows), request.namespace or DEFAULT_NAMESPACE
     size_bytes = _checked_size(request, "rows", total)
@@ -317,12 +317,12 @@ def rows_of_put(request: pb.PutManyRequest) -> Rows:
                 f"is also the key of rows[{first_with[key]}]; rows have no order: send only the last value"
             )
             raise messages.invalid(f"rows[{at}].key", message)
-    return Rows(namespace, total, size_bytes, partial(_put_row, namespace, request))
+    return Items(namespace, total, size_bytes, partial(_put_row, namespace, request))
 
 
 def _checked_size(request: Any, field: str, total: int) -> int:
-    if not 1 <= total <= limits.MANY_ROWS_MAX:
-        raise messages.invalid(field, f"must have 1 to {limits.MANY_ROWS_MAX} items, but has {total}")
+    if not 1 <= total <= limits.MANY_ITEMS_MAX:
+        raise messages.invalid(field, f"must have 1 to {limits.MANY_ITEMS_MAX} items, but has {total}")
     size_bytes: int = request.ByteSize()
     if size_bytes > limits.MANY_REQUEST_BYTES_MAX:
         message = f"may have {limits.MANY_REQUEST_BYTES_MAX} bytes, but has {size_bytes}: make several calls"
@@ -338,7 +338,7 @@ def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> RequestSpec
     fill_value(operation.put, row, "put")
     if name.session:
         operation.sequence, operation.not_after_ms = name.sequence + at, name.not_after_ms
-    return RequestSpec(namespace, operation, name.session, answered_below=name.answered_below, is_row=True)
+    return RequestSpec(namespace, operation, name.session, answered_below=name.answered_below, is_item=True)
 
 
 def put_many_retry_error(request: pb.PutManyRequest) -> HoldfastError | None:

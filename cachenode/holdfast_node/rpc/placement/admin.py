@@ -138,8 +138,8 @@ class PlacementAdmin:
         plans = sorted(state.plans.values(), key=lambda plan: -plan.id)
         if request.ended:
             plans += reversed(state.ended.values())
-        rows = plans[: request.limit or PLANS_DEFAULT]
-        return pb.ListPlansResponse(plans=[self._plan(leading, plan) for plan in rows])
+        listed = plans[: request.limit or PLANS_DEFAULT]
+        return pb.ListPlansResponse(plans=[self._plan(leading, plan) for plan in listed])
 
     async def _get_plan(self, leading: Leading, request: Any) -> Any:
         plan = leading.state.plan(request.id)
@@ -338,7 +338,7 @@ class PlacementAdmin:
                 may_count = grants.may_count(name)
                 loads = current if may_count else {}
                 answer.namespaces.append(
-                    placement_convert.namespace_message(state.namespaces[name], state.row(name), loads)
+                    placement_convert.namespace_message(state.namespaces[name], state.shards_of(name), loads)
                 )
             return answer
 
@@ -388,7 +388,7 @@ class PlacementAdmin:
 
         A cache that is used before then treats the new shards as down.
         """
-        now, groups = self._context.now, {shard.group for shard in leading.state.row(namespace)}
+        now, groups = self._context.now, {shard.group for shard in leading.state.shards_of(namespace)}
         until = now() + min(REPORT_WAITS * REPORT_WAIT_S, (leading.call.deadline - now()) / 2)
         while not (has_all := groups <= leading.controller.loads().shards.keys()) and now() < until:  # noqa: ASYNC110 - reports wake nobody
             await asyncio.sleep(REPORT_WAIT_S / 2)
@@ -413,7 +413,7 @@ class PlacementAdmin:
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
-        shards = leading.state.row(request.name)
+        shards = leading.state.shards_of(request.name)
         message = placement_convert.namespace_message(
             answer.namespace, shards, leading.loads.current_shards()
         )
@@ -435,7 +435,7 @@ class PlacementAdmin:
                 "confirm", "must repeat the name of the namespace: all of its keys are deleted"
             )
         check_not_restoring(leading, request.name)
-        shards = leading.state.row(request.name)  # before they are deleted
+        shards = leading.state.shards_of(request.name)  # before they are deleted
         answer = await self._leader.propose(leading, commands.DeleteNamespace(request.name), request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
         message = placement_convert.namespace_message(
@@ -561,11 +561,11 @@ def check_majorities(state: PlacementState, request: pb.JoinClusterRequest, up: 
     if there is None:
         return
     left = (state.members().keys() & up) - {there.id}
-    for row in (state.placement, *state.shards.values()):
-        if there.id in row.replicas and 2 * len(left.intersection(row.replicas)) <= len(row.replicas):
+    for shard in (state.placement, *state.shards.values()):
+        if there.id in shard.replicas and 2 * len(left.intersection(shard.replicas)) <= len(shard.replicas):
             raise error(
                 Reason.CONDITION_FAILED,
-                f"it would replace node {there.id}, without which {group_text(row.group, row.namespace)}"
+                f"it would replace node {there.id}, without which {group_text(shard.group, shard.namespace)}"
                 " has no majority. Mount that node's disk and restart it, or start the other replicas' nodes."
                 " If they are lost for good, run `holdfast recover plan`",
             )

@@ -29,7 +29,7 @@ from holdfast_node.placement.cluster import (
     PlannerRule,
     Planning,
     Refusal,
-    ShardRow,
+    StoredShard,
 )
 from holdfast_node.placement.codec import write
 from holdfast_node.placement.content import Content
@@ -255,7 +255,7 @@ def requested_eviction(number: int, field: str) -> Eviction | None:
 
 
 def namespace_message(
-    namespace: Namespace, shards: Sequence[ShardRow], loads: Mapping[int, ShardLoad]
+    namespace: Namespace, shards: Sequence[StoredShard], loads: Mapping[int, ShardLoad]
 ) -> pb.Namespace:
     """Converts a namespace to its message, with sizes from the latest reports of its shards' leaders."""
     known = [loads[shard.group] for shard in shards if shard.group in loads]
@@ -304,8 +304,8 @@ def known_namespaces(spaces: Mapping[str, Namespace], shards: ShardMap) -> list[
     """Lists the namespaces from one node's copy of the metadata, which has no sizes."""
     namespaces = []
     for name, space in sorted(spaces.items()):
-        row = shards.overlapping(name, KeyRange(b"", b""))
-        message = write(pb.Namespace, space, hashed=None, shards=len(row), uncounted_shards=len(row))
+        entries = shards.overlapping(name, KeyRange(b"", b""))
+        message = write(pb.Namespace, space, hashed=None, shards=len(entries), uncounted_shards=len(entries))
         if (units := shards.hashed_by(name)) is not None:
             message.unit_parts, message.unit_separator, message.hashed = units
         namespaces.append(message)

@@ -26,7 +26,7 @@ ALL: Final = ""
 """The pseudo-namespace for the sum of all namespaces except the jobs namespace."""
 _NO_HOMES: Final[Mapping[str, int]] = MappingProxyType({})
 
-Row = Sequence[int]
+Counters = Sequence[int]
 """Counters in a form that adds up fast: _PLAIN, refusals, the buckets of reads, and those of writes."""
 _PLAIN: Final = ("read_bytes", "write_bytes", "hits", "misses", "evictions", "expiries")
 _READS: Final = len(_PLAIN) + 1
@@ -39,21 +39,21 @@ class Ring:
 
     def __init__(self, stored: Iterable[pb.Sample] = ()) -> None:
         self._samples = deque(((each.time_ms, each.SerializeToString()) for each in stored), maxlen=STEPS)
-        self._totals: dict[str, Row] = {}
+        self._totals: dict[str, Counters] = {}
 
     def add(
         self, sample: pb.Sample, traffic: Mapping[str, Counts], homes: Mapping[str, int] = _NO_HOMES
     ) -> None:
         """Appends a sample, after adding how much the `traffic` counters grew since the last one."""
-        totals = {name: _row_of_counts(counts) for name, counts in traffic.items()}
-        rows = {name: _since(self._totals.get(name, _ZEROS), now) for name, now in totals.items()}
-        rows, self._totals = {name: row for name, row in rows.items() if any(row)}, totals
-        for name in heapq.nlargest(NAMESPACES_MAX, rows, key=lambda name: sum(rows[name][_READS - 1 :])):
-            sample.counts[name].CopyFrom(_message(rows[name]))
+        totals = {name: _counters_of(counts) for name, counts in traffic.items()}
+        deltas = {name: _since(self._totals.get(name, _ZEROS), now) for name, now in totals.items()}
+        deltas, self._totals = {name: delta for name, delta in deltas.items() if any(delta)}, totals
+        for name in heapq.nlargest(NAMESPACES_MAX, deltas, key=lambda name: sum(deltas[name][_READS - 1 :])):
+            sample.counts[name].CopyFrom(_message(deltas[name]))
         sample.homes.update({name: homes[name] for name in (*sample.counts, *sample.sizes) if name in homes})
-        sample.is_cut = len(rows) > NAMESPACES_MAX
+        sample.is_cut = len(deltas) > NAMESPACES_MAX
         sample.counts[ALL].CopyFrom(
-            _message(_sum(row for name, row in rows.items() if name != JOBS_NAMESPACE))
+            _message(_sum(delta for name, delta in deltas.items() if name != JOBS_NAMESPACE))
         )
         while self._samples and self._samples[-1][0] >= sample.time_ms:  # the clock was set back
             self._samples.pop()
@@ -85,7 +85,7 @@ class Ring:
             sample = answer.samples.add(time_ms=time_ms, span_ms=own.span_ms, nodes=own.nodes, is_cut=is_cut)
             if matching:
                 counts = [own.counts[name] for name in matching]
-                total = _message(_sum(map(_row_of_message, counts))) if len(matching) > 1 else counts[0]
+                total = _message(_sum(map(_counters_of_message, counts))) if len(matching) > 1 else counts[0]
                 sample.counts[ALL].CopyFrom(total)
             if len(names) == 1 and names[0] in own.sizes and not former:
                 sample.sizes[ALL].CopyFrom(own.sizes[names[0]])
@@ -105,14 +105,16 @@ def summed(answers: Iterable[pb.ListSamplesResponse], *, is_partial: bool) -> li
 
 
 def _summed(time_ms: int, parts: list[pb.Sample], is_partial: bool) -> pb.Sample:
-    rows = [
-        (_row_of_message(part.counts[ALL]), part.span_ms or STEP_MS) for part in parts if ALL in part.counts
+    per_node = [
+        (_counters_of_message(part.counts[ALL]), part.span_ms or STEP_MS)
+        for part in parts
+        if ALL in part.counts
     ]
     # A node that started within the step has served all its operations in that step.
-    span_ms = max((span_ms for _, span_ms in rows), default=STEP_MS)
-    row = [1000 * count / span_ms for count in _sum(row for row, _ in rows)]
-    rates = Sums(dict(zip((*_PLAIN, "refusals"), row, strict=False)))
-    for name, buckets in (("reads", row[_READS:_WRITES]), ("writes", row[_WRITES:])):
+    span_ms = max((span_ms for _, span_ms in per_node), default=STEP_MS)
+    counters = [1000 * count / span_ms for count in _sum(counters for counters, _ in per_node)]
+    rates = Sums(dict(zip((*_PLAIN, "refusals"), counters, strict=False)))
+    for name, buckets in (("reads", counters[_READS:_WRITES]), ("writes", counters[_WRITES:])):
         rates.update({(name, at): n for at, n in enumerate(buckets) if n})
         rates.update({name: sum(buckets)})
     is_partial = is_partial or any(part.is_cut for part in parts)
@@ -125,34 +127,34 @@ def _summed(time_ms: int, parts: list[pb.Sample], is_partial: bool) -> pb.Sample
     return sample
 
 
-def _sum(rows: Iterable[Row]) -> Row:
-    return [*map(sum, zip(_ZEROS, *rows, strict=True))]
+def _sum(counters: Iterable[Counters]) -> Counters:
+    return [*map(sum, zip(_ZEROS, *counters, strict=True))]
 
 
-def _since(earlier: Row, now: Row) -> Row:
+def _since(earlier: Counters, now: Counters) -> Counters:
     if earlier == now:
         return _ZEROS
     change = [after - before for before, after in zip(earlier, now, strict=True)]
     return change if min(change) >= 0 else now  # a decrease means that the counters were reset
 
 
-def _row_of_counts(counts: Counts) -> Row:
+def _counters_of(counts: Counts) -> Counters:
     plain = (getattr(counts, name) for name in _PLAIN)
     return (*plain, sum(counts.refusals.values()), *counts.reads.counts, *counts.writes.counts)
 
 
-def _row_of_message(counts: NamespaceCounts) -> Row:
+def _counters_of_message(counts: NamespaceCounts) -> Counters:
     size = _WRITES - _READS
     reads, writes = ((*buckets, *_ZEROS)[:size] for buckets in (counts.reads, counts.writes))
     plain = (getattr(counts, name) for name in _PLAIN)
     return (*plain, sum(each.count for each in counts.refusals), *reads, *writes)
 
 
-def _message(row: Row) -> NamespaceCounts:
+def _message(counters: Counters) -> NamespaceCounts:
 
-    counts = NamespaceCounts(reads=row[_READS:_WRITES], writes=row[_WRITES:])
-    for name, count in zip(_PLAIN, row, strict=False):
+    counts = NamespaceCounts(reads=counters[_READS:_WRITES], writes=counters[_WRITES:])
+    for name, count in zip(_PLAIN, counters, strict=False):
         setattr(counts, name, count)
-    if refusals := row[_READS - 1]:
+    if refusals := counters[_READS - 1]:
         counts.refusals.add(count=refusals)
     return counts

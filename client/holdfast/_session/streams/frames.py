@@ -20,16 +20,16 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import Reason
 from holdfast.types import PutResult, Reading, Served
 
-ROWS_MIN: Final = 4  # fewer are cheaper as operations of their own
-ROW_BYTES_MAX: Final = 4096  # per value, so that the puts of a frame fit into one operation
+PACKED_CALLS_MIN: Final = 4  # fewer are cheaper as operations of their own
+PACKED_VALUE_BYTES_MAX: Final = 4096  # per value, so that the puts of a frame fit into one operation
 
 # These refusals of a GetMany may concern only some of its keys.
-_OF_SOME_ROWS: Final = frozenset({Reason.CROSS_SHARD, Reason.PERMISSION_DENIED, Reason.INVALID})
+_PER_KEY_REASONS: Final = frozenset({Reason.CROSS_SHARD, Reason.PERMISSION_DENIED, Reason.INVALID})
 _GET: Final = wire.TAG_GET[0]
 _new: Final = tuple.__new__  # a third of the cost of a named tuple's constructor
 
 
-class Rows:
+class PackedCalls:
     """The calls that were sent as one GetMany or PutMany."""
 
     __slots__ = ("calls", "frame")
@@ -44,7 +44,7 @@ class Rows:
             return cast("Iterable[Any]", result.many.errors)
         return (
             ()
-            if self.calls[0].level and result.error.reason in _OF_SOME_ROWS
+            if self.calls[0].level and result.error.reason in _PER_KEY_REASONS
             else [result.error] * len(self.calls)
         )
 
@@ -72,24 +72,26 @@ class Rows:
         return left
 
 
-def calls_in(sent: Iterable[Call | HedgedRead | Rows]) -> list[Call | HedgedRead]:
+def calls_in(sent: Iterable[Call | HedgedRead | PackedCalls]) -> list[Call | HedgedRead]:
     """Returns the individual calls in these operations."""
-    return [call for each in sent for call in (each.calls if isinstance(each, Rows) else (each,))]
+    return [call for each in sent for call in (each.calls if isinstance(each, PackedCalls) else (each,))]
 
 
-def take_row(
-    outstanding: dict[int, Call | HedgedRead | Rows], sequence: int
-) -> Call | HedgedRead | Rows | None:
+def pop_packed_call(
+    outstanding: dict[int, Call | HedgedRead | PackedCalls], sequence: int
+) -> Call | HedgedRead | PackedCalls | None:
     """Removes and returns a put of a PutMany that the node has answered individually.
 
     The node then answers every put of that PutMany individually, so the others get their own entries in
     `outstanding`.
     """
-    for whole, rows in outstanding.items():
-        if isinstance(rows, Rows) and any(call.sequence == sequence for call in rows.calls):
+    for whole, packed in outstanding.items():
+        if isinstance(packed, PackedCalls) and any(call.sequence == sequence for call in packed.calls):
             del outstanding[whole]
-            rows.frame.unanswered += len(rows.calls) - 1
-            outstanding.update((call.sequence, Rows([cast("Call", call)], rows.frame)) for call in rows.calls)
+            packed.frame.unanswered += len(packed.calls) - 1
+            outstanding.update(
+                (call.sequence, PackedCalls([cast("Call", call)], packed.frame)) for call in packed.calls
+            )
             return outstanding.pop(sequence)
     return None
 
@@ -105,18 +107,18 @@ def grouped(calls: Sequence[Call]) -> list[list[Call]]:
         if call.level:
             if kind[0] != _GET or call.alone or (written and call.key in written):
                 ordered.append([call])
-            elif (rows := gets.get((call.group, kind))) is not None:
-                rows.append(call)
+            elif (batch := gets.get((call.group, kind))) is not None:
+                batch.append(call)
             else:
                 gets[call.group, kind] = [call]
             continue
         written.add(call.key)
         # A put in doubt may have been recorded in its other form: see PutMany in cache.proto.
-        if type(kind) is not tuple or call.alone or call.in_doubt or len(kind[0]) > ROW_BYTES_MAX:
+        if type(kind) is not tuple or call.alone or call.in_doubt or len(kind[0]) > PACKED_VALUE_BYTES_MAX:
             puts.clear()
             ordered.append([call])
-        elif (rows := puts.get(call.group)) is not None:
-            rows.append(call)
+        elif (batch := puts.get(call.group)) is not None:
+            batch.append(call)
         else:
             ordered.append(puts.setdefault(call.group, [call]))
     return [*ordered, *gets.values()]

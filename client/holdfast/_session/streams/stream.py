@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol
 
 from holdfast._session.call import LINEARIZABLE, SESSION, Call, Frame, HedgedRead
 from holdfast._session.streams import frames
-from holdfast._session.streams.frames import Rows
+from holdfast._session.streams.frames import PackedCalls
 from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.link import Link
@@ -72,7 +72,7 @@ class StreamListener(Protocol):
     def on_failure(self, call: Call | HedgedRead, stream: NodeStream, failure: HoldfastError) -> None:
         """Handles an operation that the node answered with an error."""
 
-    def on_rows(self, answered: int, left: list[Call | HedgedRead]) -> None:
+    def on_many_results(self, answered: int, left: list[Call | HedgedRead]) -> None:
         """Handles a GetMany or PutMany result.
 
         The calls in `left` had no effect, and must be resent individually.
@@ -125,7 +125,7 @@ class NodeStream(Link):
     ) -> None:
         super().__init__(address, open_stream, hello, dialer, BACKLOG_S)
         self.backlog: list[Call] = []  # calls that wait for the welcome
-        self.outstanding: dict[int, Call | HedgedRead | Rows] = {}
+        self.outstanding: dict[int, Call | HedgedRead | PackedCalls] = {}
         self._listener = listener
         self.feature_level = 0
         self.takes_traces = False
@@ -263,14 +263,14 @@ class NodeStream(Link):
     def _operations(self, calls: list[Call], frame: Frame) -> list[bytes]:
         parts = []
         has_columns = self.feature_level >= wire.COLUMNS_LEVEL and not calls[0].is_forwarded
-        may_group = has_columns and len(calls) >= frames.ROWS_MIN
-        for rows in frames.grouped(calls) if may_group else (calls,):
-            if may_group and len(rows) >= frames.ROWS_MIN:
+        may_group = has_columns and len(calls) >= frames.PACKED_CALLS_MIN
+        for batch in frames.grouped(calls) if may_group else (calls,):
+            if may_group and len(batch) >= frames.PACKED_CALLS_MIN:
                 sequence = self._listener.next_sequence()
-                self.outstanding[sequence] = Rows(rows, frame)
-                parts.append(frames.columns(sequence, rows))
+                self.outstanding[sequence] = PackedCalls(batch, frame)
+                parts.append(frames.columns(sequence, batch))
                 continue
-            for call in rows:
+            for call in batch:
                 self.outstanding[call.sequence] = call
                 parts.append(call.encode())
         return parts
@@ -282,7 +282,7 @@ class NodeStream(Link):
         contexts = {
             (sequence, self.traced[call])
             for sequence, sent in islice(reversed(self.outstanding.items()), frame.unanswered)
-            for call in self.traced.keys() & (sent.calls if isinstance(sent, Rows) else (sent,))
+            for call in self.traced.keys() & (sent.calls if isinstance(sent, PackedCalls) else (sent,))
         }
         return wire.traces(sorted(contexts))
 
@@ -354,7 +354,7 @@ class NodeStream(Link):
         served, pop, frame = self._listener.on_answers(self, answers), self.outstanding.pop, None
         has_succeeded = False
         for result in answers.results:
-            call = pop(result.sequence, None) or frames.take_row(self.outstanding, result.sequence)
+            call = pop(result.sequence, None) or frames.pop_packed_call(self.outstanding, result.sequence)
             if call is None:
                 continue
             frame = call.frame
@@ -362,8 +362,8 @@ class NodeStream(Link):
                 frame.unanswered -= 1
                 if not frame.unanswered:
                     self._finish(frame)
-            if isinstance(call, Rows):
-                self._settle_rows(call, result, served)
+            if isinstance(call, PackedCalls):
+                self._settle_packed(call, result, served)
                 has_succeeded |= not result.HasField("error")
             elif result.HasField("error"):
                 self._listener.on_failure(call, self, wire.failure(result.error, result.revision))
@@ -377,11 +377,11 @@ class NodeStream(Link):
             if frame.claims and has_succeeded and answers.level == LINEARIZABLE:
                 self._listener.on_linearizable(answers, frame)
 
-    def _settle_rows(self, rows: Rows, result: wire.Result, served: Served) -> None:
-        left = iter(rows.settle(result.many, served))
-        for call_error, call in zip(rows.errors(result), left, strict=False):
+    def _settle_packed(self, packed: PackedCalls, result: wire.Result, served: Served) -> None:
+        left = iter(packed.settle(result.many, served))
+        for call_error, call in zip(packed.errors(result), left, strict=False):
             self._listener.on_failure(call, self, wire.failure(call_error))
-        self._listener.on_rows(len(result.many.revisions), list(left))
+        self._listener.on_many_results(len(result.many.revisions), list(left))
 
     def _finish(self, frame: Frame) -> None:
         frame.groups.clear()  # a refusal names no group
@@ -401,7 +401,7 @@ class NodeStream(Link):
         for call in self._listener.on_unresponsive(self, reads):
             hedged[call.sequence], call.frame = HedgedRead(call), None
         for sequence, sent in self.outstanding.items():
-            if isinstance(sent, Rows):
+            if isinstance(sent, PackedCalls):
                 sent.calls = [hedged.get(call.sequence, call) for call in sent.calls]
             elif sequence in hedged:
                 self.outstanding[sequence] = hedged[sequence]

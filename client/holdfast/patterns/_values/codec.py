@@ -23,7 +23,7 @@ log = logging.getLogger("holdfast.patterns")
 
 _FOR_CALLS_MAX: Final = 1000
 _CURE: Final = "return a dataclass, a pydantic model or standard types, or pass `serializer=PICKLE`"
-_CURE_OF_ROW: Final = (
+_ROW_ADVICE: Final = (
     "give `load` a return type that has the type of each field, such as a dataclass, a TypedDict or a"
     " pydantic model, and write such a value; or pass that type or your own functions as `serializer`"
 )
@@ -121,7 +121,7 @@ class Codec:
             data = self._default.dumps_plain(value)
             return rows.write(value, doubts) if doubts else data
         except Exception as error:
-            message = f"{_named(value, key)} cannot be written as JSON ({_reason(error)}): {_CURE_OF_ROW}"
+            message = f"{_named(value, key)} cannot be written as JSON ({_reason(error)}): {_ROW_ADVICE}"
             raise BadValueError(message) from error
 
     def decode(self, data: bytes) -> Any:

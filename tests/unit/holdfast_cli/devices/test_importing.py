@@ -162,7 +162,7 @@ def test_a_change_of_devices_names_those_that_it_creates(console, option):
         assert 'created, because no device has the name: "P-2"\n' in done.stderr
 
 
-def test_a_mistake_of_many_rows_is_told_once(console):
+def test_an_error_shared_by_many_rows_is_reported_once(console):
     """So that it does not hide the other mistakes."""
     rows = "".join(f"p-{number},1.10,1\n" for number in range(20))
 

@@ -96,4 +96,4 @@ def test_namespaces_keep_their_policies_and_cuts():
     jobs = state.namespaces["jobs"]
 
     assert (jobs.eviction, jobs.budget_bytes, jobs.strict_ttl) == (Eviction.NOEVICT, 1 << 20, True)
-    assert [row.kept for row in state.row("default")] == [False, True]
+    assert [row.kept for row in state.shards_of("default")] == [False, True]

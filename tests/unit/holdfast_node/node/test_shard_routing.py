@@ -63,7 +63,7 @@ def test_the_row_of_a_namespace_gives_what_the_map_gives(here: set, namespace: s
     found = routing()
     for shard in {LOW_HERE, HIGH_HERE, ALONE_HERE} - here:
         found.remove(shard.entry.group)
-    starts, shards = found.row(namespace)
+    starts, shards = found.shard_table(namespace)
 
     one, many = found.locate(namespace, keys[0]), found.locate_all(namespace, sorted(keys))
 

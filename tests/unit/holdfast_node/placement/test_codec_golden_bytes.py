@@ -21,7 +21,7 @@ from holdfast_node.cache.seal import Abort, OtherSource, Seal, Sealed, Target
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import commands as c
 from holdfast_node.placement import node_messages as m
-from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, ShardRow
+from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, StoredShard
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.image import Builder, chunks_of
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape, Source
@@ -33,7 +33,7 @@ NODE = Node(1, "a:1", "a:2", "z", LABELS, 2, 3, 4, True, True, True, 5)
 SPACE = Namespace(
     "n", 1, Eviction.NOEVICT, True, 3, 4, b":", True, Limits(5, 6, 7, 8, 9), "lru", (CONSUMER,), MIRROR, 10
 )
-ROW = ShardRow(1, "n", b"a", b"b", (2, 3), 4, 5, 6, True)
+ROW = StoredShard(1, "n", b"a", b"b", (2, 3), 4, 5, 6, True)
 PART, TARGET, OTHER = Part(b"a", b"b", (2, 1)), Target(7, b"a", b"b", (2, 1)), OtherSource(4, 5, 6)
 PLANNING = Planning(frozenset((PlannerRule.DRAIN, PlannerRule.MERGE)), 1, 2, 3, 4, 5, 6, 7, 8)
 UNITS = Units(2, b":", hashed=True)
@@ -45,7 +45,7 @@ SLICE = m.SliceReport(1, 2, 3, 4, 5, True, True, 6, 7, 8)
 
 NO_NODE = Node(0, "", weight=0)
 NO_SPACE = Namespace("", 0, replicas=0, unit_separator=b"")
-NO_ROW = ShardRow(0, "", b"", b"", (), 0)
+NO_ROW = StoredShard(0, "", b"", b"", (), 0)
 NO_PART, NO_TARGET = Part(b"", b"", ()), Target(0, b"", b"", ())
 NO_CONSUMER = Consumer(0, "", copies=False, bytes_max=0)
 

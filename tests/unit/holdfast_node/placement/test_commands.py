@@ -9,7 +9,7 @@ from holdfast_node.cache.encoding.commands import UnknownEntryError
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Abort, Seal, Target
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, ShardRow
+from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, StoredShard
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,7 +19,7 @@ NODE = Node(3, "10.0.0.3:7400", "10.0.0.3:7500", "z1", LABELS, 50, 99, 12, True,
 NAMESPACE = Namespace("jobs", 1 << 30, Eviction.NOEVICT, True, 5, 2, b":", True)
 PARTS = (Part(b"", b"m", (1, 2, 3)), Part(b"m", b"", (3, 2, 1)))
 COMMANDS = (
-    c.Bootstrap((NODE,), (NAMESPACE,), (ShardRow(2, "jobs", b"a", b"b", (3,), 4, 5, 6, True),), (3,)),
+    c.Bootstrap((NODE,), (NAMESPACE,), (StoredShard(2, "jobs", b"a", b"b", (3,), 4, 5, 6, True),), (3,)),
     c.JoinNode("10.0.0.3:7400", 99, 3, "10.0.0.3:7500", "z1", LABELS, 50),
     c.AddNode("10.0.0.3:7400", "z1", LABELS, 50),
     c.SetNode(3),

@@ -6,7 +6,7 @@ import pytest
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import ShardRow
+from holdfast_node.placement.cluster import StoredShard
 from holdfast_node.placement.image import Builder, Image
 from holdfast_node.placement.plan import Phase
 from holdfast_node.placement.state import PlacementState
@@ -21,7 +21,7 @@ def lived():
         for phase in range(1, 1 + phases):
             world.state.apply(c.Advance(done.plan.id, Phase(phase), Phase(phase + 1), 9))
     world.state.by_hand.add(2)
-    world.state.placement = ShardRow(93, "", b"", b"", (4, 2), 5, 9)
+    world.state.placement = StoredShard(93, "", b"", b"", (4, 2), 5, 9)
     world.state.sealed = Sealed(11, True, 70, 8, (Target(94, b"", b"", (5, 2)),), ())
     world.state.max_aborted_plan = 10
     world.state.apply(c.AddNode("10.0.0.9:7400"))

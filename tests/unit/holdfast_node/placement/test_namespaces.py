@@ -29,7 +29,7 @@ def test_the_first_shards_cover_the_whole_namespace():
 
     assert (done.epoch, done.namespace) == (2, JOBS)
     assert [(s.group, s.epoch) for s in state.shard_map().shards if s.namespace == "jobs"] == [(4, 2), (5, 2)]
-    assert [row.kept for row in state.row("jobs")] == [False, True]
+    assert [row.kept for row in state.shards_of("jobs")] == [False, True]
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_a_deleted_namespace_leaves_a_valid_map():
     assert (state.shard_map().namespaces(), state.epoch) == (("default",), 3)
     create(state)
 
-    assert [row.group for row in state.row("jobs")] == [5]
+    assert [row.group for row in state.shards_of("jobs")] == [5]
 
 
 def test_a_namespace_with_an_open_plan_cannot_be_deleted():

@@ -304,7 +304,7 @@ def test_shards_keep_the_time_of_their_split():
     world = cluster(4, shards=1)
     go(world, started(world, split(world, 2, b"@", by_hand=True)), P.PREPARE, P.SEAL, P.RETIRE, P.DONE)
     go(world, started(world, move(world, 4, 1, 2, 4)), P.PREPARE, P.SEAL, P.RETIRE, P.DONE, when_ms=60)
-    rows = world.state.row("default")
+    rows = world.state.shards_of("default")
 
     assert [(row.split_ms, row.kept) for row in rows] == [(50, False), (50, True)]
     assert [row.plan for row in rows] == [1, 2]

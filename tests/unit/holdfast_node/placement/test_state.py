@@ -6,13 +6,13 @@ import pytest
 from holdfast.errors import Reason
 from holdfast_node.cache.encoding.commands import UnknownEntryError
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, ShardRow
+from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, StoredShard
 from holdfast_node.placement.state import PlacementState
 
 from tests.placement_world import cluster, move, refusal
 
 NODES = (Node(1, "10.0.0.1:7400"), Node(2, "10.0.0.2:7400"))
-ROWS = (ShardRow(2, "default", b"", b"m", (1, 2), 1), ShardRow(3, "default", b"m", b"", (2, 1), 1))
+ROWS = (StoredShard(2, "default", b"", b"m", (1, 2), 1), StoredShard(3, "default", b"m", b"", (2, 1), 1))
 FIRST = c.Bootstrap(NODES, (Namespace("default"),), ROWS, (1, 2))
 NO_LIMITS = Planning(frozenset(), 0, 0, 0, 0, 0, 0, 0, 0)
 

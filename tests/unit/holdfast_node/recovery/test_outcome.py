@@ -15,7 +15,7 @@ from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Role
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import node_messages
-from holdfast_node.placement.cluster import Namespace, Node, ShardRow
+from holdfast_node.placement.cluster import Namespace, Node, StoredShard
 from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_node.placement.state import PlacementState
@@ -61,7 +61,7 @@ def sources(outcome):
 
 def placement_replica(**changes):
     """At epoch 1: shard 2 has all keys."""
-    state, row = PlacementState(), ShardRow(2, "default", b"", b"", (1, 2, 3), 1)
+    state, row = PlacementState(), StoredShard(2, "default", b"", b"", (1, 2, 3), 1)
     nodes = tuple(Node(number, f"h:{number}") for number in NODES)
     state.apply(Bootstrap(nodes, (Namespace("default", replicas=5),), (row,), (1, 4, 5), 3, 7))
     vars(state).update(changes)

@@ -100,7 +100,9 @@ def test_a_flood_of_empty_rows_is_refused_before_it_is_parsed(is_nested: bool) -
     flood = one.SerializeToString() * limits.MIB
     if is_nested:
         flood = pb.GetRequest(token={}).SerializeToString()[:1] + wire.varint(len(flood)) + flood
-    valid = pb.PutManyRequest(rows=[{"key": b"k", "put": {"value": b"\x12\0" * 2000}}] * limits.MANY_ROWS_MAX)
+    valid = pb.PutManyRequest(
+        rows=[{"key": b"k", "put": {"value": b"\x12\0" * 2000}}] * limits.MANY_ITEMS_MAX
+    )
 
     with pytest.raises(HoldfastError, match="may have 100000 fields"):
         convert.parsed(pb.GetRequest if is_nested else pb.PutManyRequest, flood)

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from holdfast.errors import Reason
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Namespace, PlannerRule, ShardRow
+from holdfast_node.placement.cluster import Namespace, PlannerRule, StoredShard
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.policies.node_choice import filled_up, new_namespace, replicas_wanted
 from holdfast_node.placement.policies.projection import ProjectedCluster
@@ -24,7 +24,7 @@ HELD = dict.fromkeys(NODES, 0)
 def projected(nodes=NODES, replicas=(2,)):
     """A cluster of these nodes with one shard."""
     world = World(
-        list(nodes.values()), [Namespace("default")], [ShardRow(2, "default", b"", b"", replicas, 1)]
+        list(nodes.values()), [Namespace("default")], [StoredShard(2, "default", b"", b"", replicas, 1)]
     )
     return ProjectedCluster(world.state, world.loads, world.now_ms)
 
@@ -69,7 +69,7 @@ def test_a_new_namespace_is_distributed_over_the_nodes():
     wanted = Namespace("jobs", hashed=True)
     command = new_namespace(world.state, world.loads, world.now_ms, wanted, shards=8)
     assert isinstance(world.state.apply(command), Answer)
-    rows = world.state.row("jobs")
+    rows = world.state.shards_of("jobs")
 
     assert [row.start[:1] for row in rows] == [b"", b" ", b"@", b"`", b"\x80", b"\xa0", b"\xc0", b"\xe0"]
     assert {n for row in rows for n in row.replicas} == {1, 2, 3, 4, 5, 6}
@@ -197,7 +197,7 @@ def world_of(zones, replicas, hosts=()):
         if hosts
         else nodes
     )
-    return World(nodes, [Namespace("default")], [ShardRow(2, "default", b"", b"", replicas, 1)])
+    return World(nodes, [Namespace("default")], [StoredShard(2, "default", b"", b"", replicas, 1)])
 
 
 def test_replicas_go_to_distinct_zones():
@@ -319,7 +319,7 @@ def test_each_node_leads_one_shard_and_keeps_its_partners(sizes):
     for name in ("a", "b"):
         wanted = Namespace(name, hashed=True)
         world.state.apply(new_namespace(world.state, world.loads, world.now_ms, wanted, None))
-    shards = [row.replicas for name in ("a", "b") for row in world.state.row(name)]
+    shards = [row.replicas for name in ("a", "b") for row in world.state.shards_of(name)]
 
     assert Counter(replicas[0] for replicas in shards) == dict.fromkeys(world.state.nodes, 2)
     assert Counter(n for replicas in shards for n in replicas) == dict.fromkeys(world.state.nodes, 6)

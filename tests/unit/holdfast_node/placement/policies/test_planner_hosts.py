@@ -27,7 +27,7 @@ def hosts_of(world, replicas):
 def layout(world):
     """The hosts of each shard, after the planner has done all it can."""
     world.run()
-    return [hosts_of(world, row.replicas) for row in world.state.row("default")]
+    return [hosts_of(world, row.replicas) for row in world.state.shards_of("default")]
 
 
 def idle(world, policy):

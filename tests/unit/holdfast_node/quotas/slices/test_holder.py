@@ -32,7 +32,7 @@ class Limited(Cores):
         self.results: list[Any] = []
 
     def rows(self) -> list[Any]:
-        return list(self.conducting().core.placement.state.row("default"))  # type: ignore[union-attr]
+        return list(self.conducting().core.placement.state.shards_of("default"))  # type: ignore[union-attr]
 
     def states(self) -> list[Any]:
         return [self.led(row.group).hosted(row.group).state for row in self.rows()]

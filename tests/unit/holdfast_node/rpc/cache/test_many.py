@@ -125,7 +125,7 @@ def test_a_thousand_large_values_are_neither_fetched_nor_kept() -> None:
     response = others.ask(gets(1000))
 
     assert fates(response) == [(0, 0)] + [(Reason.TOO_MANY_KEYS, Outcome.REFUSED)] * 999
-    assert len(others.sent) == many.WAVE_ROWS_MIN
+    assert len(others.sent) == many.WAVE_ITEMS_MIN
     assert others.most_bytes < 3 * limits.MIB
     assert others.unsent_bytes == response.ByteSize()
 
@@ -160,7 +160,7 @@ def test_the_header_covers_all_rows() -> None:
 
 
 @pytest.mark.parametrize("request_id", [None, NAME])
-def test_a_row_keeps_its_identity_and_its_doubt(request_id: pb.RequestId | None) -> None:
+def test_a_retried_row_keeps_its_identity_and_its_unknown_outcome(request_id: pb.RequestId | None) -> None:
     """Only the rows in doubt are sent again, unchanged. A later refusal does not hide the doubt."""
     scripts = [iter(each) for each in ([DONE], [LEADER_LOST, DONE], [LEADER_LOST, FULL], [FULL])]
     others = Others(lambda row: next(scripts[row]))
@@ -291,7 +291,7 @@ def test_a_cancelled_call_starts_no_more_rows() -> None:
     others = Others(lambda _: None)
 
     assert others.ask(gets(1000), cancel_after_s=many.WAVE_S_MAX / 2) is None
-    assert len(others.sent) == many.WAVE_ROWS_MIN
+    assert len(others.sent) == many.WAVE_ITEMS_MIN
 
 
 def test_a_pass_of_the_loop_starts_only_the_rows_that_it_has_time_for(
@@ -303,4 +303,4 @@ def test_a_pass_of_the_loop_starts_only_the_rows_that_it_has_time_for(
     others = Others(lambda _: DONE)
 
     assert others.ask(puts(1000)).failed == 0
-    assert max(len(operations) for _, operations in others.frames) == many.STEP_ROWS
+    assert max(len(operations) for _, operations in others.frames) == many.STEP_ITEMS

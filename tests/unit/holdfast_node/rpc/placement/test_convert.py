@@ -17,7 +17,7 @@ from holdfast_node.placement.cluster import (
     PlannerRule,
     Planning,
     Refusal,
-    ShardRow,
+    StoredShard,
 )
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape, Source
 from holdfast_node.placement.policies.projection import Proposal
@@ -140,7 +140,7 @@ def test_a_new_namespace_has_defaults() -> None:
     )  # fmt: skip
     assert (asked.budget_bytes, asked.eviction, asked.strict_ttl) == (5 << 20, Eviction.NOEVICT, True)
     assert (asked.replicas, asked.units) == (1, Units(2, b":", hashed=True))
-    shards = [ShardRow(group, "jobs", b"", b"", (1,), 1) for group in (5, 6)]
+    shards = [StoredShard(group, "jobs", b"", b"", (1,), 1) for group in (5, 6)]
     message = convert.namespace_message(asked, shards, {5: ShardLoad(1, 3, 4)})
     assert (message.name, message.keys, message.bytes, message.shards) == ("jobs", 3, 4, 2)
     assert message.uncounted_shards == 1
