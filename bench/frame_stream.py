@@ -24,12 +24,12 @@ Take = Callable[[Any, float], None]
 class FrameStream:
     """A stream to one node. After `begin`, run `write` and `read` as tasks."""
 
-    def __init__(self, address: str, take: Take) -> None:
+    def __init__(self, address: str, on_answers: Take) -> None:
         self._address = address
         self._channel = Channels(direct=_may_go_direct(None))
         self._call: Any = self._channel.open_stream(address)
         self._frames: asyncio.Queue[bytes] = asyncio.Queue()
-        self._take = take
+        self._take = on_answers
 
     async def begin(self, session: bytes, client: str) -> Any:
         """Opens the session; returns the Welcome message."""
@@ -59,11 +59,11 @@ class FrameStream:
 
     async def read(self) -> None:
         """Receives answers until the stream ends."""
-        clock, take = time.perf_counter, self._take
+        clock, on_answers = time.perf_counter, self._take
         while (data := await self._call.read()) is not EOF:
             now = clock()
             for answers in wire.StreamResponse.FromString(data).answers:
-                take(answers, now)
+                on_answers(answers, now)
 
     async def close(self) -> None:
         self._call.cancel()

@@ -34,7 +34,7 @@ async def tallied(
 ) -> Tally:
     """Calls `call` with each number in turn: from `callers` in a closed loop, or at `rate` per second."""
     tally = Tally()
-    take = tally.samples.append
+    add_sample = tally.samples.append
 
     async def operate(counts_from: float, _is_counted: bool) -> None:
         try:
@@ -42,7 +42,7 @@ async def tallied(
         except holdfast.HoldfastError as error:
             tally.reasons[f"{error.reason.name} {error.outcome.name}"] += 1
         else:
-            take(clock() - counts_from)
+            add_sample(clock() - counts_from)
 
     if rate:
         callers = math.ceil(rate * OPEN_S)

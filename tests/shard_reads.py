@@ -19,7 +19,7 @@ class ReadAnswer(NamedTuple):
 
 
 def take(read: Read, room: int = EVERYTHING, *, within: bool = False) -> ReadAnswer | HoldfastError:
-    taken = read.outcome or read.shard.reads.take(read, room, within)
+    taken = read.outcome or read.shard.reads.read_values(read, room, within)
     if isinstance(taken, HoldfastError):
         return taken
     _, results, origin, _ = taken

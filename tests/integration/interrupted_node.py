@@ -58,7 +58,7 @@ def _watch_promises():
 if __name__ == "__main__":
     planner._POLICIES = ()  # or a shard could move before the test has paused them
     _watch_promises()
-    _wrap("take", _step_name)
+    _wrap("run_step", _step_name)
     _wrap("_on_file_thread", lambda job: "SNAPSHOT" if job.__name__ == "finish" else "")
     _wrap("start_placement", lambda *_: "START")
     runpy.run_module("holdfast_node", run_name="__main__")

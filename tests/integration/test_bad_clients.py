@@ -597,7 +597,7 @@ async def test_a_turn_answers_the_reads_that_a_turn_can_bring(node):
 
 
 @beside_another_caller
-async def test_a_response_is_cancelled_only_if_nothing_of_it_is_taken(node):
+async def test_a_response_is_cancelled_only_if_the_client_reads_none_of_it(node):
     """A slow reader may take any time."""
     client = await node.connect(h2.preface(window=0))
     slow, stopped = (client.start(call_block(GET), GET_LARGE) for _ in range(2))

@@ -176,7 +176,7 @@ async def test_a_stream_of_requests_waits_for_its_handler(node, is_http2, monkey
         await run(self)
 
     monkeypatch.setattr(CacheStream, "run", late)
-    monkeypatch.setattr(CacheStream, "take", lambda _, data, _waited_s: taken.append(len(data)))
+    monkeypatch.setattr(CacheStream, "handle_frame", lambda _, data, _waited_s: taken.append(len(data)))
     body = h2.message(bytes(MIB)) * 3
     if is_http2:
         client = await node.connect()

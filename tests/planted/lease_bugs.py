@@ -165,7 +165,7 @@ LEASE_BUGS = (
                 BARRIERS,
                 AT_ONCE,
                 "            for sent_at_ns in list(self._node.leases._requests)[-1:]:\n"
-                "                self._node.leases.take_reply(follower, sent_at_ns, [group.id], 300)\n"
+                "                self._node.leases.handle_reply(follower, sent_at_ns, [group.id], 300)\n"
                 f"{AT_ONCE}",
             ),
         ),

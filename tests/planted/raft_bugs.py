@@ -86,7 +86,7 @@ RAFT_BUGS = (
                 "                group.send(sender, TermNotice(), group.journal.hard_state_lsn)\n",
                 "                group.send(sender, TermNotice(), group.journal.hard_state_lsn)\n"
                 "            else:\n"
-                "                self._take_reply(sender, group.term, body)\n",
+                "                self._handle_reply(sender, group.term, body)\n",
             ),
         ),
     ),

@@ -42,7 +42,7 @@ READ_BUGS = (
                 "holdfast_raft.node.sleep",
                 "        self._columns = self._columns or",
                 "        for peer in self.replies.followers:\n"
-                "            self.take_reply(peer, self.groups, now, now)\n"
+                "            self.handle_reply(peer, self.groups, now, now)\n"
                 "        self._columns = self._columns or",
             ),
         ),

@@ -95,7 +95,7 @@ def test_both_ways_decode_an_operation_alike(data: bytes, units: Units | None) -
 
 
 @given(st.binary(min_size=1, max_size=300), st.sampled_from([b"k", b"k" * 128]))
-def test_plain_puts_and_gets_take_the_short_way(value: bytes, key: bytes) -> None:
+def test_plain_puts_and_gets_take_the_fast_path(value: bytes, key: bytes) -> None:
     """Nearly all operations are of these kinds."""
     put = pb.Operation(sequence=300, key=key, not_after_ms=1_790_000_000_000, put=pb.Put(value=value))
     expiring = pb.Operation(sequence=1, key=key, not_after_ms=1, put=pb.Put(value=value, ttl_ms=60_000))

@@ -162,7 +162,7 @@ def fingerprint(seed, monkeypatch, dictionaries=()):
 
         results = [list(map(comparable, run)) for run in state.apply(entry)]
 
-        events = list(map(tuple, state.take_events()))
+        events = list(map(tuple, state.pop_events()))
         seen.update(repr((results, events, state.stats(), state.next_deadline())).encode())
         if image is not None:
             assert list(image.digest_steps())[-1] == digest_before

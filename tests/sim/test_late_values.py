@@ -22,7 +22,7 @@ SCHEDULES = [("reads", 0), ("snapshots", 1), ("reshape", 2), ("reshape", 34)]
 
 
 @pytest.mark.parametrize(("profile", "seed"), SCHEDULES)
-def test_values_that_are_taken_late_are_as_new_as_requested(
+def test_values_that_are_read_late_still_satisfy_their_read_level(
     monkeypatch: pytest.MonkeyPatch, profile: str, seed: int
 ) -> None:
     """Each answer names the state that it comes from, and fulfils the promise of its read level."""

@@ -31,7 +31,7 @@ async def test_a_lease_does_not_touch_the_lock_of_the_same_revision_in_a_new_clu
     other, node = await second_cluster(cluster, OTHER), cluster.nodes[1]
     client, theirs = await client_of(cluster), await cluster.client("fleet", endpoints=other.address)
     claim = Claim(client, Permits(b"job", [b"job"], 600_000))
-    lease = await claim.take(0)
+    lease = await claim.acquire(0)
     assert (await theirs.put("job", "theirs", ttl=100)).revision == lease.token
     node.kill()
     await asyncio.sleep(3 if first_step == "renewal" else 0.1)

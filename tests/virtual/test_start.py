@@ -23,7 +23,7 @@ class Service(Reporter):
         self.heard: list[tuple[float, str]] = []
         self._world = cluster.world
         start = HostStart(1, lambda: cluster.world.now, self._hear)
-        super().__init__(partial(start.take, 1), start.stopping)
+        super().__init__(partial(start.record, 1), start.stopping)
         cluster.nodes[number].reporter = self
         cluster.nodes[number].start()
 

@@ -126,7 +126,7 @@ class Holder:
         try:
             while not working.done() and not self._leaving.is_set():
                 await asyncio.wait([working], timeout=TICK_S)
-                self._take_report()
+                self._collect_report()
                 if not self._lease.is_held:
                     self.has_lost_lease = True
                     self.leave("its lease has ended: this worker or the cluster was too slow")
@@ -220,7 +220,7 @@ class Holder:
 
     def _end_run(self) -> bool:
         """Collects the results of an attempt, and returns whether it reported any progress."""
-        self._take_report()
+        self._collect_report()
         self._earlier_items, run, self._run = self.items, self._run, None
         return run is not None and run.progress is not None
 
@@ -246,7 +246,7 @@ class Holder:
 
     # ---- the status ----
 
-    def _take_report(self) -> None:
+    def _collect_report(self) -> None:
         report = self._run.progress if self._run else None
         if report is not None and report is not self._progress:
             self._progress, self._reported_at = report, time.monotonic()

@@ -201,7 +201,7 @@ class State:
             eviction.touch_samples(space, entry.keys)
         elif entry.kind == commands.EXPIRE:
             if entry.keys_max and not space.policy.mirror.is_copy and space.deadlines.has_due(space.stamp_ms):
-                space.expire(space.deadlines.take(space.stamp_ms, entry.keys_max))
+                space.expire(space.deadlines.due_keys(space.stamp_ms, entry.keys_max))
         elif entry.kind == commands.EVICT:
             eviction.evict_entry(space, entry.keys_max)
         elif entry.kind == commands.RAISE_LEVEL:
@@ -512,7 +512,7 @@ class State:
 
     @property
     def keep_events(self) -> bool:
-        """Whether events are collected for `take_events`, because there are watchers."""
+        """Whether events are collected for `pop_events`, because there are watchers."""
         return self._space.new_events is not None
 
     @keep_events.setter
@@ -520,7 +520,7 @@ class State:
         if keep != self.keep_events:
             self._space.new_events = [] if keep else None
 
-    def take_events(self) -> list[Event]:
+    def pop_events(self) -> list[Event]:
         """Returns and clears the new events. Call it after every `apply` while `keep_events` is set."""
         new_events = self._space.new_events
         if not new_events:

@@ -123,7 +123,7 @@ class _Remote:
         start = pb.WatchStart(
             namespace=namespace, range=pb.KeyRange(start=key, end=key + b"\0"), keys_only=True
         )
-        number = self.link.start(start, partial(self._take, signal))
+        number = self.link.start(start, partial(self._handle_response, signal))
         try:
             yield signal
         finally:
@@ -140,7 +140,7 @@ class _Remote:
         self.link.probe(1)
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
 
-    def _take(self, signal: Signal, response: pb.WatchResponse) -> None:
+    def _handle_response(self, signal: Signal, response: pb.WatchResponse) -> None:
         if response.started or (response.probe and response.age_ms <= BEHIND_MS):
             self._unproven.discard(signal)
         if response.HasField("cancelled"):

@@ -265,8 +265,8 @@ class Adaptive(Lru):
         for key in keys:
             if hash(key) in misses:
                 continue
-            used = self._ghosts.take(key, now)
-            if self._margins[_WAITING].take(key, now):
+            used = self._ghosts.pop(key, now)
+            if self._margins[_WAITING].pop(key, now):
                 self._waiting_share = min(2 * self._waiting_share, 1.0)
             if (number := self._keys.get(key)) is None:
                 misses[hash(key)] = used
@@ -342,9 +342,9 @@ class Adaptive(Lru):
         """Returns the queue for a returning key last used at `used`, and adapts the probation to the miss."""
         is_frequent = used > self._keys.first_rank(_PROTECTED)
         one_key = 1 / (len(self) + 1)
-        if self._margins[_PROBATION].take(key, self._now) and is_frequent:
+        if self._margins[_PROBATION].pop(key, self._now) and is_frequent:
             self._enlarge_probation(self._STEP_KEYS)
-        elif self._margins[_PROTECTED].take(key, self._now):
+        elif self._margins[_PROTECTED].pop(key, self._now):
             least = max(self._SHARE_MIN, min(self._KEYS_MIN * one_key, self._SHARE_FOR_KEYS_MAX))
             self._share = max(self._share - self._STEP_KEYS * one_key, least)
         return _PROTECTED if is_frequent or self._has_capacity(size) else _PROBATION

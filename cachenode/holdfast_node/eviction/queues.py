@@ -242,7 +242,7 @@ class Ghosts:
         hashed = crc32(key)
         self._cells[hashed % len(self._cells)] = hashed & ~self._TIME_MASK | time & self._TIME_MASK
 
-    def take(self, key: bytes, now: int) -> int:
+    def pop(self, key: bytes, now: int) -> int:
         """Forgets a key and returns its time, or 0 if it is not known."""
         hashed = crc32(key)
         at = hashed % len(self._cells)

@@ -174,7 +174,7 @@ class Connection(asyncio.BufferedProtocol):
                 self.close()  # after the alert that names the cause
                 return
             if self._tls.chain is not None:
-                self._take_certificate(self._tls.chain)
+                self._record_certificate(self._tls.chain)
                 self._tls.chain = None  # it occupies several KB
         if self.grpc is not None:
             self.grpc.receive(data)
@@ -233,7 +233,7 @@ class Connection(asyncio.BufferedProtocol):
             self.close()
         self._has_close_notify = True
 
-    def _take_certificate(self, chain: Chain) -> None:
+    def _record_certificate(self, chain: Chain) -> None:
         certificates = self._port.certificates
         if certificates is not None and chain.encoded:
             certificate = certificates.read(chain)
@@ -335,25 +335,25 @@ class Connection(asyncio.BufferedProtocol):
         elif self.http1 is not None:
             self._check_http1(self.http1)
         elif self.grpc is not None and self.grpc.h2.is_open:
-            self._silent_checks = 0 if self._takes_output() or self._waiting else self._silent_checks + 1
+            self._silent_checks = 0 if self._has_read_output() or self._waiting else self._silent_checks + 1
             self.grpc.check(self._silent_checks)
             checks_max = self._port.close_after_checks if self._unsent_bytes else limits.SILENT_CHECKS_MAX
             if self._silent_checks >= checks_max:
                 self.abort()
-        elif not (self._takes_output() or self._waiting):  # before the preface, or after `close`
+        elif not (self._has_read_output() or self._waiting):  # before the preface, or after `close`
             self._unopened_checks += 1
             if self._unopened_checks * limits.CHECK_S > limits.PREFACE_S + limits.CHECK_S:
                 self.abort()
 
     def _check_http1(self, http1: Http1Connection) -> None:
-        is_stuck = self.is_full and not self._takes_output()
+        is_stuck = self.is_full and not self._has_read_output()
         self._silent_checks = self._silent_checks + 1 if is_stuck else 0
         if self._silent_checks >= self._port.close_after_checks:
             http1.evict()
         elif not self._waiting:
             http1.check()
 
-    def _takes_output(self) -> bool:
+    def _has_read_output(self) -> bool:
         """Returns whether the unsent output has shrunk since the last check.
 
         A ping cannot show that a slow client is alive, because it queues behind that output.

@@ -87,7 +87,7 @@ class AcceptedDirect(DirectConnection):
     async def read(self, bytes_max: int = MESSAGE_BYTES_MAX) -> Any:
         message = await DirectConnection.read(self, bytes_max)
         if message is not EOF:
-            mark = self._marks.take(LENGTH_BYTES + len(message))
+            mark = self._marks.pop(LENGTH_BYTES + len(message))
             if self._call is not None:
                 self._call.paused_s = self._port.pauses.since(mark)
         if self.held_bytes:

@@ -234,7 +234,7 @@ class GrpcCall(Call, Divisible):
                     if self._buffer
                     else self._invalid("no request was sent", Code.UNIMPLEMENTED)
                 )
-            data = self._take(end)
+            data = self._pop_message(end)
         except StatusError as status:
             self.fail(status.with_traceback(None))
             return
@@ -258,7 +258,7 @@ class GrpcCall(Call, Divisible):
             raise self._too_large(f"{size} bytes")
         return 5 + size if len(self._buffer) >= 5 + size else 0
 
-    def _take(self, end: int) -> bytes:
+    def _pop_message(self, end: int) -> bytes:
         """Removes and returns the first buffered message, or raises StatusError."""
         if self._buffer is None:
             raise self._cut_off()  # the call has ended
@@ -329,11 +329,11 @@ class GrpcCall(Call, Divisible):
             await self._readable
         self._readable = None
         await self._owner.socket.backlog.wait()
-        self.paused_s = self._owner.port.pauses.since(self._marks.take(end))
+        self.paused_s = self._owner.port.pauses.since(self._marks.pop(end))
         if self._buffer and self._buffer[0]:  # a few compressed bytes can take a whole pass of the loop
-            data = await self._owner.port.pacer.run(partial(self._take, end))
+            data = await self._owner.port.pacer.run(partial(self._pop_message, end))
         else:
-            data = self._take(end)
+            data = self._pop_message(end)
         self._hold(len(self._buffer or b""))
         self._owner.port.received.renew(self)
         return data

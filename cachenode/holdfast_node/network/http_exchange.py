@@ -229,7 +229,7 @@ class HttpExchange:
         return data
 
     def _count_pauses(self, taken_bytes: int) -> None:
-        self.paused_s = self._port.pauses.since(self._marks.take(taken_bytes))
+        self.paused_s = self._port.pauses.since(self._marks.pop(taken_bytes))
 
     def _ask_for_more(self) -> None:
         """Lets the client continue if `has_capacity` has held it back."""

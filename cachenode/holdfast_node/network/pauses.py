@@ -90,7 +90,7 @@ class Marks:
             self._marks.append(mark)
             self._sizes.append(size_bytes)
 
-    def take(self, size_bytes: int) -> float:
+    def pop(self, size_bytes: int) -> float:
         """Forgets the first `size_bytes` bytes (at least one), and returns the mark of the first."""
         first = self._marks[0]
         self._sizes[0] -= size_bytes

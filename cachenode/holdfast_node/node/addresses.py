@@ -147,7 +147,9 @@ class AddressBook:
             if move.now != move.before:
                 self._moves[node] = move
 
-    def take(self, nodes: Iterable[NodeMetadata], placement: Iterable[int], placement_group: int = 0) -> None:
+    def apply_metadata(
+        self, nodes: Iterable[NodeMetadata], placement: Iterable[int], placement_group: int = 0
+    ) -> None:
         """Applies the nodes and the location that the placement group publishes."""
         self._nodes = {node.id: node for node in nodes}
         moves, self._moves = self._moves, {}
@@ -155,9 +157,9 @@ class AddressBook:
             if node in self._nodes and move.before in ("", self._nodes[node].address):
                 self.correct({node: Move(self._nodes[node].address, move.now)})
         self.move(*self._own)
-        self.take_placement(placement_group, placement)
+        self.update_placement(placement_group, placement)
 
-    def take_placement(self, group: int, nodes: Iterable[int]) -> None:
+    def update_placement(self, group: int, nodes: Iterable[int]) -> None:
         """Applies a location of the placement group, unless it is an earlier one."""
         if group >= self.placement_group:
             self.placement_group = group

@@ -207,7 +207,7 @@ class NodeCore:
         shards = []
         for entry in entries:
             if entry.namespace == PLACEMENT_NAMESPACE:
-                self.addresses.take_placement(entry.group, (replica.node for replica in entry.replicas))
+                self.addresses.update_placement(entry.group, (replica.node for replica in entry.replicas))
             else:
                 shards.append(entry)
         self.routing.learn(shards)
@@ -310,7 +310,7 @@ class NodeCore:
             return
         self.metadata, self.epoch = metadata, metadata.map.epoch
         self._knows_policies = True
-        self.addresses.take(metadata.nodes, metadata.placement, metadata.placement_group)
+        self.addresses.apply_metadata(metadata.nodes, metadata.placement, metadata.placement_group)
         self.namespaces = {space.name: space for space in metadata.namespaces}
         self.level = max(self.level, metadata.level)  # a deposed placement leader sends old metadata
         for shard in self.local_replicas.shards.values():

@@ -120,7 +120,7 @@ class PlacementAgent:
         self.machine = ""
         """The id of the machine, if the process knows it. See Report in node_messages.proto."""
         self.usage: Callable[[], tuple[node_messages.Usage, ...]] = tuple
-        self.take_slices: Callable[[node_messages.RateSlices], None] = lambda _: None
+        self.apply_slices: Callable[[node_messages.RateSlices], None] = lambda _: None
         """The handler of this node's rate slices. A process that has clients sets it, along with `usage`."""
         self.obeys = True
         """Whether orders are executed. They are ignored during a recovery."""
@@ -314,7 +314,7 @@ class PlacementAgent:
         elif isinstance(message, ClusterMetadata):
             self._receiver.update_metadata(message)
         elif isinstance(message, node_messages.RateSlices):
-            self.take_slices(message)
+            self.apply_slices(message)
         elif isinstance(message, node_messages.AccessPoll | node_messages.AccessUpdate):
             self._receiver.receive_access(sender, message)
         elif self.obeys:
@@ -375,7 +375,7 @@ class PlacementAgent:
         if not isinstance(replica, Shard):
             return
         if isinstance(order, node_messages.SliceOrder):
-            replica.slices.take(order)
+            replica.slices.handle_order(order)
         else:
             replica.confirm_policy(order.epoch, self.changed)
 

@@ -195,7 +195,7 @@ class AdminPlanner:
             why = f"has been down for {seconds_text(load.down_ms / 1000)}: start it, or choose another node"
         elif not why and load.disk_full:
             why = "has a full disk, or one that hangs: repair that, or choose another node"
-        elif not why and size and load.memory.disk and not load.memory.disk.takes(size):
+        elif not why and size and load.memory.disk and not load.memory.disk.fits(size):
             why = "has too little disk space for the shard: enlarge its disk, or choose another node"
         elif not why and load.memory.is_full:
             why = "has no memory for more keys: give it more, or choose another node"

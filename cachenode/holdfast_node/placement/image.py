@@ -133,7 +133,7 @@ class Builder:
     def feed(self, chunk: bytes) -> None:
         """Reads the next chunk, and raises CorruptImageError if it is invalid."""
         try:
-            self._take(pb.PlacementChunk.FromString(chunk))
+            self._read_chunk(pb.PlacementChunk.FromString(chunk))
         except (WireError, ValueError) as error:
             raise CorruptImageError(f"snapshot chunk refused: {error}") from error
         self._whole.update(_SIZE.pack(len(chunk)) + chunk)
@@ -143,22 +143,22 @@ class Builder:
         if not self._is_done:
             raise CorruptImageError("the snapshot ends before its tail")
 
-    def _take(self, message: pb.PlacementChunk) -> None:
+    def _read_chunk(self, message: pb.PlacementChunk) -> None:
         part = message.WhichOneof("part")
         if self._is_done:
             raise ValueError("a chunk follows the tail")
         if self._has_head == (part == "head"):
             raise ValueError("the head is not the first chunk, or appears twice")
         if part == "head":
-            self._take_head(message.head)
+            self._read_head(message.head)
         elif part == "rows":
             self._read_rows(message.rows)
         elif part == "tail":
-            self._take_tail(message.tail)
+            self._read_tail(message.tail)
         else:
             raise ValueError("unknown kind of chunk, from a newer version")
 
-    def _take_head(self, head: pb.PlacementHead) -> None:
+    def _read_head(self, head: pb.PlacementHead) -> None:
         if head.format not in (FORMAT, LEVEL_FORMAT):
             raise ValueError(f"unknown format {head.format}; this version reads {FORMAT} and {LEVEL_FORMAT}")
         content = self.content
@@ -190,7 +190,7 @@ class Builder:
                 content.by_hand.add(plan.id)
         self._rows += _count(rows)
 
-    def _take_tail(self, tail: pb.PlacementTail) -> None:
+    def _read_tail(self, tail: pb.PlacementTail) -> None:
         if tail.rows != self._rows:
             raise ValueError(f"the chunks hold {self._rows} rows instead of the {tail.rows} in the tail")
         if tail.sha256 != self._whole.digest():

@@ -101,7 +101,7 @@ class DiskReport(NamedTuple):
     kept_bytes: int = 0
     spare_bytes: int = 0
 
-    def takes(self, size_bytes: int, coming_bytes: int = 0) -> bool:
+    def fits(self, size_bytes: int, coming_bytes: int = 0) -> bool:
         """Returns whether another replica and its next snapshot fit, assuming that caches evict.
 
         `coming_bytes` is the size of the replicas that are already on their way to the node.

@@ -71,7 +71,7 @@ async def _supervise(config: Config, arguments: Sequence[str]) -> int:
             inbox.start.ended(process, _status(child))
         else:  # without seeds, an empty node ends instead of waiting
             text = "ended, and is restarting: it cannot join before the cluster has a majority"
-            inbox.start.take(process, Report(Stage.SIDELINED, text))
+            inbox.start.record(process, Report(Stage.SIDELINED, text))
 
     async def keep_running(process: int) -> None:
         await children.ends_before(asyncio.sleep(HEAD_START_S), stopping)

@@ -220,7 +220,7 @@ class NodeParts:
         tenants = self._context.tenants
         agent = self._core.agent
         agent.usage = tenants.usage
-        agent.take_slices = tenants.take_slices
+        agent.apply_slices = tenants.apply_slices
         tenants.report_soon = agent.changed
         self._namespaces = NamespaceUpdates(self._core, self._context, self._cache)
         for follow in (self._namespaces.follow_namespaces, self._namespaces.follow_consumers):

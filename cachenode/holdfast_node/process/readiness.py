@@ -87,7 +87,7 @@ class HostStart:
         """Returns whether that process's node has caught up and is serving."""
         return self._reports[process].stage is Stage.SERVING
 
-    def take(self, process: int, report: Report) -> None:
+    def record(self, process: int, report: Report) -> None:
         """Records a node's report, and tells systemd what has changed."""
         if report.stage is not self._reports[process].stage:
             # Once one node serves, there is a cluster, so the others get their time again.
@@ -110,7 +110,7 @@ class HostStart:
         """Records that a process has exited, keeping any cause of failure that it reported."""
         self._ends[process] += 1
         if self._reports[process].stage is not Stage.FAILED:
-            self.take(process, Report(Stage.FAILED, f"ended with status {status}"))
+            self.record(process, Report(Stage.FAILED, f"ended with status {status}"))
 
     def stopping(self) -> None:
         """Tells systemd that the host is shutting down, after which it never reports ready."""

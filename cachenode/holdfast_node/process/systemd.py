@@ -127,7 +127,7 @@ def _work_done() -> tuple[int, int]:
     return resource.getrusage(resource.RUSAGE_SELF).ru_inblock, int(system.process_cpu())
 
 
-def _take_address() -> str:
+def _pop_address() -> str:
     """Removes systemd's socket address from the environment and returns it, or '' if there is none."""
     address = os.environ.pop("NOTIFY_SOCKET", "")
     return f"\0{address[1:]}" if address.startswith("@") else address  # @ marks an abstract socket
@@ -150,9 +150,9 @@ def reporter(process: int | None) -> Reporter:
     `process` is its number under a supervisor, or None if it runs alone.
     """
     if process is None:
-        address = _take_address()
+        address = _pop_address()
         start = HostStart(1, system.monotonic, partial(_notify, address))
-        return Reporter(partial(start.take, 1), start.stopping) if address else Reporter()
+        return Reporter(partial(start.record, 1), start.stopping) if address else Reporter()
     if (descriptor := os.environ.pop(_SUPERVISOR, None)) is None:
         return Reporter()
     os.set_inheritable(int(descriptor), False)
@@ -174,7 +174,7 @@ class Inbox:
     """
 
     def __init__(self, processes: int) -> None:
-        address = _take_address()
+        address = _pop_address()
         self.start = HostStart(processes, system.monotonic, partial(_notify, address))
         self._own, self._theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._own.setblocking(False)
@@ -189,7 +189,7 @@ class Inbox:
         with contextlib.suppress(BlockingIOError):
             while True:
                 process, stage, text, has_progressed = json.loads(self._own.recv(_MESSAGE_BYTES_MAX))
-                self.start.take(process, Report(Stage[stage], text, has_progressed))
+                self.start.record(process, Report(Stage[stage], text, has_progressed))
 
     def close(self) -> None:
         """Closes the sockets, after which further reports are lost."""

@@ -38,7 +38,7 @@ OPERATION_REFUSALS_MAX: Final = 500
 """The most refusals in one operation. This many fit even with the longest keys and reasons."""
 
 
-class Taken(NamedTuple):
+class TakenPage(NamedTuple):
     """A shard's page. The other fields are as in ChangesTakeResponse."""
 
     page: pb.ChangePage
@@ -94,7 +94,7 @@ class Queues:
 
     # ---- pages ----
 
-    async def pages(self, namespace: str, take: pb.Take, call: Call) -> AsyncGenerator[Taken]:
+    async def pages(self, namespace: str, take: pb.Take, call: Call) -> AsyncGenerator[TakenPage]:
         """Yields pages that cover the Take's places without a gap."""
         rest, width = KeyRange(take.places.start, take.places.end), 1
         while True:
@@ -113,7 +113,7 @@ class Queues:
                 abandon(tasks)
             width = min(2 * width, PARALLEL_MAX)
 
-    async def _page(self, namespace: str, take: pb.Take, span: KeyRange, call: Call) -> Taken:
+    async def _page(self, namespace: str, take: pb.Take, span: KeyRange, call: Call) -> TakenPage:
         operation, began = pb.Operation(take=take), self._context.now()
         operation.take.places.start, operation.take.places.end = span
         try:
@@ -125,7 +125,7 @@ class Queues:
         # A linearizable read has all that was acknowledged before it began, but its stamp is from when it
         # ended.
         complete_ms = max(0, answer.origin.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
-        return Taken(answer.result.changes, complete_ms, is_fenced=answer.origin.level == LEVEL_ANY)
+        return TakenPage(answer.result.changes, complete_ms, is_fenced=answer.origin.level == LEVEL_ANY)
 
     async def _take_with_lease(self, namespace: str, operation: pb.Operation, call: Call) -> Answered:
         """Takes a page, and first acquires the reader's lease if the shard demands it.

@@ -165,7 +165,7 @@ class Coordinator:
         _check(outcome, me)
         state, groups, revision = new_cluster(outcome, attempt, me)
         await gather_all(
-            self._take(n, addresses, Step(kind=Step.KIND_SWITCH, attempt=attempt)) for n in nodes
+            self._run_step(n, addresses, Step(kind=Step.KIND_SWITCH, attempt=attempt)) for n in nodes
         )
 
         async def rebuild(node: int) -> None:
@@ -174,13 +174,13 @@ class Coordinator:
                     step = Step(kind=Step.KIND_REBUILD, attempt=attempt, revision=revision)
                     step.shard.CopyFrom(shard_message(state.entry(state.shards[group])))
                     step.source = 0 if source is None else source.entry.group
-                    await self._take(node, addresses, step)
+                    await self._run_step(node, addresses, step)
 
         await gather_all(rebuild(node) for node in nodes)
         metadata = node_messages.encode(metadata_of(state, state.shard_map()))
         await _named(me, self._survivor.start_placement(attempt, state))
         finish = Step(kind=Step.KIND_FINISH, attempt=attempt, metadata=metadata)
-        await gather_all(self._take(node, addresses, finish) for node in nodes)
+        await gather_all(self._run_step(node, addresses, finish) for node in nodes)
         return final
 
     async def _close(self, attempt: pb.RecoveryAttempt, first: Surveyed) -> Surveyed:
@@ -202,12 +202,12 @@ class Coordinator:
         self, step: Step, nodes: Iterable[int], addresses: Mapping[int, str], running: Container[int] = ()
     ) -> Surveyed:
         requested_ms, numbers = self._wall_ms(), list(nodes)
-        surveys = await gather_all(self._take(node, addresses, step) for node in numbers)
+        surveys = await gather_all(self._run_step(node, addresses, step) for node in numbers)
         return Surveyed(decide(dict(zip(numbers, surveys, strict=True)), running), requested_ms, addresses)
 
-    async def _take(self, node: int, addresses: Mapping[int, str], step: Step) -> pb.RecoverySurvey:
+    async def _run_step(self, node: int, addresses: Mapping[int, str], step: Step) -> pb.RecoverySurvey:
         if node == self._core.node:
-            return await _named(node, self._survivor.take(step))
+            return await _named(node, self._survivor.run_step(step))
         return await _named(node, self._send(addresses[node], step, STEP_S if step.kind else LINKED_S))
 
 

@@ -62,7 +62,7 @@ class RecoveryService:
 
     async def _step(self, request: pb.StepRecoveryRequest, _: Call) -> pb.StepRecoveryResponse:
         try:
-            survey = await self._survivor.take(convert.parsed(private.RecoveryStep, request.step))
+            survey = await self._survivor.run_step(convert.parsed(private.RecoveryStep, request.step))
         except OSError as exc:
             raise error(Reason.DISK_FULL, explain(exc)) from None
         return pb.StepRecoveryResponse(survey=survey.SerializeToString())

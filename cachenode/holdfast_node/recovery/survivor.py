@@ -193,7 +193,7 @@ class Survivor:
 
     # ---- steps -----------------------------------------------------------------------------------------
 
-    async def take(self, step: pb.RecoveryStep) -> pb.RecoverySurvey:
+    async def run_step(self, step: pb.RecoveryStep) -> pb.RecoverySurvey:
         """Performs one step of the coordinator.
 
         The returned survey is empty unless the step is a query or closes groups. Raises HoldfastError or

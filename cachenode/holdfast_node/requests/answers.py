@@ -148,17 +148,17 @@ class Answers(Generic[R]):
 
     # ---- responses ------------------------------------------------------------------
 
-    def take(self) -> Response[R]:
+    def next_response(self) -> Response[R]:
         """Returns the next response, which may be empty. Its memory counts until `release`."""
         has_capacity = self._unsent.has_capacity if self._ticket is None else self._ticket.granted
         if has_capacity and self._is_turn_of_small and self._replies:
-            response = self._take(has_capacity=False, tries_pages=False)
+            response = self._build_response(has_capacity=False, tries_pages=False)
             if not response.is_empty:
                 return response
             has_capacity = self._ticket is None or self._ticket.granted
-        return self._take(has_capacity=has_capacity, tries_pages=True)
+        return self._build_response(has_capacity=has_capacity, tries_pages=True)
 
-    def _take(self, *, has_capacity: bool, tries_pages: bool) -> Response[R]:
+    def _build_response(self, *, has_capacity: bool, tries_pages: bool) -> Response[R]:
         """Builds one response from the queued replies.
 
         Without `tries_pages`, a page counts as large, because it would have to be read to find its size.
@@ -226,14 +226,14 @@ class Answers(Generic[R]):
         if read.batch.access_table is not response.access_table and not self._is_still_permitted(read):
             read.outcome = read.outcome or _PERMISSIONS_CHANGED
         try:
-            taken = read.outcome or shard.reads.take(read, capacity, not has_capacity)
+            outcome = read.outcome or shard.reads.read_values(read, capacity, not has_capacity)
         except Exception:  # a defect must not cost the other replies their answers
             log.exception("read.failed")
-            taken = _DEFECT
-        if not isinstance(taken, tuple):
-            self._add_refusal(response, read, taken)
+            outcome = _DEFECT
+        if not isinstance(outcome, tuple):
+            self._add_refusal(response, read, outcome)
             return
-        ops, results, origin, size = taken
+        ops, results, origin, size = outcome
         if not ops:
             return
         if size is None:

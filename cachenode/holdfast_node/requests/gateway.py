@@ -87,7 +87,7 @@ class Gateway:
         self._loop = asyncio.get_running_loop()
         self._arrivals = Arrivals(context, self._attempt_in_order, self._refuse, self.expire)
         self._executor = Executor(context)
-        self._answers: Answers[Never] = Answers(context, self._take_answers_soon, for_gateway=True)
+        self._answers: Answers[Never] = Answers(context, self._handle_answers_soon, for_gateway=True)
         self._has_answers = False
         self._times = AttemptTimes(context)
         self._open: dict[tuple[object, ...], RequestBatch] = {}  # the batches that requests can still join
@@ -211,7 +211,7 @@ class Gateway:
     def _advance(self, run: WriteRun[Request, RequestBatch]) -> None:
         """Attempts the writes of a run whose turn has come."""
         while run.has_next:
-            request = run.take_next()
+            request = run.pop_next()
             if refusal := run.refusal_of(request):
                 self._refuse(request, refusal)
             else:
@@ -361,17 +361,17 @@ class Gateway:
 
     # ---- answers ----
 
-    def _take_answers_soon(self) -> None:
-        """Schedules `_take_answers`, which cannot run now because the shard is in the middle of its turn."""
+    def _handle_answers_soon(self) -> None:
+        """Schedules `_handle_answers`, which cannot run now because the shard is in the middle of its turn."""
         if not self._has_answers:
             self._has_answers = True
-            self._context.stages.soon(ANSWER, self._take_answers)
+            self._context.stages.soon(ANSWER, self._handle_answers)
 
-    def _take_answers(self) -> None:
+    def _handle_answers(self) -> None:
         """Ends or retries the requests that this node's executor has replied to."""
         self._has_answers = False
         for _ in range(TURN_RESPONSES):
-            response, now = self._answers.take(), self._context.now()
+            response, now = self._answers.next_response(), self._context.now()
             is_large = response.size_bytes > limits.UNARY_FREE_BYTES
             for reply, ops, results, origin in response.chunks:
                 for at, result in enumerate(results):
@@ -389,7 +389,7 @@ class Gateway:
             self._answers.release()
             if self._answers.is_empty or response.is_empty:
                 return
-        self._take_answers_soon()
+        self._handle_answers_soon()
 
     def on_answers(self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool) -> None:
         """Ends or retries the requests that another node has answered.

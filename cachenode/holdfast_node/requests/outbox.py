@@ -217,14 +217,14 @@ class Outbox:
     def _chunks(self, parts: list[bytes]) -> Iterator[bytes]:
         views = [memoryview(part) for part in reversed(parts) if part]
         while views:
-            taken, bytes_left = [], self._all.chunk_bytes
+            slices, bytes_left = [], self._all.chunk_bytes
             while views and bytes_left:
                 view = views.pop()
                 if len(view) > bytes_left:
                     views.append(view[bytes_left:])
-                taken.append(view[:bytes_left])
-                bytes_left -= len(taken[-1])
-            yield b"".join(taken)
+                slices.append(view[:bytes_left])
+                bytes_left -= len(slices[-1])
+            yield b"".join(slices)
 
     def _release_message(self) -> None:
         for events in self._sending:

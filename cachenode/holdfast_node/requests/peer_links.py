@@ -63,7 +63,7 @@ class PeerLinks:
         self._failed_at: dict[str, float] = {}  # by address, until the node answers again
         self._given_up: dict[str, PeerLiveness] = {}  # by address, until the next link
         self._is_closed = False
-        self.contacted: set[str] = set()  # the addresses that have sent something since `take_contact`
+        self.contacted: set[str] = set()  # the addresses that have sent something since `pop_contact`
         self.on_welcome: Callable[[int], None] = lambda _node: None
 
     def send(self, batch: RequestBatch, session: bytes = b"") -> None:
@@ -85,11 +85,11 @@ class PeerLinks:
         return link
 
     def probe(self, address: str) -> None:
-        """Asks a node for a sign of life, which `take_contact` then reports."""
+        """Asks a node for a sign of life, which `pop_contact` then reports."""
         if not self._is_closed:
             (self._links.get((address, self.session)) or self._open(address, self.session)).probe()
 
-    def take_contact(self, address: str) -> bool:
+    def pop_contact(self, address: str) -> bool:
         """Returns whether the node at this address has sent something since the last call."""
         has_contact = address in self.contacted
         self.contacted.discard(address)
@@ -210,7 +210,7 @@ class PeerLink(Link):
         self._takes_traces = welcome.takes_traces
         if self.session != owner.session:
             self.target = None  # it is not used for long
-        for batch in self._take_waiting():
+        for batch in self._pop_waiting():
             self.push(batch)
         self._close_if_unused()
 
@@ -244,20 +244,20 @@ class PeerLink(Link):
 
     def _on_slow_welcome(self) -> None:
         self._owner.note_answer(self.address, has_answered=False)
-        self._lose(self._take_waiting(), "no welcome yet")
+        self._lose(self._pop_waiting(), "no welcome yet")
 
     def _on_goodbye(self) -> None:
         self._owner.remove(self)
-        self._lose(self._take_waiting(), "it has said goodbye")
+        self._lose(self._pop_waiting(), "it has said goodbye")
 
     def _on_end(self, why: str) -> None:
         self._owner.remove(self)
-        left, self._sent = [*self._sent.values(), *self._take_waiting()], {}
+        left, self._sent = [*self._sent.values(), *self._pop_waiting()], {}
         if left:
             self._owner.note_answer(self.address, has_answered=False)
         self._lose(left, why)
 
-    def _take_waiting(self) -> deque[RequestBatch]:
+    def _pop_waiting(self) -> deque[RequestBatch]:
         waiting, self._waiting = self._waiting, deque()
         return waiting
 

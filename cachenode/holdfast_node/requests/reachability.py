@@ -58,7 +58,7 @@ class Reachability:
             is_silent = peers.silent_s(node) >= timeout_s
             if not address or not (is_silent or links.has_failed(address)):
                 continue
-            self._unanswered[node] = 0 if links.take_contact(address) else before.get(node, 0) + 1
+            self._unanswered[node] = 0 if links.pop_contact(address) else before.get(node, 0) + 1
             links.probe(address)
             silence_s_max = WAIT_ELECTION_TIMEOUTS * timeout_s + WAIT_ROUND_TRIPS * peers.round_trip_s(node)
             if CHECK_S * self._unanswered[node] >= silence_s_max:

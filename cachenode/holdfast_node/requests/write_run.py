@@ -83,7 +83,7 @@ class WriteRun(Generic[W, B]):
             return False
         return self.batch is None or self.batch.has_capacity()
 
-    def take_next(self) -> W:
+    def pop_next(self) -> W:
         """Removes and returns the earliest waiting write. The caller must then send it or end it."""
         write = self._waiting.pop(0)
         self._due.remove(write)

@@ -196,7 +196,7 @@ class WatchStream:
                 data = await self._stream.read()
                 if data is EOF:
                     break
-                await self._take(data)
+                await self._handle_request(data)
                 del data  # or an idle stream would keep its last request
                 while len(self._queue) > ANSWERS_WAITING_MAX:
                     await self._one_sent(writer)
@@ -219,7 +219,7 @@ class WatchStream:
 
     # ---- requests -------------------------------------------------------------------
 
-    async def _take(self, data: bytes) -> None:
+    async def _handle_request(self, data: bytes) -> None:
         """Handles a start, cancel or probe request, and queues a cancellation if it fails."""
         number = 0
         try:

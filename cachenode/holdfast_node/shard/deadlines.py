@@ -54,7 +54,7 @@ class Deadlines(Generic[D]):
         if self._ring_at <= self._now():
             self._ring(self._ring_at)
 
-    def take_all(self) -> list[D]:
+    def pop_all(self) -> list[D]:
         """Removes and returns all items. The caller ends them."""
         items = list(self._items)
         self._items.clear()

@@ -164,7 +164,7 @@ class KeyedPacer:
                 continue
             if self._serves() and not self._budget.spend(lane.frames[0].size_bytes):
                 return
-            frame = self._take_first(lane)
+            frame = self._pop_first(lane)
             self._served += frame.size_bytes / len(self._lanes)
             if lane.frames:
                 lane.turn = max(lane.turn, self._served) + lane.frames[0].size_bytes
@@ -173,7 +173,7 @@ class KeyedPacer:
                 del self._lanes[heapq.heappop(self._turns).name]
             frame.start()
 
-    def _take_first(self, lane: _Lane) -> _Frame:
+    def _pop_first(self, lane: _Lane) -> _Frame:
         frame = heapq.heappop(lane.frames)
         lane.operations -= frame.operations
         self._operations -= frame.operations
@@ -191,7 +191,7 @@ class KeyedPacer:
         self._tick_soon()
         for lane in list(self._turns):
             while lane.frames and lane.frames[0].refused_at <= now:
-                self._take_first(lane).refuse(_TOO_FAST)
+                self._pop_first(lane).refuse(_TOO_FAST)
         if self._lanes and now >= self._sweep_at and self._tasks.may_stamp:
             self._sweep_at = now + SWEEP_S
             self._sweep(now)

@@ -20,7 +20,7 @@ class PlannedFreezes:
     """Freezes that wait for their index.
 
     Attributes:
-        next_index: the lowest of these indexes. Call `take` before an entry above it is applied.
+        next_index: the lowest of these indexes. Call `freeze_before` before an entry above it is applied.
     """
 
     def __init__(self, freeze: Callable[[], Image]) -> None:
@@ -53,7 +53,7 @@ class PlannedFreezes:
         else:
             group.wait_applied(index, deadline, reached)
 
-    def take(self, entry: int) -> None:
+    def freeze_before(self, entry: int) -> None:
         """Freezes the state for every waiter whose index is below `entry`, which is applied next."""
         for done, index in list(self._waiting.items()):
             if index < entry:

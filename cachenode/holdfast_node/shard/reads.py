@@ -21,7 +21,7 @@ Every read goes through these steps. Only step 2 depends on the level.
 Invariants:
 - No read returns a key whose deadline an applied stamp has reached, however many keys wait for their removal.
   A mirror also hides keys by its clock. So does strict_ttl, at every level but LINEARIZABLE.
-- Values are read in `take` only. It checks the seal again, for every level but ANY.
+- Values are read in `read_values` only. It checks the seal again, for every level but ANY.
 - A mirror reports its own age in place of the replica's, at every level (cache/mirror/mirror_state.py).
 - A read is passed to its `on_settled` exactly once, by its deadline. Its errors are always *refused*.
 
@@ -132,7 +132,7 @@ class Read(Struct, eq=False):
         self.shard.reads.refuse(self, deadline_passed("the read could be served"))
 
 
-Taken = tuple[list[Op], Results, Origin, int | None]
+ReadChunk = tuple[list[Op], Results, Origin, int | None]
 """Operations, their results and origin, and the size of the values if all are known to be hits of Gets."""
 
 
@@ -225,7 +225,7 @@ class Reads:
     def close(self, why: HoldfastError) -> None:
         """Refuses all waiting reads and prevents any further lookups."""
         self._closed = why
-        for read in self._under_way.take_all():
+        for read in self._under_way.pop_all():
             self.refuse(read, why)
 
     def refuse(self, read: Read, why: HoldfastError) -> None:
@@ -328,7 +328,7 @@ class Reads:
 
     # ---- values ------------------------------------------------------------
 
-    def take(self, read: Read, max_bytes: int, within: bool = False) -> Taken | HoldfastError:
+    def read_values(self, read: Read, max_bytes: int, within: bool = False) -> ReadChunk | HoldfastError:
         """Returns the results of the next operations of a ready read, or the error for the rest.
 
         The results end with the value that fills `max_bytes`. With `within` they end before that value, and may be
@@ -356,7 +356,7 @@ class Reads:
         )  # fmt: skip
         return self._look_up(read, origin, max_bytes, within)
 
-    def _look_up(self, read: Read, origin: Origin, max_bytes: int, within: bool) -> Taken:
+    def _look_up(self, read: Read, origin: Origin, max_bytes: int, within: bool) -> ReadChunk:
         state = self._shard.state
         pages, hide_at, now_ms = state.pages, 0, origin.stamp_ms
         if pages.deadlines.count:

@@ -215,7 +215,7 @@ class Writes:
         group = self._group
         moved = self._shard.moved
         while self._queue and self._queue[0].settled:  # overdue: its waiting time must not count below
-            self._take_first()
+            self._pop_first()
         if moved is not None:
             self._settle(write, moved, group.applied_index)
         elif group.stopped or not (group.is_leader or group.leader == self._shard.node):
@@ -327,7 +327,7 @@ class Writes:
                 if parts or self._proposed_at:  # they may make room
                     break
                 if self._group.applied_index == self._group.status().last_index:
-                    self._take_first()
+                    self._pop_first()
                     self._settle(write, self._shard.memory_bound.refusal(), self._group.applied_index)
                     continue
             if may_hold and not self._admits(write, is_paused=is_paused):
@@ -343,7 +343,7 @@ class Writes:
                 if not parts:
                     parts.append(self._next_part(write))
                 break
-            self._take_first()
+            self._pop_first()
             write.proposed = len(write.ops)
             parts.append(_Part(write, 0, write.proposed))
         return parts
@@ -351,7 +351,7 @@ class Writes:
     def _skip_first(self, growth_error: HoldfastError | None, now: float) -> None:
         """Removes and refuses the first frame, which is overdue or would add data to a full node."""
         write = self._queue[0]
-        self._take_first()
+        self._pop_first()
         if write.deadline <= now:  # the timers of this turn may not have run yet
             self.overdue(write)
         elif growth_error is not None and not write.settled:
@@ -435,10 +435,10 @@ class Writes:
             end += 1
         write.proposed = end
         if end == len(write.ops):
-            self._take_first()
+            self._pop_first()
         return _Part(write, start, end)
 
-    def _take_first(self) -> None:
+    def _pop_first(self) -> None:
         write = self._queue.popleft()
         self.queue_bytes -= write.size
         self.queue_operations -= len(write.ops)
@@ -604,7 +604,7 @@ class Writes:
 
     def _drop_from_queue(self, write: Write) -> None:
         if self._queue and self._queue[0] is write:
-            self._take_first()
+            self._pop_first()
 
 
 def _is_upkeep(ops: Sequence[Op]) -> bool:

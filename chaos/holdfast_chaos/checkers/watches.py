@@ -195,7 +195,7 @@ class _Seen:
         after = self.begun if self.begun is not None else self.first
         return after is not None and change.revision > after
 
-    def take_back(self, revision: int) -> None:
+    def rewind(self, revision: int) -> None:
         """Forgets the changes after a revision, because the resumed watch delivers them again."""
         for name in [name for name in self.shown if name[0] > revision]:
             del self.shown[name]
@@ -302,7 +302,7 @@ class _WatchChecker:
         self._cuts.append(at)
         for point in points:
             for span in self._of(point):
-                self._seen[span].take_back(point.revision)
+                self._seen[span].rewind(point.revision)
 
     def _caught_up(self, at: int, point: Point) -> None:
         spans = set(self._of(point))

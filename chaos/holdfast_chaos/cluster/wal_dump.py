@@ -54,7 +54,7 @@ class Log:
         before = [0, *(entry.term for entry in entries)]
         return [(e.index, e.term) for e, term in zip(entries, before, strict=False) if e.term != term]
 
-    def take(self, kind: str, fields: dict[str, Any]) -> None:
+    def apply(self, kind: str, fields: dict[str, Any]) -> None:
         """Applies the next record. `GroupState` in the server's wal/records.py defines the kinds."""
         if (change := _CHANGES.get(kind)) is not None:
             change(self, fields)
@@ -131,7 +131,7 @@ def logs(dump: bytes) -> dict[int, Log]:
     for group, kind, fields in _records(dump):
         if kind == "copying":
             logs_by_group[group] = Log()  # a new copy replaces everything before
-        logs_by_group.setdefault(group, Log()).take(kind, fields)
+        logs_by_group.setdefault(group, Log()).apply(kind, fields)
     return dict(sorted(logs_by_group.items()))
 
 

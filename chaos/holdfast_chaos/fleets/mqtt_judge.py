@@ -35,7 +35,7 @@ class Change(NamedTuple):
     due_ms: float
 
 
-class Taken(NamedTuple):
+class AppliedValue(NamedTuple):
     """A value that a device applied, either from a delta or from its whole shadow."""
 
     value: int
@@ -53,7 +53,7 @@ class Observed:
     """
 
     changes: list[Change] = field(default_factory=list)
-    taken: dict[str, list[Taken]] = field(default_factory=lambda: defaultdict(list))
+    taken: dict[str, list[AppliedValue]] = field(default_factory=lambda: defaultdict(list))
     down_ms: dict[str, tuple[float, float]] = field(default_factory=dict)
     reported: dict[str, int] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
@@ -94,8 +94,8 @@ def _findings(seen: Observed) -> Iterator[Finding]:
         if seen.delay_ms(change) == math.inf:
             yield Finding("missed", f"{change.value} has not arrived; fault: {change.fault}", change.device)
     made = {(change.device, change.value) for change in seen.changes}
-    for device, taken in seen.taken.items():
-        values = [each.value for each in taken]
+    for device, applied in seen.taken.items():
+        values = [each.value for each in applied]
         if values != sorted(values):
             yield Finding("back", f"it went back to an older value: {values}", device)
         # A run that has failed may have updates without an answer.

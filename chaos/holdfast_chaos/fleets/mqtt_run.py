@@ -20,7 +20,7 @@ from holdfast.devices import Changes
 from holdfast_cli.tools.dev.mosquitto import HOST, Mosquitto
 from holdfast_cli.tools.fleet.firmware import Firmware
 
-from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, Change, Observed, Taken
+from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, AppliedValue, Change, Observed
 from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
 from holdfast_chaos.workloads.tasks import now_ms
 
@@ -58,12 +58,12 @@ class _Run:
         self._rng, self._values = random.Random(options.seed), itertools.count(1)
         self._names = [f"lamp-{number}" for number in range(options.devices)]
         self._firmware = [
-            Firmware((HOST, broker.port), name, partial(self._take, name), resumes=number % 2 == 1)
+            Firmware((HOST, broker.port), name, partial(self._apply_changes, name), resumes=number % 2 == 1)
             for number, name in enumerate(self._names)
         ]
 
-    def _take(self, name: str, changes: Changes) -> dict[str, Any]:
-        self._seen.taken[name].append(Taken(changes.patch.get(FIELD, -1), now_ms()))
+    def _apply_changes(self, name: str, changes: Changes) -> dict[str, Any]:
+        self._seen.taken[name].append(AppliedValue(changes.patch.get(FIELD, -1), now_ms()))
         return changes.patch
 
     async def perform(self) -> None:
@@ -107,9 +107,11 @@ class _Run:
             await during()
             await asyncio.sleep(AROUND_S)
             changing.cancel()
-        taken = self._seen.taken
+        applied = self._seen.taken
         with suppress(TimeoutError):  # the judge reports the changes that did not arrive
-            await until(lambda: sum(taken[c.device][-1].value == c.value for c in made), len(made), "arrived")
+            await until(
+                lambda: sum(applied[c.device][-1].value == c.value for c in made), len(made), "arrived"
+            )
         self._seen.changes += [each._replace(due_ms=now_ms()) for each in made]
         await self._settled()
         self._say(f"{len(made)} changes with the fault: {fault}")

@@ -57,7 +57,9 @@ def reads_of(operation: Operation) -> tuple[KeyRead, ...]:
 def _reads_of_txn(operation: Operation) -> tuple[KeyRead, ...]:
     own: set[str] = set()
     reads: list[KeyRead] = []
-    for (f, key, *_), (revision, value) in zip(_taken(operation), operation.result["results"], strict=True):
+    for (f, key, *_), (revision, value) in zip(
+        _executed_steps(operation), operation.result["results"], strict=True
+    ):
         if f == "get" and key not in own:
             reads.append(KeyRead(key, value if revision else None, revision))
         elif f != "get":
@@ -65,7 +67,7 @@ def _reads_of_txn(operation: Operation) -> tuple[KeyRead, ...]:
     return tuple(reads)
 
 
-def _taken(operation: Operation) -> Sequence[Any]:
+def _executed_steps(operation: Operation) -> Sequence[Any]:
     """Returns the steps of the transaction branch that ran."""
     branch = "then" if operation.result["succeeded"] else "otherwise"
     steps: Sequence[Any] = operation.argument.get(branch, ())
@@ -88,7 +90,7 @@ def _writes_of_txn(operation: Operation) -> tuple[KeyWrite, ...]:
     argument = operation.argument
     if operation.is_ok and operation.result is not None:
         results = [revision for revision, _ in operation.result["results"]]
-        steps = list(zip(_taken(operation), results, strict=True))
+        steps = list(zip(_executed_steps(operation), results, strict=True))
     else:
         steps = [(step, None) for step in (*argument.get("then", ()), *argument.get("otherwise", ()))]
     return tuple(

@@ -99,7 +99,7 @@ class _Orders:
     def allows(self, order: int | None) -> bool:
         return order is None or self._at == len(self._values) or order <= self._values[self._at]
 
-    def taken(self, order: int) -> None:
+    def mark_picked(self, order: int) -> None:
         self._left[order] -= 1
         while self._at < len(self._values) and not self._left[self._values[self._at]]:
             self._at += 1
@@ -153,7 +153,7 @@ class _Search:
                     continue
                 seen.add(name)
                 taken = name[0]
-                self._take(i)
+                self._pick(i)
                 if not self._due:
                     return SearchResult.LINEARIZABLE
                 path.append(i)
@@ -190,17 +190,17 @@ class _Search:
         required.reverse()
         return optional + required
 
-    def _take(self, i: int) -> None:
+    def _pick(self, i: int) -> None:
         call = self._calls[i]
         self._unlink(i + 1)
         if call.required:
             self._unlink(i + 1 + self._count)
             self._due -= 1
             if call.order is not None:
-                self._orders.taken(call.order)
+                self._orders.mark_picked(call.order)
 
     def _give_back(self, i: int) -> int:
-        """Undoes the last `_take`; returns the bit of the call."""
+        """Undoes the last `_pick`; returns the bit of the call."""
         call = self._calls[i]
         if call.required:
             if call.order is not None:

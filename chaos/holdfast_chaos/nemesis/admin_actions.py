@@ -17,9 +17,9 @@ from holdfast_chaos.nemesis.fault_context import FaultContext
 PAUSE_S: Final = 0.1
 PLAN_WITHIN_S: Final = 60.0
 DRAIN_WITHIN_S: Final = 60.0
-TAKEN_BACK: Final = 0.2
+CANCEL_SHARE: Final = 0.2
 """The share of plans that are cancelled after their start."""
-TAKEN_BACK_S: Final = (0.0, 0.0, 0.1, 2.0)
+CANCEL_DELAYS_S: Final = (0.0, 0.0, 0.1, 2.0)
 """The choices for the maximum delay before a plan is cancelled.
 
 Cancelling immediately is early enough for a split or merge on a slow machine. The longer delays hit a move in
@@ -87,7 +87,7 @@ async def _again(
     fault: FaultContext,
     propose: Callable[[FaultContext], Awaitable[tuple[str, int]]],
     *,
-    share: float = TAKEN_BACK,
+    share: float = CANCEL_SHARE,
     proof: str = "done",
 ) -> None:
     """Starts one plan after another until the fault ends.
@@ -103,7 +103,7 @@ async def _again(
             await asyncio.sleep(PAUSE_S)
             continue
         if fault.rng.random() < share:
-            await asyncio.sleep(fault.rng.uniform(0, fault.rng.choice(TAKEN_BACK_S)))
+            await asyncio.sleep(fault.rng.uniform(0, fault.rng.choice(CANCEL_DELAYS_S)))
             with suppress(*CALL_ERRORS):  # the plan can no longer be cancelled, or has ended
                 await admin.cancel(plan)
         ended = await admin.wait_for_plan(plan, PLAN_WITHIN_S)

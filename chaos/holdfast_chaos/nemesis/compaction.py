@@ -47,19 +47,19 @@ async def compaction(fault: FaultContext) -> None:
     before = await _snapshot_indexes(fault)
     for _ in range(WRITES_MAX):
         await write(fault.cluster)
-        taken = {
+        new_snapshots = {
             replica: index
             for replica, index in (await _snapshot_indexes(fault)).items()
             if index > before.get(replica, 0)
         }
-        if taken:
+        if new_snapshots:
             snapshots = ", ".join(
-                f"group {g} of node {n} at {index}" for (n, g), index in sorted(taken.items())
+                f"group {g} of node {n} at {index}" for (n, g), index in sorted(new_snapshots.items())
             )
             fault.prove(f"snapshots: {snapshots}")
             if fault.remaining_s <= 0:
                 break
-            before |= taken
+            before |= new_snapshots
 
 
 async def _snapshot_indexes(fault: FaultContext) -> dict[tuple[int, int], int]:

@@ -74,11 +74,11 @@ class UnsyncedFile:
         fault = self._disk.strike("write", self._path)
         if fault is not None:
             if fault.torn:
-                self._take(offset, data[: self._disk.rng.randrange(len(data) + 1)])
+                self._buffer_write(offset, data[: self._disk.rng.randrange(len(data) + 1)])
             raise OSError(fault.error, os.strerror(fault.error), self._path)
-        self._take(offset, data)
+        self._buffer_write(offset, data)
 
-    def _take(self, offset: int, data: bytes) -> None:
+    def _buffer_write(self, offset: int, data: bytes) -> None:
         self._inode.pending.append((offset, data))
         self._inode.size = max(self._inode.size, offset + len(data))
 

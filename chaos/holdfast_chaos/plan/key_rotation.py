@@ -47,7 +47,7 @@ class KeyRotation:
         self._operation_counts[key] = self._open[key] = 0
         return key
 
-    def take(self, rng: random.Random, part: int) -> str:
+    def pick(self, rng: random.Random, part: int) -> str:
         """Picks a random key in a part, and counts one operation against its limit."""
         at = part + PARTS * rng.randrange(len(self._in_use) // PARTS)
         key = self._in_use[at]

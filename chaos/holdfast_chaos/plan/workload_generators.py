@@ -39,7 +39,7 @@ class Register(Generator):
     )
 
     def next(self, client: int, part: int) -> Request:
-        key, act = self.keys.take(self.rng, part), self.pick(self._ACTS)
+        key, act = self.keys.pick(self.rng, part), self.pick(self._ACTS)
         if act == "get" or client % READERS == 0:
             return self.read("get", key)
         if act in ("delete", "remove"):
@@ -59,7 +59,7 @@ class Append(Generator):
         self.keys = KeyRotation(2 * at_once, operations_max=120, open_max=120, prefix="list/")
 
     def next(self, client: int, part: int) -> Request:
-        key = self.keys.take(self.rng, part)
+        key = self.keys.pick(self.rng, part)
         return (
             Request("append", key, self.value(client)) if self.rng.random() < 0.5 else self.read("read", key)
         )
@@ -75,7 +75,7 @@ class Counter(Generator):
         self.keys = KeyRotation(PARTS, operations_max=5000, open_max=200, prefix="counter/")
 
     def next(self, client: int, part: int) -> Request:  # noqa: ARG002 - amounts need not be unique
-        key = self.keys.take(self.rng, part)
+        key = self.keys.pick(self.rng, part)
         return (
             Request("add", key, self.rng.randint(1, 5)) if self.rng.random() < 0.6 else self.read("read", key)
         )
@@ -92,7 +92,7 @@ class Set(Generator):
         self.keys = KeyRotation(6 * at_once, operations_max=120, open_max=120, prefix="set/")
 
     def next(self, client: int, part: int) -> Request:
-        key = self.keys.take(self.rng, part)
+        key = self.keys.pick(self.rng, part)
         return Request("add", key, self.value(client)) if self.rng.random() < 0.65 else self.read("read", key)
 
 
@@ -107,7 +107,7 @@ class Bank(Generator):
         self.keys = KeyRotation(3 * at_once, operations_max=1000, open_max=500, prefix="bank/")
 
     def next(self, client: int, part: int) -> Request:  # noqa: ARG002 - transfers need not be unique
-        key = self.keys.take(self.rng, part)
+        key = self.keys.pick(self.rng, part)
         if self.rng.random() < 0.4:
             return self.read("read", key)
         source, target = self.rng.sample(ACCOUNTS, 2)
@@ -120,7 +120,7 @@ class Session(Generator):
     def next(self, client: int, part: int) -> Request:
         if self.clients > 1 and self.rng.random() < 0.02:
             return Request("token", "", {"from": 1 + self.rng.randrange(self.clients), "to": client})
-        key, at = self.keys.take(self.rng, part), self.rng.random()
+        key, at = self.keys.pick(self.rng, part), self.rng.random()
         if at < 0.35:
             return Request("put", key, self.value(client))
         if at < 0.4:
@@ -136,7 +136,7 @@ class Watching(Generator):
         self.keys = KeyRotation(4 * PARTS, prefix="w/")
 
     def next(self, client: int, part: int) -> Request:
-        key, at = self.keys.take(self.rng, part), self.rng.random()
+        key, at = self.keys.pick(self.rng, part), self.rng.random()
         if at < 0.55:
             return Request("put", key, self.value(client))
         if at < 0.7:
@@ -156,7 +156,7 @@ class Ttl(Generator):
         self._written: set[str] = set()
 
     def next(self, client: int, part: int) -> Request:
-        key = self.keys.take(self.rng, part + (part == QUIET_PART))
+        key = self.keys.pick(self.rng, part + (part == QUIET_PART))
         if key not in self._written:
             self._written.add(key)
             return Request("put", key, self.value(client), ttl_ms=self.rng.choice(TTLS_MS))
@@ -175,7 +175,7 @@ class Txn(Generator):
         self.keys = KeyRotation(at_once // 3, operations_max=200, open_max=6, prefix="u", suffix="/")
 
     def next(self, client: int, part: int) -> Request:
-        unit = self.keys.take(self.rng, part)
+        unit = self.keys.pick(self.rng, part)
         if self.rng.random() < 0.3:
             return Request("scan", unit, level="LINEARIZABLE")
         names = [unit + name for name in UNIT_KEYS]

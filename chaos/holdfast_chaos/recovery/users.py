@@ -188,7 +188,7 @@ class Users:
         try:
             async for item in watch:
                 if not isinstance(item, Mark):
-                    _take(mirror, item.key, item.value)
+                    _apply_change(mirror, item.key, item.value)
                 elif item.kind is MarkKind.SNAPSHOT_BEGINS:
                     for key in list(filter(item.holds, mirror)):
                         del mirror[key]
@@ -203,7 +203,7 @@ class Users:
                     if response.start_over:
                         mirror.clear()
                     for event in response.events:
-                        _take(mirror, event.key, event.value if event.HasField("value") else None)
+                        _apply_change(mirror, event.key, event.value if event.HasField("value") else None)
                     request.point = response.point
             except grpc.aio.AioRpcError as failure:
                 if failure.code() is not grpc.StatusCode.UNAVAILABLE:
@@ -296,7 +296,7 @@ async def _caught_up(watch: holdfast.Watch) -> None:
             waiting = [slot for slot in waiting if not mark.holds(slot)]
 
 
-def _take(mirror: dict[str, str], key: bytes, value: bytes | None) -> None:
+def _apply_change(mirror: dict[str, str], key: bytes, value: bytes | None) -> None:
     if value is None:
         mirror.pop(key.decode(), None)
     elif _WRITTEN.encode() in key:

@@ -172,7 +172,7 @@ class WorkloadClient:
         while len(self._seen) > SEEN_MAX:
             self._seen.pop(next(iter(self._seen)))
 
-    def take_token(self, other: WorkloadClient) -> None:
+    def merge_token(self, other: WorkloadClient) -> None:
         """Merges another client's token, so that this session sees everything that the other has seen."""
         self.client.merge_token(other.client.token)
         self._recorder.note("token", {"from": other.session, "to": self.session})

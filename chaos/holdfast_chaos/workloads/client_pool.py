@@ -95,7 +95,7 @@ class ClientPool:
     def _hand_over(self, request: Request) -> None:
         source, target = (self.clients[request.value[end] - 1] for end in ("from", "to"))
         if source is not target:
-            target.take_token(source)
+            target.merge_token(source)
 
     async def read_finally(self) -> None:
         """Reads every object after healing, with retries. All clients share the reads."""

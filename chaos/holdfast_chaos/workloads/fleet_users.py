@@ -103,7 +103,7 @@ class FleetUsers:
                     device.name, device.point, {"n": report}, timeout_s=UPDATE_TIMEOUT_S
                 )
                 if self._rng.random() < 0.9 or not device.point:  # otherwise it crashes before storing them
-                    self._take(device, changes, began_ns, report)
+                    self._apply_changes(device, changes, began_ns, report)
                 if only_watches or self._rng.random() < 0.3:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(None if only_watches else 3 * self._rng.random()):
@@ -116,13 +116,13 @@ class FleetUsers:
             while True:
                 try:
                     async with asyncio.timeout(2):
-                        self._take(device, await anext(changes), None, 0)
+                        self._apply_changes(device, await anext(changes), None, 0)
                 except TimeoutError:
                     self._recorder.note(
                         IDLE, {"revision": device.revision, "began_ns": began_ns}, key=device.name
                     )
 
-    def _take(self, device: _Device, changes: Changes, began_ns: int | None, report: int) -> None:
+    def _apply_changes(self, device: _Device, changes: Changes, began_ns: int | None, report: int) -> None:
         seen = {"since": device.revision, "patch": changes.patch, "full": changes.full, "began_ns": began_ns}
         device.settings, device.point = (
             merge({} if changes.full else device.settings, changes.patch),

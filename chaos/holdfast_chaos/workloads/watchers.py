@@ -74,9 +74,9 @@ class Watcher:
             except TimeoutError:
                 self._mark(watch)
                 continue
-            self._take(watch, item)
+            self._handle_item(watch, item)
 
-    def _take(self, watch: holdfast.Watch, item: Event | Mark) -> None:
+    def _handle_item(self, watch: holdfast.Watch, item: Event | Mark) -> None:
         if isinstance(item, Mark):
             if item.kind is MarkKind.CAUGHT_UP:
                 self._flush(watch)

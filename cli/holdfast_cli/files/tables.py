@@ -82,14 +82,14 @@ def cells(lines: Iterable[str], dialect: Dialect) -> Iterator[tuple[int, list[st
     csv.field_size_limit(CELL_CHARACTERS_MAX)
     source = iter(lines)
     again: deque[str] = deque()  # lines that an open quote has swallowed
-    taken: list[str] = []  # the lines of the current row
+    row_lines: list[str] = []  # the lines of the current row
 
     def feed() -> Iterator[str]:
         while True:
             line = again.popleft() if again else next(source, None)
             if line is None:
                 return
-            taken.append(line)
+            row_lines.append(line)
             yield line
 
     def reader() -> Iterator[list[str]]:
@@ -105,40 +105,40 @@ def cells(lines: Iterable[str], dialect: Dialect) -> Iterator[tuple[int, list[st
         except StopIteration:
             return
         except csv.Error as error:
-            yield bad_row(number, _quote_error(str(error), number, taken))
-            again.extendleft(reversed(taken[1:]))
+            yield bad_row(number, _quote_error(str(error), number, row_lines))
+            again.extendleft(reversed(row_lines[1:]))
             number += 1
-            taken.clear()
+            row_lines.clear()
             rows = reader()
             continue
-        if len(taken) > 1 and (swallowed := _first_swallowed(row, taken, dialect.separator)):
-            last = number + len(taken) - 1
+        if len(row_lines) > 1 and (swallowed := _first_swallowed(row, row_lines, dialect.separator)):
+            last = number + len(row_lines) - 1
             cause = "a quote opens here and runs over lines that look like rows"
             yield bad_row(number, RowError(cause, f"line {number + swallowed} is one. Close it in its line"))
             yield bad_row(last, RowError("a lone quote", f"it closes the one that opens in line {number}"))
             again.append("\n")  # in place of the last line
-            again.extendleft(reversed(taken[1:-1]))
+            again.extendleft(reversed(row_lines[1:-1]))
             number += 1
         else:
             yield number, row
-            number += len(taken)
-        taken.clear()
+            number += len(row_lines)
+        row_lines.clear()
 
 
-def _quote_error(message: str, line: int, taken: list[str]) -> RowError:
-    if "field limit" in message and len(taken) == 1:
+def _quote_error(message: str, line: int, row_lines: list[str]) -> RowError:
+    if "field limit" in message and len(row_lines) == 1:
         return RowError(f"a cell is longer than {CELL_CHARACTERS_MAX} characters")
     if "unexpected end" in message or "field limit" in message:
         return RowError("a quote opens here and is never closed")
-    if len(taken) > 1:
-        end = line + len(taken) - 1
+    if len(row_lines) > 1:
+        end = line + len(row_lines) - 1
         return RowError(
             "a quote opens here and is not closed in its line", f"the next quote is in line {end}"
         )
     return RowError('text follows a closing quote: inside quotes, write "" for a quote')
 
 
-def _first_swallowed(row: list[str], taken: list[str], separator: str) -> int:
+def _first_swallowed(row: list[str], row_lines: list[str], separator: str) -> int:
     """Returns the index of the first line in a multi-line row that looks like a row itself, or 0.
 
     There are three indications: the line begins with a compound key like this row's, all lines between the
@@ -150,17 +150,17 @@ def _first_swallowed(row: list[str], taken: list[str], separator: str) -> int:
     joint = re.match(r"/?\w+([^\w\s])", key)
     if joint:
         alike = re.compile(rf'"?/?\w+{re.escape(joint[1])}[^\s{sign}]*{sign}')
-        for at, line in enumerate(taken[1:], 1):
+        for at, line in enumerate(row_lines[1:], 1):
             if alike.match(line):
                 return at
-    no_prose = "" if taken[0].partition(separator)[2].startswith(" ") else "(?! )"
+    no_prose = "" if row_lines[0].partition(separator)[2].startswith(" ") else "(?! )"
     word = re.compile(rf'"?\w[^\s{sign}]*{sign}{no_prose}')
     cell = re.compile(rf'[^\s"{sign}][^{sign}]*{sign}{no_prose}')
-    filled = [line for line in taken if line.strip(BLANKS + separator)]
+    filled = [line for line in row_lines if line.strip(BLANKS + separator)]
     between = filled[1:-1]
     are_whole = all(line.count(separator) == len(row) - 1 for line in filled)
     if (between and all(map(word.match, between))) or (are_whole and all(map(cell.match, filled[1:]))):
-        return taken.index(filled[1], 1) if len(filled) > 1 else 0
+        return row_lines.index(filled[1], 1) if len(filled) > 1 else 0
     return 0
 
 

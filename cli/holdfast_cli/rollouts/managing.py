@@ -58,7 +58,7 @@ async def start(
             note("no device matches yet")
         if rollout.state != "planned":
             with _after(f"rollout {name} has started"):
-                rollout = await (_settled if waits else _taken)(client, name)
+                rollout = await (_settled if waits else _wait_for_worker)(client, name)
     showing.print_rollout(options, rollout)
     _check_success(rollout, waits=waits)
 
@@ -93,7 +93,7 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         kept = []
         with _after(f"the {action} is stored"):
             if action != "pause":
-                rollout = await (_taken if action == "resume" else _settled)(client, name)
+                rollout = await (_wait_for_worker if action == "resume" else _settled)(client, name)
             if rollout.state == "undone" and any(rollout.verdicts[each] for each in _NOT_RESTORED):
                 kept = [each async for each in client.rollouts.devices(name, _NOT_RESTORED)]
     more = {"kept": list(map(showing.device_fields, kept))} if action == "undo" else {}
@@ -145,7 +145,7 @@ async def _lacks_worker(client: Client, rollout: Rollout) -> bool:
     return bool(entry and entry.phase != "running")
 
 
-async def _taken(client: Client, name: str) -> Rollout:
+async def _wait_for_worker(client: Client, name: str) -> Rollout:
     """Waits for a worker to take the rollout. If none does, the result has the reason."""
     for _ in range(int(WORKER_S / POLL_S)):
         if not await _lacks_worker(client, rollout := await client.rollouts.get(name)):

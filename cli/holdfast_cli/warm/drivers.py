@@ -107,21 +107,21 @@ def _boolean(stored: bytes) -> bool:
     return stored == b"1"
 
 
-def execute(engine: Any, query: str, take: Callable[[Result], None], *, keeps_json_text: bool) -> None:
-    """Runs a query, passes its result to `take`, and closes the connection.
+def execute(engine: Any, query: str, consume: Callable[[Result], None], *, keeps_json_text: bool) -> None:
+    """Runs a query, passes its result to `consume`, and closes the connection.
 
     The call blocks, and raises CommandError if the query fails.
 
     Args:
         engine: An engine from `engine_of`.
         query: A SELECT statement.
-        take: A function that reads the rows.
+        consume: A function that reads the rows.
         keeps_json_text: Whether to leave JSON unparsed if the driver returns it as text.
     """
 
     def run_query(connection: Any) -> None:
         with _started(connection, query) as result:
-            take(_result(result, connection.dialect.name, keeps_json_text=keeps_json_text))
+            consume(_result(result, connection.dialect.name, keeps_json_text=keeps_json_text))
 
     async def run_query_async() -> None:
         async with engine.connect() as connection:

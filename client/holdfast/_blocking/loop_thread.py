@@ -111,7 +111,7 @@ class LoopThread:
 
         try:
             self._submit(start)
-            task = self._wait(lambda: _take(ended))
+            task = self._wait(lambda: _get_interruptibly(ended))
         except ClientUnusableError:
             work.close()
             raise
@@ -193,7 +193,7 @@ class LoopThread:
         self._closing.add_done_callback(lambda _: self._loop.stop())
 
 
-def _take(items: queue.SimpleQueue[T]) -> T:
+def _get_interruptibly(items: queue.SimpleQueue[T]) -> T:
     """Waits for an item. On Windows it polls, because Ctrl-C cannot interrupt the wait there."""
     while sys.platform == "win32":
         with suppress(queue.Empty):

@@ -50,7 +50,7 @@ class _Line:
 
     def receive(self) -> bytes:
         """Returns the next message, or raises OSError. It may be called again after a TimeoutError."""
-        while not self._buffer or (message := direct.take_message(self._buffer)) is None:
+        while not self._buffer or (message := direct.pop_message(self._buffer)) is None:
             data = self.socket.recv(RECEIVE_BYTES)
             if not data:
                 raise ConnectionError("closed by the node")

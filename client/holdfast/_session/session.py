@@ -747,7 +747,7 @@ class Session:
             self.on_stored(welcome.stored)
         self._failures.connected(stream.address)
         if stream.forwards:
-            waiting = self.streams.take_backlogs()
+            waiting = self.streams.pop_backlogs()
         else:
             waiting, stream.backlog = stream.backlog, []
         self._route_all(waiting)

@@ -112,12 +112,12 @@ class Lock:
         """Tries to acquire the lock, and returns whether it did. Raises HoldfastError during an outage."""
         del sleep
         try:
-            self._take(self._wait_s(blocking, blocking_timeout), in_generator=False)
+            self._acquire(self._wait_s(blocking, blocking_timeout), in_generator=False)
         except NotFreeError:
             return False
         return True
 
-    def _take(self, wait_s: float, *, in_generator: bool) -> None:
+    def _acquire(self, wait_s: float, *, in_generator: bool) -> None:
         block = ThreadBlock(caller_of(self._client, blocks=True), self._permits(self.name))
         try:
             block.enter(wait_s, in_generator=in_generator)
@@ -169,7 +169,7 @@ class Lock:
 
     def __enter__(self) -> Self:
         in_generator = bool(sys._getframe(1).f_code.co_flags & inspect.CO_GENERATOR)
-        self._take(self._wait_s(None, None), in_generator=in_generator)
+        self._acquire(self._wait_s(None, None), in_generator=in_generator)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:

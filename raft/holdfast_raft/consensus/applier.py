@@ -51,7 +51,7 @@ class Applier:
             ):
                 self._node.mark_log(group)
                 break
-            proposal = proposals.take(index, term) if proposals.count else None
+            proposal = proposals.pop(index, term) if proposals.count else None
             result: object = None
             if command[:1] == REGULAR:
                 try:

@@ -74,7 +74,7 @@ class Candidacy:
         if engine.term == self._group.created.first_term and engine.leader is None:
             engine.lead_first_term()
 
-    def take_new_replica(self, sender: int) -> None:
+    def handle_new_replica(self, sender: int) -> None:
         """Handles a member's report that its replica has just been created.
 
         If this replica is the first member, or has asked for votes without success, it asks immediately. It
@@ -121,7 +121,7 @@ class Candidacy:
         for peer in self._group.others():
             self._group.send(peer, request)
 
-    def take_pre_vote_reply(self, sender: int, term: int, reply: PreVoteReply) -> None:
+    def handle_pre_vote_reply(self, sender: int, term: int, reply: PreVoteReply) -> None:
         """Counts a pre-vote and campaigns on a majority. Steps down if a refusal has a later term."""
         if reply.granted:
             may_campaign = not (self._engine.is_leader or self._has_promised(self._clock.monotonic()))
@@ -144,7 +144,7 @@ class Candidacy:
 
     # ---- as a voter ----------------------------------------------------------------------------------
 
-    def take_pre_vote(self, sender: int, request: PreVote) -> None:
+    def handle_pre_vote(self, sender: int, request: PreVote) -> None:
         """Replies whether this replica would vote for the sender, without changing any state.
 
         If a lease promise is the only obstacle, the reply waits until the promise ends, because a refusal
@@ -172,13 +172,13 @@ class Candidacy:
         )
         self._group.send(sender, PreVoteReply(request.next_term, granted), journal.hard_state_lsn)
 
-    def take_vote_request(self, sender: int, term: int, vote: Vote) -> None:
+    def handle_vote_request(self, sender: int, term: int, vote: Vote) -> None:
         """Handles a vote request of the current term or a later one."""
         now = self._clock.monotonic()
         sticky = self.election.hears_leader(now) or self._hears_followers(now) or self._has_promised(now)
         if sticky and not vote.transfer:
             return  # D17, D21: a candidate does not depose a leader that is heard
-        if self._engine.take_vote_request(sender, term, vote):
+        if self._engine.handle_vote_request(sender, term, vote):
             self.election.campaigned(now)
             self._group.send(sender, VoteReply(granted=True), self._engine.journal.hard_state_lsn)
 

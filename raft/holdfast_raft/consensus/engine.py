@@ -217,7 +217,7 @@ class Engine:
         self._core._SyncObj__onBecomeLeader()
         self._copy_state()
 
-    def take_vote_request(self, candidate: int, term: int, vote: Vote) -> bool:
+    def handle_vote_request(self, candidate: int, term: int, vote: Vote) -> bool:
         """Decides on a vote request of the current term or a later one. Returns whether the vote is granted.
 
         The grant may leave only once the journal's hard state is durable.
@@ -236,7 +236,7 @@ class Engine:
         )
         return self._answers.granted_to == candidate
 
-    def take_vote(self, voter: int, term: int) -> None:
+    def handle_vote(self, voter: int, term: int) -> None:
         """Counts a granted vote, one for each voter of this term (D8)."""
         if self.role is Role.CANDIDATE and term == self.term and self._ballot.grant(term, voter):
             self._deliver(voter, {"type": "response_vote", "term": term})
@@ -262,7 +262,7 @@ class Engine:
 
     # ---- the log ---------------------------------------------------------------------------------
 
-    def take_append(self, leader: int, term: int, append: Append) -> AppendReply | Broken:
+    def handle_append(self, leader: int, term: int, append: Append) -> AppendReply | Broken:
         """Handles a leader's entries of the current term or a later one, and returns the reply.
 
         A positive reply may leave only once `journal.appended_lsn` is durable (D11).
@@ -282,12 +282,12 @@ class Engine:
         self.advance_commit(append.commit_index)
         return AppendReply(matched=True, index=matched)
 
-    def take_next(
+    def append_next(
         self, leader: int, term: int, index: int, prev_term: int, leader_commit: int, commands: list[bytes]
     ) -> bool:
         """Appends entries of the known leader's term that directly follow the last local entry.
 
-        This is a fast path for `take_append`. It returns False, without any effect, for any other append.
+        This is a fast path for `handle_append`. It returns False, without any effect, for any other append.
         After True, the reply confirms the last entry.
         """
         journal = self.journal

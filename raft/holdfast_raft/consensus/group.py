@@ -92,7 +92,7 @@ class Group:
         asleep: The shared exchange that replaces the group's heartbeats (node/sleep.py), or None while awake.
         eager_until: The time until which a follower learns of commits promptly; see `want_commits`.
         leader_changes: The number of leaders seen since this process started.
-        receive, handle_row, handle_row_reply, take_heartbeat, take_commit, take_term: Methods of
+        receive, handle_row, handle_row_reply, handle_heartbeat, handle_commit, handle_term: Methods of
             `MessageHandler`.
         barrier, join_round, index_for: Methods of `Barriers`.
         transfer: The method `LeaderTransfer.start`.
@@ -151,9 +151,9 @@ class Group:
         # These are called for every message or read, so they are bound here to save a second call.
         self.receive = handler.receive
         self.handle_row, self.handle_row_reply = handler.handle_row, handler.handle_row_reply
-        self.take_heartbeat = handler.take_heartbeat
-        self.take_commit = handler.take_commit
-        self.take_term = handler.take_term
+        self.handle_heartbeat = handler.handle_heartbeat
+        self.handle_commit = handler.handle_commit
+        self.handle_term = handler.handle_term
         self.barrier = self._barriers.barrier
         self.join_round = self._barriers.join
         self.index_for = self._barriers.index_for

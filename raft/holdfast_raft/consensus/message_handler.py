@@ -79,24 +79,24 @@ class MessageHandler:
         if type(body) is Hurry:
             self._replication.hurry(sender)
         else:
-            self._take(sender, term, body)
+            self._dispatch(sender, term, body)
 
-    def _take(self, sender: int, term: int, body: MessageBody) -> None:
+    def _dispatch(self, sender: int, term: int, body: MessageBody) -> None:
         group = self._group
         self._node.mark(group)
         if isinstance(body, PreVote):
-            self._candidacy.take_pre_vote(sender, body)
+            self._candidacy.handle_pre_vote(sender, body)
         elif isinstance(body, PreVoteReply):
-            self._candidacy.take_pre_vote_reply(sender, term, body)
+            self._candidacy.handle_pre_vote_reply(sender, term, body)
         elif isinstance(body, GroupPayload):
             group.machine.received(sender, body.data)
         elif isinstance(body, ReplicaRetired | ReplicaCreated):
-            self._take_replica_notice(sender, body)
+            self._handle_replica_notice(sender, body)
         elif term < group.term:  # D5: a reply counts only in the term in which it was sent
             if isinstance(body, Append | Vote | SnapshotChunk | TimeoutNow):
                 group.send(sender, TermNotice(), group.journal.hard_state_lsn)
         else:
-            self._take_current(sender, term, body)
+            self._handle_current(sender, term, body)
         group.update_role()
 
     # ---- rows: each returns False, without any effect, for one that is not its case ------------------
@@ -109,7 +109,7 @@ class MessageHandler:
         group, engine = self._group, self._engine
         if group.asleep is not None:
             group.wake()
-        if group.stopped or not engine.take_next(sender, term, index, prev_term, commit_index, commands):
+        if group.stopped or not engine.append_next(sender, term, index, prev_term, commit_index, commands):
             return False
         self._election.heard_leader(now)
         behind = engine.commit_index - engine.applied_index
@@ -135,53 +135,53 @@ class MessageHandler:
 
     # ---- the general path ----------------------------------------------------------------------------
 
-    def _take_replica_notice(self, sender: int, body: ReplicaRetired | ReplicaCreated) -> None:
+    def _handle_replica_notice(self, sender: int, body: ReplicaRetired | ReplicaCreated) -> None:
         """Handles the notice that a member's replica was retired or created."""
         if isinstance(body, ReplicaRetired):
             logger.warning("group %d is retired on node %d", self._group.id, sender)
         elif self._group.leadership is not None:
             self._replication.reconnected(sender)  # nothing sent before its creation was received
         else:
-            self._candidacy.take_new_replica(sender)
+            self._candidacy.handle_new_replica(sender)
 
-    def _take_current(self, sender: int, term: int, body: MessageBody) -> None:
+    def _handle_current(self, sender: int, term: int, body: MessageBody) -> None:
         """Handles a message of the current term or a later one."""
         if isinstance(body, Vote):
-            self._candidacy.take_vote_request(sender, term, body)
+            self._candidacy.handle_vote_request(sender, term, body)
         elif isinstance(body, Append):
-            self._take_append(sender, term, body)
+            self._handle_append(sender, term, body)
         elif isinstance(body, SnapshotChunk):
             self._follow(sender, term)
-            self._replication.take_chunk(sender, body)
+            self._replication.handle_chunk(sender, body)
         elif term > self._group.term:
             self._engine.step_down(term)  # a reply from a later term
         else:
-            self._take_reply(sender, term, body)
+            self._handle_reply(sender, term, body)
 
-    def _take_reply(self, sender: int, term: int, body: MessageBody) -> None:
+    def _handle_reply(self, sender: int, term: int, body: MessageBody) -> None:
         """Handles a reply, or a leader's request, of exactly the current term."""
         group = self._group
         if isinstance(body, AppendReply):
-            self._take_append_reply(sender, body)
+            self._handle_append_reply(sender, body)
         elif isinstance(body, VoteReply):
             if body.granted:
-                self._engine.take_vote(sender, term)
+                self._engine.handle_vote(sender, term)
         elif isinstance(body, TimeoutNow):
             if sender == group.leader and not (self._node.disk.is_lagging or self._node.is_leaving):
                 self._candidacy.campaign(transfer=True)
         elif isinstance(body, MatchNotice):
-            self._take_match_notice(body.index)
+            self._handle_match_notice(body.index)
         elif isinstance(body, SnapshotReply) and group.leadership is not None:
             group.leadership.heard(sender, self._node.clock.monotonic())
-            self._replication.take_snapshot_reply(sender, body)
+            self._replication.handle_snapshot_reply(sender, body)
 
-    def _take_append(self, sender: int, term: int, append: Append) -> None:
+    def _handle_append(self, sender: int, term: int, append: Append) -> None:
         group = self._group
         size = sum(len(entry[1]) + 64 for entry in append.entries)
         if size and not self._node.entries_fit(size, is_vital=group.is_vital):
             self._follow(sender, term)
             return  # no reply: the leader retries slowly, and the rest of the disk stays free for votes
-        reply = self._engine.take_append(sender, term, append)
+        reply = self._engine.handle_append(sender, term, append)
         self._election.heard_leader(self._node.clock.monotonic())
         if isinstance(reply, Broken):
             group.stop(
@@ -192,7 +192,7 @@ class MessageHandler:
             return
         group.send(sender, reply, group.journal.appended_lsn if reply.matched else 0)
 
-    def _take_append_reply(self, sender: int, reply: AppendReply) -> None:
+    def _handle_append_reply(self, sender: int, reply: AppendReply) -> None:
         leadership = self._group.leadership
         if leadership is None:
             return
@@ -202,7 +202,7 @@ class MessageHandler:
             self._group.send(sender, MatchNotice(follower.match))
         follower.replied(reply)
 
-    def _take_match_notice(self, index: int) -> None:
+    def _handle_match_notice(self, index: int) -> None:
         """Stops the replica if its log ends before `index`, which the leader says it had confirmed."""
         last = self._group.journal.last_index
         if last < index:
@@ -220,7 +220,9 @@ class MessageHandler:
 
     # ---- a group's part of messages between nodes ----------------------------------------------------
 
-    def take_heartbeat(self, sender: int, beat: Heartbeat, echoed_at: float | None, now: float) -> int | None:
+    def handle_heartbeat(
+        self, sender: int, beat: Heartbeat, echoed_at: float | None, now: float
+    ) -> int | None:
         """Handles a leader's heartbeat. Returns None if accepted, or else the term to reply with (D17).
 
         `echoed_at` is when this node sent the reply that the heartbeat echoes.
@@ -238,12 +240,12 @@ class MessageHandler:
             self._follow(sender, beat.term)
             group.update_role()
         if beat.commit_index > engine.applied_index:
-            self.take_commit(sender, beat.term, beat.commit_index)
+            self.handle_commit(sender, beat.term, beat.commit_index)
         if echoed_at is not None:
             self._contact.heard(Contact(echoed_at, beat.quorum_age_ms / 1000, beat.commit_index))
         return None
 
-    def take_commit(self, sender: int, term: int, commit_index: int) -> None:
+    def handle_commit(self, sender: int, term: int, commit_index: int) -> None:
         """Advances the commit index if the sender is the leader that this replica follows."""
         engine = self._engine
         if term == engine.term and sender == engine.leader and not self._group.stopped:
@@ -251,7 +253,7 @@ class MessageHandler:
             if engine.commit_index > engine.applied_index:
                 self._node.mark_log(self._group)
 
-    def take_term(self, sender: int, term: int) -> None:
+    def handle_term(self, sender: int, term: int) -> None:
         """Steps down if a member refused a heartbeat or a barrier with a later term."""
         if sender in self._others and term > self._group.term and not self._group.stopped:
             self._engine.step_down(term)

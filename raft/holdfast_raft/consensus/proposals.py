@@ -78,7 +78,7 @@ class Proposals:
             if (proposal := self._by_index.get(index)) is not None:
                 proposal.times.committed_at = now
 
-    def take(self, index: int, term: int) -> Proposal | None:
+    def pop(self, index: int, term: int) -> Proposal | None:
         """Removes and returns the proposal for (index, term), or fails it if another entry replaced it."""
         proposal = self._by_index.pop(index, None)
         if proposal is None:

@@ -3,7 +3,7 @@
 The leader sends every follower what its Progress allows. A follower whose next entry is no
 longer in the log receives the leader's latest snapshot in chunks and continues with the entries after it.
 
-How a follower takes entries: `Engine.take_append`. How a replica takes its own snapshots: own_snapshots.py.
+How a follower takes entries: `Engine.handle_append`. How a replica takes its own snapshots: own_snapshots.py.
 """
 
 from __future__ import annotations
@@ -282,7 +282,7 @@ class Replication:
         self._snapshots.is_unfit = self._snapshots.is_wanted = True
         progress.back_off()
 
-    def take_snapshot_reply(self, peer: int, reply: SnapshotReply) -> None:
+    def handle_snapshot_reply(self, peer: int, reply: SnapshotReply) -> None:
         """Handles a follower's reply to a snapshot chunk."""
         leadership = self._group.leadership
         sending = self._sending.get(peer)
@@ -315,7 +315,7 @@ class Replication:
             self._abort_receiving()
         return self._receiving is not None
 
-    def take_chunk(self, leader: int, chunk: SnapshotChunk) -> None:
+    def handle_chunk(self, leader: int, chunk: SnapshotChunk) -> None:
         """Handles a snapshot chunk from the leader of the current term."""
         group = self._group
         if snapshot_is_obsolete(group.journal, group.commit_index, chunk.index, chunk.snapshot_term):
@@ -337,7 +337,7 @@ class Replication:
                 self._reply(leader, SnapshotReply(chunk.index, chunk.number, False, True), 0)
             return
         try:
-            receiving.take(
+            receiving.add_chunk(
                 chunk, lambda: self._reply(leader, SnapshotReply(chunk.index, chunk.number, False, False), 0)
             )
             if chunk.last:

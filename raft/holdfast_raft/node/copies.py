@@ -101,13 +101,13 @@ class Copies:
 
     # ---- for the driver ------------------------------------------------------------------------------
 
-    def take(self, peer: int, message: RaftMessage, body: CopyMessage) -> None:
+    def handle_message(self, peer: int, message: RaftMessage, body: CopyMessage) -> None:
         if isinstance(body, CopyPull):
-            self._sender.take(peer, message.group, body)
+            self._sender.handle_pull(peer, message.group, body)
             return
         copy = self.table.get(body.copy)
         if copy is not None and copy.source == message.group:
-            copy.take(peer, body)
+            copy.handle_reply(peer, body)
 
     def turn(self) -> None:
         self._sender.turn()

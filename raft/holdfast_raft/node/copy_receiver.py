@@ -68,7 +68,7 @@ class _Receiving:
         received = (chunk.index, chunk.snapshot_term), chunk.crc, chunk.number
         return received == (self.position, self.crc, self.next_number)
 
-    def take(self, chunk: CopyChunk, written: Callable[[], None]) -> None:
+    def add_chunk(self, chunk: CopyChunk, written: Callable[[], None]) -> None:
         """Feeds a chunk to the builder and the file. Raises CorruptImage if either fails."""
         if self.writing.failed is not None:
             raise CorruptImage(f"the snapshot could not be written: {self.writing.failed}")
@@ -163,7 +163,7 @@ class Copy:
 
     # ---- for the driver ------------------------------------------------------------------------------
 
-    def take(self, sender: int, body: CopyChunk | CopyEntries | CopyRefused) -> None:
+    def handle_reply(self, sender: int, body: CopyChunk | CopyEntries | CopyRefused) -> None:
         """Handles the reply to the outstanding request."""
         if self.ended or self.failed or sender != self._pending_peer:
             return  # a late reply of a node that was given up
@@ -172,12 +172,12 @@ class Copy:
             self._try_next_node(f"node {sender} refuses: {body.why}")
         elif isinstance(body, CopyChunk):
             self._note_reply(body.commit_index, body.behind_bytes, len(body.data))
-            self._take_chunk(sender, body)
+            self._handle_chunk(sender, body)
         else:
             size = sum(len(data) for _, data in body.entries)
             if body.has_leader or body.entries:
                 self._note_reply(body.commit_index, body.behind_bytes, size)
-            self._take_entries(sender, body, size)
+            self._handle_entries(sender, body, size)
 
     def disconnected(self, peer: int) -> None:
         if self._pending_peer == peer:
@@ -284,7 +284,7 @@ class Copy:
 
     # ---- the source's snapshot -----------------------------------------------------------------------
 
-    def _take_chunk(self, sender: int, chunk: CopyChunk) -> None:
+    def _handle_chunk(self, sender: int, chunk: CopyChunk) -> None:
         receiving = self._receiving
         if chunk.number == 0 and chunk.index > self.index:
             self._abort_receiving()
@@ -296,7 +296,7 @@ class Copy:
             self._try_next_node(f"node {sender} sent an unexpected chunk")
             return
         try:
-            receiving.take(chunk, (lambda: None) if chunk.last else lambda: self._written(receiving))
+            receiving.add_chunk(chunk, (lambda: None) if chunk.last else lambda: self._written(receiving))
             if chunk.last:
                 self._install(receiving)
         except CorruptImage as error:
@@ -359,7 +359,7 @@ class Copy:
 
     # ---- the source's entries ------------------------------------------------------------------------
 
-    def _take_entries(self, sender: int, body: CopyEntries, size: int) -> None:
+    def _handle_entries(self, sender: int, body: CopyEntries, size: int) -> None:
         position = (body.prev_index, body.prev_term)
         if position != self._position() or (body.entries and position == NO_POSITION):
             self._try_next_node(f"node {sender} sent entries of another position")

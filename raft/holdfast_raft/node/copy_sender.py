@@ -69,7 +69,7 @@ class CopySender:
     def __repr__(self) -> str:
         return f"<CopySender to {len(self._served)} copies>"
 
-    def take(self, peer: int, number: int, pull: CopyPull) -> None:
+    def handle_pull(self, peer: int, number: int, pull: CopyPull) -> None:
         """Handles a node's request for what follows its position in group `number`."""
         now = self._node.clock.monotonic()
         copy = self._served.get((peer, pull.copy))

@@ -211,7 +211,7 @@ class DiskSpace:
         pause = min(RETRY_AFTER_MAX, 2 * before.pause) if before else RETRY_AFTER
         self._failures[group] = _Failure(message, pause, self._node.clock.monotonic() + pause)
 
-    def take_waiting(self) -> list[int]:
+    def pop_waiting(self) -> list[int]:
         """Returns the groups whose claim was refused since the last call."""
         waiting, self._waiting = self._waiting, set()
         return sorted(waiting)
@@ -230,7 +230,7 @@ class DiskSpace:
         position = wal.appended_lsn, sum(group.applied_index for group in self._groups.values())
         if position != self._sized_at or not self._is_roomy:
             self._sized_at = position
-            self._take_sizes()
+            self._update_sizes()
         claimed = sum(self._claims.values())
         spare = 0 if wal.spare_bytes else self._segment_bytes
         unused = self._unused_bytes()
@@ -250,7 +250,7 @@ class DiskSpace:
                 if group.is_leader:
                     self._node.mark(group)
 
-    def _take_sizes(self) -> None:
+    def _update_sizes(self) -> None:
         self._sizes = {group: self._sizes_of(group) for group in (*self._groups, *self._copies)}
         growth = sum(max(0, now - last) for last, now in self._sizes.values())
         chunk = self._reserve.chunk_bytes  # one more, for folders and the ends of blocks

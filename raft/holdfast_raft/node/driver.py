@@ -133,7 +133,7 @@ class Driver:
         self._outbox = Outbox(wal, transport, self.disk)
         self.post: Post = self._outbox.post
         self.commits = CommitNotices(clock, self.post)
-        self.rows = EntryRows(self, wal, self.groups, self._take_addressed)
+        self.rows = EntryRows(self, wal, self.groups, self._handle_group_message)
         self.when_durable = self._outbox.when_durable
         self._begin_without_marks()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
@@ -290,7 +290,7 @@ class Driver:
             self.wake_soon()
         return sent
 
-    def _take_data(self, peer: int, data: bytes) -> None:
+    def _handle_data(self, peer: int, data: bytes) -> None:
         try:
             self.on_data(peer, data)
         except Exception:
@@ -527,39 +527,39 @@ class Driver:
             elif type(message) is ReadRoundReply:
                 self.rounds.replied(peer, message)
                 if message.others:
-                    self._take_terms(peer, message.others)
+                    self._handle_terms(peer, message.others)
             elif type(message) is Appends:
-                self.rows.take(peer, message)
+                self.rows.handle_appends(peer, message)
             elif type(message) is AppendsReply:
-                self.rows.take_reply(peer, message)
+                self.rows.handle_reply(peer, message)
             elif isinstance(message, RaftMessage):
-                self._take_addressed(peer, message)
+                self._handle_group_message(peer, message)
             else:
-                self._take(peer, message)
+                self._handle_node_message(peer, message)
         while self._events:
             self._events.popleft()()
 
-    def _take_terms(self, peer: int, rows: list[int]) -> None:
+    def _handle_terms(self, peer: int, rows: list[int]) -> None:
         for number, term in zip(rows[::2], rows[1::2], strict=True):
             if number in self.groups:
-                self.groups[number].take_term(peer, term)
+                self.groups[number].handle_term(peer, term)
 
-    def _take(self, peer: int, message: NodeMessage) -> None:
+    def _handle_node_message(self, peer: int, message: NodeMessage) -> None:
         if isinstance(message, Commits):
             for number, term, commit_index in message.groups:
                 if number in self.groups:
-                    self.groups[number].take_commit(peer, term, commit_index)
+                    self.groups[number].handle_commit(peer, term, commit_index)
         elif isinstance(message, Heartbeats):
-            self._heartbeats.take(peer, message)
+            self._heartbeats.handle_heartbeats(peer, message)
         elif isinstance(message, HeartbeatReplies):
-            self._heartbeats.take_replies(peer, message)
+            self._heartbeats.handle_replies(peer, message)
         elif isinstance(message, NodePayload):
-            self._take_data(peer, message.data)
+            self._handle_data(peer, message.data)
 
-    def _take_addressed(self, peer: int, message: RaftMessage) -> None:
+    def _handle_group_message(self, peer: int, message: RaftMessage) -> None:
         group = self.groups.get(message.group)
         if isinstance(message.body, CopyMessage):
-            self._copies.take(peer, message, message.body)
+            self._copies.handle_message(peer, message, message.body)
         elif group is not None:  # no message ever creates a replica
             group.receive(peer, message)
         else:

@@ -18,7 +18,7 @@ from holdfast_raft.wal.wal import Wal
 MESSAGE_BYTES: Final = 256 * 1024
 """The size beyond which collected rows are sent without waiting for the end of the turn."""
 
-Take = Callable[[int, RaftMessage], None]
+HandleMessage = Callable[[int, RaftMessage], None]
 
 
 class EntryRows:
@@ -28,10 +28,12 @@ class EntryRows:
         waiting: The rows of this turn, by peer.
     """
 
-    def __init__(self, node: GroupContext, wal: Wal, groups: Mapping[int, Group], take: Take) -> None:
-        """Keeps a live view of `groups`. Rows that do not fit the fast path are passed to `take`."""
+    def __init__(
+        self, node: GroupContext, wal: Wal, groups: Mapping[int, Group], fall_back: HandleMessage
+    ) -> None:
+        """Keeps a live view of `groups`. Rows that do not fit the fast path are passed to `fall_back`."""
         self.waiting: dict[int, Appends] = {}
-        self._node, self._wal, self._groups, self._take = node, wal, groups, take
+        self._node, self._wal, self._groups, self._fall_back = node, wal, groups, fall_back
         self._size_bytes = 0
 
     def add(self, peer: int, head: tuple[int, ...], commands: list[bytes], size_bytes: int) -> None:
@@ -51,7 +53,7 @@ class EntryRows:
         for peer, message in waiting.items():
             self._node.post(peer, message, 0)
 
-    def take(self, peer: int, message: Appends) -> None:
+    def handle_appends(self, peer: int, message: Appends) -> None:
         """Appends a leader's rows to the local logs, and confirms them once they are durable."""
         node, groups, commands = self._node, self._groups, message.commands
         now, end, confirmed = node.clock.monotonic(), 0, list[int]()
@@ -66,15 +68,15 @@ class EntryRows:
             ):
                 confirmed += (number, term, index + count, 1 if now >= group.eager_until else 0)
             else:
-                self._take(peer, append_of(number, term, index, prev_term, commit_index, own))
+                self._fall_back(peer, append_of(number, term, index, prev_term, commit_index, own))
         if confirmed:
             node.post(peer, AppendsReply(confirmed), self._wal.appended_lsn)
 
-    def take_reply(self, peer: int, reply: AppendsReply) -> None:
+    def handle_reply(self, peer: int, reply: AppendsReply) -> None:
         """Passes a follower's confirmations to the groups that this node leads."""
         groups, rows, now = self._groups, iter(reply.rows), self._node.clock.monotonic()
         for number, term, index, is_patient in zip(*[rows] * 4, strict=True):
             if number not in groups or not groups[number].handle_row_reply(
                 peer, term, index, is_patient, now
             ):
-                self._take(peer, append_reply_of(number, term, index))
+                self._fall_back(peer, append_reply_of(number, term, index))

@@ -122,16 +122,16 @@ class HeartbeatExchange:
                     self._leaders[key] = known.get(key) or SleepingLeaders(*key)
                 self._leaders[key].admit(group, group.leadership, now)
 
-    def take(self, peer: int, message: Heartbeats) -> None:
+    def handle_heartbeats(self, peer: int, message: Heartbeats) -> None:
         """Handles a peer's heartbeats and sends the reply."""
         # Only replies of this process count: after a restart of the clock an old echo would look new.
         now = self._clock.monotonic()
         mine = self._since_ns <= message.echo_ns <= int(now * 1e9)
         echoed_at = message.echo_ns / 1e9 if mine else None
         if mine:
-            self._peers.take_echo(peer, message.echo_ns)
+            self._peers.record_echo(peer, message.echo_ns)
         sleepers = self._followers[peer]
-        sleepers.take(message, echoed_at, now)
+        sleepers.handle_heartbeats(message, echoed_at, now)
         may_sleep = mine and self._ticks % SLEEP_EVERY == 0
         asleep, lsn = sleepers.groups, sleepers.lsn
         accepted = list(asleep)
@@ -142,7 +142,7 @@ class HeartbeatExchange:
             awake = [_new(Heartbeat, row) for row in rows if row[0] not in asleep]
         for beat in awake:
             group = self._groups.get(beat.group)
-            term = 0 if group is None else group.take_heartbeat(peer, beat, echoed_at, now)
+            term = 0 if group is None else group.handle_heartbeat(peer, beat, echoed_at, now)
             if term is None and group is not None:
                 accepted.append(beat.group)
                 lsn = max(lsn, group.journal.hard_state_lsn)
@@ -158,18 +158,18 @@ class HeartbeatExchange:
         fitness = self._peers.reached_nodes, self._peers.is_unfit
         self._post(peer, HeartbeatReplies(*times, tuple(accepted), tuple(others), promise_ms, *fitness), lsn)
 
-    def take_replies(self, peer: int, message: HeartbeatReplies) -> None:
+    def handle_replies(self, peer: int, message: HeartbeatReplies) -> None:
         """Handles a peer's reply to this node's heartbeats."""
         self._last_reply_ns[peer] = message.sent_at_ns
         sent_at, now = message.echo_ns / 1e9, self._clock.monotonic()
-        self.walls.take(peer, message.wall_ms, sent_at)
-        self._peers.take_reply(peer, message, max(0.0, now - sent_at))
+        self.walls.record_reply(peer, message.wall_ms, sent_at)
+        self._peers.record_reply(peer, message, max(0.0, now - sent_at))
         accepted = set(message.accepted)
         if message.promise_ms:
-            self._leases.take_reply(peer, message.echo_ns, accepted, message.promise_ms)
+            self._leases.handle_reply(peer, message.echo_ns, accepted, message.promise_ms)
         for sleepers in self._leaders.values():
             if peer in sleepers.connected:
-                sleepers.take_reply(peer, accepted, sent_at, now)
+                sleepers.handle_reply(peer, accepted, sent_at, now)
                 accepted.difference_update(sleepers.groups)
         for number in accepted:
             group = self._groups.get(number)
@@ -178,7 +178,7 @@ class HeartbeatExchange:
         for number, term in message.others:
             group = self._groups.get(number)
             if group is not None:
-                group.take_term(peer, term)
+                group.handle_term(peer, term)
 
     def connected(self, peer: int) -> None:
         self.walls.connected(peer)

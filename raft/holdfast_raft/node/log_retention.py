@@ -51,7 +51,7 @@ class LogRetention:
             if job is not None:
                 self._wal_thread(job, self._ended)
         pins = wal.pins() if wal.over_budget(capacity.snapshots_bytes) or capacity.is_tight else ()
-        for number in dict.fromkeys((*capacity.shrunk(), *capacity.take_waiting(), *pins)):
+        for number in dict.fromkeys((*capacity.shrunk(), *capacity.pop_waiting(), *pins)):
             log = self._groups.get(number) or self._copies.get(number)
             if log is not None:
                 log.want_snapshot()

@@ -66,7 +66,7 @@ class Peers:
         self._silent_since[peer] = None
         self.reached.add(peer)
 
-    def take_reply(self, peer: int, reply: HeartbeatReplies, took_s: float) -> None:
+    def record_reply(self, peer: int, reply: HeartbeatReplies, took_s: float) -> None:
         # The estimate rises with time and not with each reply, because a peer that was paused sends many late
         # replies at once.
         before, at = self._round_trips.get(peer, (0.0, self._ticks))
@@ -75,7 +75,7 @@ class Peers:
         self._replies[peer] = reply
         self.answered(peer)
 
-    def take_echo(self, peer: int, echo_ns: int) -> None:
+    def record_echo(self, peer: int, echo_ns: int) -> None:
         """Counts a heartbeat that echoes a new reply of this node as a completed round trip.
 
         Unlike the peer's own replies, its heartbeats do not wait for its disk.

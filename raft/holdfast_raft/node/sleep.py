@@ -85,7 +85,7 @@ class SleepingLeaders(_Sleepers):
         self._columns = self._columns or list(zip(*self.naps.values(), strict=True))
         return [*self._columns, (quorum_age_ms(self.oldest_age(now)),) * len(self.naps)]
 
-    def take_reply(self, peer: int, accepted: Collection[int], sent_at: float, now: float) -> None:
+    def handle_reply(self, peer: int, accepted: Collection[int], sent_at: float, now: float) -> None:
         """Handles a follower's reply to the heartbeats that this node sent at `sent_at`."""
         for number in [number for number in self.groups if number not in accepted]:
             self.groups[number].wake()
@@ -127,7 +127,7 @@ class SleepingFollowers(_Sleepers):
         self._add(group)
         self.lsn = max(self.lsn, group.journal.hard_state_lsn)
 
-    def take(self, message: Heartbeats, echoed_at: float | None, now: float) -> None:
+    def handle_heartbeats(self, message: Heartbeats, echoed_at: float | None, now: float) -> None:
         """Records the peer's heartbeats, and wakes the groups that cannot simply accept them."""
         if echoed_at is None:  # they prove no age, so each group keeps its earlier proof
             self.wake_all()

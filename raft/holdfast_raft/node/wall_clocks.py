@@ -65,7 +65,7 @@ class WallClocks:
         self.believed_offsets_ms()  # a jump must be noticed on time even if no group asks
         return list(self._peers)
 
-    def take(self, peer: int, wall_ms: int, sent_at: float) -> None:
+    def record_reply(self, peer: int, wall_ms: int, sent_at: float) -> None:
         """Records the wall clock in a reply to the heartbeat sent at the monotonic time `sent_at`."""
         elapsed, now = self._clock.elapsed(), self._clock.monotonic()
         if elapsed - now > self._suspended + SUSPENSION_MIN:

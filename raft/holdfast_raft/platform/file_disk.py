@@ -187,7 +187,7 @@ class FileDisk:
         with self._allocations.one():
             if size > LARGE_BYTES and self.free_bytes() > size + _HURRY_BELOW_BYTES:
                 try:
-                    self._removal.take(full)
+                    self._removal.remove(full)
                 except OSError as error:
                     if error.errno not in NO_SPACE:
                         raise

@@ -52,7 +52,7 @@ class FileRemoval:
         for left in sorted(folder.iterdir()) if folder.is_dir() else ():
             self._add(left)
 
-    def take(self, path: Path) -> None:
+    def remove(self, path: Path) -> None:
         """Moves the file away from its name immediately, and frees its blocks later."""
         self._folder.mkdir(mode=0o700, exist_ok=True)
         self._numbers += 1

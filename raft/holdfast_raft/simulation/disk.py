@@ -142,7 +142,7 @@ class SimDisk:
         self.begin("create", path)
         if path in self._files:
             raise FileExistsError(path)
-        self.take(size, path)
+        self.check_space(size, path)
         file = _SimFile(size)
         self._change("create", path, (path, file))
         return SimOpenFile(self, path, file)
@@ -195,7 +195,7 @@ class SimDisk:
         if self.after is not None:
             self.after(what, path)
 
-    def take(self, more: int, path: str) -> None:
+    def check_space(self, more: int, path: str) -> None:
         """Raises OSError if the disk has no space for `more` bytes."""
         if more > 0 and more > self.free_bytes():
             self.refusals += 1
@@ -244,7 +244,7 @@ class SimOpenFile:
     def write_at(self, offset: int, chunks: Sequence[bytes]) -> None:
         self._disk.begin("write", self._path)
         data = b"".join(chunks)
-        self._disk.take(offset + len(data) - self._file.size, self._path)
+        self._disk.check_space(offset + len(data) - self._file.size, self._path)
         self._file.write(offset, data)
         self._disk.done("write", self._path)
 

@@ -173,7 +173,7 @@ class SnapshotReceiver:
             and not self.finishing
         )
 
-    def take(self, chunk: SnapshotChunk, written: Callable[[], None]) -> None:
+    def add_chunk(self, chunk: SnapshotChunk, written: Callable[[], None]) -> None:
         """Adds the next chunk. Calls `written` when the chunk is no longer in memory. Raises CorruptImage."""
         if self._writing.failed is not None:
             raise CorruptImage(f"the snapshot could not be written: {self._writing.failed}")

@@ -126,6 +126,6 @@ class Dialer:
         if answer.holder:
             self._owner.identity_taken(answer)
         if answer.lasting:
-            self._rules.take_refusal(answer, expected.address)
+            self._rules.handle_refusal(answer, expected.address)
             raise RefusedError(f"the peer refuses this node: {answer.why}")
         raise ConnectionError(answer.why)

@@ -108,7 +108,7 @@ async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodby
     )
     if not is_node or not isinstance(answer, Goodbye):
         return None
-    rules.take_refusal(answer, address)
+    rules.handle_refusal(answer, address)
     return answer
 
 

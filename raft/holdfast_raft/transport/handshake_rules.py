@@ -172,7 +172,7 @@ class HandshakeRules:
         """Reports that the sender belongs to another cluster of this name."""
         self._met_other_cluster(hello.address or hello.http, hello.boot, 0)
 
-    def take_refusal(self, goodbye: Goodbye, address: str) -> None:
+    def handle_refusal(self, goodbye: Goodbye, address: str) -> None:
         """Reports a refusal by the node at `address` that shows a removal, or another cluster."""
         if goodbye.epoch_without:
             self._left_out(goodbye.epoch_without)

@@ -94,7 +94,7 @@ class PeerStream(asyncio.Protocol):
         self._accepted = accepted
         self._preamble_missing = accepted is not None
         self._first_envelope: asyncio.Future[bytes] = loop.create_future()
-        self._take: Callable[[bytes], None] | None = None
+        self._on_envelope: Callable[[bytes], None] | None = None
         self._buffer = bytearray()
         self._input_bytes = 0  # in this pass of the loop
         self._is_paused = False  # reading is paused until the next pass
@@ -128,11 +128,11 @@ class PeerStream(asyncio.Protocol):
         """Waits for the first envelope. Raises WireError, or OSError if the connection ends before it."""
         return await asyncio.shield(self._first_envelope)
 
-    def deliver_to(self, take: Callable[[bytes], None]) -> None:
-        """Delivers all further envelopes to `take`, including empty ones. `take` may raise WireError."""
+    def deliver_to(self, on_envelope: Callable[[bytes], None]) -> None:
+        """Delivers all further envelopes to `on_envelope`, including empty ones. `on_envelope` may raise WireError."""
         if self._is_closed:
             return
-        self._take = take
+        self._on_envelope = on_envelope
         self._transport.resume_reading()
         if self._buffer:
             self._read_frames()
@@ -209,7 +209,7 @@ class PeerStream(asyncio.Protocol):
         if not self._input_bytes:
             self._loop.call_soon(self._next_pass)
         self._input_bytes += len(data)
-        if self._input_bytes > TURN_BYTES and self._take is not None and not self._ignores_input:
+        if self._input_bytes > TURN_BYTES and self._on_envelope is not None and not self._ignores_input:
             self._is_paused = True
             self._transport.pause_reading()
 
@@ -232,11 +232,11 @@ class PeerStream(asyncio.Protocol):
         buffer, at = self._buffer, 0
         try:
             if (
-                self._take is not None
+                self._on_envelope is not None
                 and int.from_bytes(buffer[:_HEADER_BYTES]) == len(buffer) - _HEADER_BYTES
             ):
                 at = len(buffer)  # the usual case: exactly one envelope
-                self._take(bytes(memoryview(buffer)[_HEADER_BYTES:]))
+                self._on_envelope(bytes(memoryview(buffer)[_HEADER_BYTES:]))
                 return
             if self._preamble_missing:
                 if not self._read_preamble():
@@ -251,8 +251,8 @@ class PeerStream(asyncio.Protocol):
                     break
                 envelope = bytes(memoryview(buffer)[at + _HEADER_BYTES : end])
                 at = end
-                if self._take is not None:
-                    self._take(envelope)
+                if self._on_envelope is not None:
+                    self._on_envelope(envelope)
                 else:
                     self._transport.pause_reading()
                     self._first_envelope.set_result(envelope)
@@ -283,7 +283,9 @@ class PeerStream(asyncio.Protocol):
 
     def _check(self, length: int) -> None:
         bound, what = (
-            (ENVELOPE_BYTES_MAX, "an envelope") if self._take is not None else (HELLO_BYTES_MAX, "a hello")
+            (ENVELOPE_BYTES_MAX, "an envelope")
+            if self._on_envelope is not None
+            else (HELLO_BYTES_MAX, "a hello")
         )
         if length > bound:
             raise WireError(f"{what} of {length} bytes")

@@ -21,7 +21,7 @@ from holdfast_node.placement.plan import Part
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.rpc.placement.admin import PlacementAdmin
-from holdfast_node.rpc.placement.convert import refusal, take_text
+from holdfast_node.rpc.placement.convert import convert_text, refusal
 
 from tests.fuzz.protobufs import pack, unpack
 from tests.fuzz.samples import MAP
@@ -101,7 +101,7 @@ async def check(world: World, data: bytes) -> bool:
     leading.call = SimpleNamespace(began=0, deadline=0)
     try:
         request = kind.FromString(parts[-1])
-        take_text(request)
+        convert_text(request)
         await _HANDLERS[kind.__name__.removesuffix("Request")](leading, request)
     except (DecodeError, HoldfastError):
         return False

@@ -29,7 +29,7 @@ from holdfast_worker.run import RetryError
 
 ANSWER_S: Final = 10
 """The timeout of each step of connecting, and also the keepalive interval."""
-TAKEN_S: Final = 60
+ACK_TIMEOUT_S: Final = 60
 """The timeout for the broker's acknowledgement, which an overloaded broker may drop."""
 SESSION_S: Final = 24 * 3600
 """How long the broker keeps requests for a bridge that is down."""
@@ -81,7 +81,7 @@ class _Sent(NamedTuple):
     topic: str
     bytes: int
     at: float
-    taken: asyncio.Future[bool] | None
+    acked: asyncio.Future[bool] | None
 
 
 class Connection(asyncio.Protocol):
@@ -167,8 +167,8 @@ class Connection(asyncio.Protocol):
             elif now >= ping_at:
                 ping_at = now + self._keepalive_s / 2
                 self._write(packets.PING)
-            if self._sent and self._loop.time() >= next(iter(self._sent.values())).at + TAKEN_S:
-                self._fail(f"has not acknowledged a message for {TAKEN_S} s: it is overloaded")
+            if self._sent and self._loop.time() >= next(iter(self._sent.values())).at + ACK_TIMEOUT_S:
+                self._fail(f"has not acknowledged a message for {ACK_TIMEOUT_S} s: it is overloaded")
             await asyncio.wait([self._failure], timeout=1)
         raise self._error(self._failure.result())
 
@@ -209,7 +209,7 @@ class Connection(asyncio.Protocol):
                     self._fail(f"has sent a packet of {end - start} bytes, which is more than agreed")
                 if end > len(unread):
                     break
-                self._take(unread[at], bytes(unread[start:end]))
+                self._handle_packet(unread[at], bytes(unread[start:end]))
                 at = end
         except Exception as error:  # noqa: BLE001 - Paho raises many kinds for properties that are not MQTT's
             self._fail(
@@ -224,9 +224,9 @@ class Connection(asyncio.Protocol):
         if not self._failure.done():
             link.resume_reading()
 
-    def _take(self, first: int, body: bytes) -> None:
+    def _handle_packet(self, first: int, body: bytes) -> None:
         if (kind := first >> 4) == packets.PUBACK:
-            self._on_taken(int.from_bytes(body[:2]), body[2] if body[2:] else 0)
+            self._on_puback(int.from_bytes(body[:2]), body[2] if body[2:] else 0)
         elif kind == packets.PUBLISH:
             message = Message(*packets.published(first, body), bool(first & packets.DUP))
             if message.number:
@@ -279,15 +279,15 @@ class Connection(asyncio.Protocol):
         The returned future completes when the broker has the message. Its result is False if no client will
         get it.
         """
-        taken: asyncio.Future[bool] = self._loop.create_future()
+        acked: asyncio.Future[bool] = self._loop.create_future()
         if (size := len(topic.encode()) + len(payload) + HEADER_BYTES) > self._bytes_max:
             log.warning("mqtt.too_large topic=%r bytes=%d broker_allows=%d", topic, size, self._bytes_max)
-            taken.set_result(False)
+            acked.set_result(False)
         else:
-            self._unsent.append((topic, payload, taken))
+            self._unsent.append((topic, payload, acked))
             self._backlog_bytes += len(payload)
             self._send()
-        return taken
+        return acked
 
     def publish_if_idle(self, topic: str, payload: bytes) -> None:
         """Sends a low-priority message when no other is waiting.
@@ -305,12 +305,12 @@ class Connection(asyncio.Protocol):
         while self._optional and len(self._sent) < min(IDLE_MAX, self._sent_max / 2):
             self._send_one(*self._optional.popleft(), None)
 
-    def _send_one(self, topic: str, payload: bytes, taken: asyncio.Future[bool] | None) -> None:
+    def _send_one(self, topic: str, payload: bytes, acked: asyncio.Future[bool] | None) -> None:
         self._write(packets.publish(number := self._next_number(), topic, payload))
-        self._sent[number] = _Sent(topic, len(payload) if taken else 0, self._loop.time(), taken)
+        self._sent[number] = _Sent(topic, len(payload) if acked else 0, self._loop.time(), acked)
 
-    def _on_taken(self, number: int, code: int) -> None:
-        topic, size, _, taken = self._sent.pop(number)
+    def _on_puback(self, number: int, code: int) -> None:
+        topic, size, _, acked = self._sent.pop(number)
         self._backlog_bytes -= size
         cause = _name(packets.PUBACK, code) if code >= packets.FAILURE else ""
         if cause and code not in _OF_THE_MESSAGE:
@@ -319,8 +319,8 @@ class Connection(asyncio.Protocol):
             return
         if cause:
             log.warning("mqtt.refused topic=%r bytes=%d cause=%r", topic[:200], size, cause)
-        if taken is not None and not taken.cancelled():
-            taken.set_result(not cause and code != packets.NO_SUBSCRIBERS)
+        if acked is not None and not acked.cancelled():
+            acked.set_result(not cause and code != packets.NO_SUBSCRIBERS)
         self._send()
 
     def _next_number(self) -> int:

@@ -470,7 +470,7 @@ class Builder:
     def feed(self, chunk: bytes) -> None:
         """Adds the next chunk. Raises CorruptImageError if it is invalid."""
         try:
-            self._take(pb.Chunk.FromString(chunk))
+            self._load_chunk(pb.Chunk.FromString(chunk))
         except (WireError, ValueError, LookupError, struct.error) as error:
             raise CorruptImageError(f"snapshot chunk refused: {error}") from error
         self._seal.update(_SIZE.pack(len(chunk)))
@@ -481,28 +481,28 @@ class Builder:
         if not self._is_done:
             raise CorruptImageError("the snapshot ends before its tail")
 
-    def _take(self, message: pb.Chunk) -> None:
+    def _load_chunk(self, message: pb.Chunk) -> None:
         part = message.WhichOneof("part")
         if self._is_done:
             raise ValueError("a chunk follows the tail")
         if self._has_head == (part == "head"):
             raise ValueError("the head is not the first chunk, or there are two")
         if part == "head":
-            self._take_head(message.head)
+            self._load_head(message.head)
         elif part == "records":
-            self._take_records(message.records)
+            self._load_records(message.records)
         elif part == "dictionary":
             self._dictionaries.append(dictionary.load(message.dictionary))
         elif part == "sessions":
-            self._take_sessions(message.sessions)
+            self._load_sessions(message.sessions)
         elif part == "events":
-            self._take_events(message.events)
+            self._load_events(message.events)
         elif part == "tail":
-            self._take_tail(message.tail)
+            self._load_tail(message.tail)
         else:
             raise ValueError("the chunk has an unknown part; a newer release may have written it")
 
-    def _take_head(self, head: pb.Head) -> None:
+    def _load_head(self, head: pb.Head) -> None:
         if not FORMAT <= head.format <= XXH3_FORMAT:
             raise ValueError(
                 f"format {head.format} is not known; this release reads {FORMAT} to {XXH3_FORMAT}"
@@ -555,7 +555,7 @@ class Builder:
             )
         self._has_head = True
 
-    def _take_records(self, part: pb.Records) -> None:
+    def _load_records(self, part: pb.Records) -> None:
         if stored := part.pages[:]:
             pages = [page_chunks.page_in(each, self._dictionaries) for each in stored]
             self._owner_of(part).extend([each.start for each in stored], pages)
@@ -573,7 +573,7 @@ class Builder:
             return queue.refused
         return queue.marks if part.marks else queue.discarded if part.discarded else queue.records
 
-    def _take_sessions(self, part: pb.Sessions) -> None:
+    def _load_sessions(self, part: pb.Sessions) -> None:
         for message in part.sessions:
             session: Session = self.sessions.restore(message.id, message.answered_below, message.until_ms)
             for applied in message.applied:
@@ -584,7 +584,7 @@ class Builder:
                     (applied.check, applied.not_after_ms, applied.revision, outcome),
                 )
 
-    def _take_events(self, part: pb.Events) -> None:
+    def _load_events(self, part: pb.Events) -> None:
         history = self.space.history
         if part.line > len(history.closed):
             raise ValueError("events belong to a line that does not exist")
@@ -613,7 +613,7 @@ class Builder:
                 history.add_to_closed(closed, change)
         line.events.pack()
 
-    def _take_tail(self, tail: pb.Tail) -> None:
+    def _load_tail(self, tail: pb.Tail) -> None:
         pages, sessions = self.space.pages, self.sessions
         events = self.space.history.event_count
         seen = (pages.key_count, pages.byte_count, len(sessions.table), sessions.record_count, events)

@@ -54,7 +54,7 @@ class Deadlines:
         earliest = self.earliest()
         return earliest is not None and earliest <= stamp_ms
 
-    def take(self, stamp_ms: int, keys_max: int) -> Iterator[bytes]:
+    def due_keys(self, stamp_ms: int, keys_max: int) -> Iterator[bytes]:
         """Yields the keys that are due, by deadline and then by key.
 
         The caller must remove each key before it asks for the next.

@@ -279,16 +279,16 @@ class History:
         for line in self._lines():
             if left and line.inherited is not None:
                 left = line.inherited.sift(left)
-                self._take_in(line)
+                self._absorb_inherited(line)
 
     def _sift_all(self) -> None:
         """Filters all inherited events now. This does not change when the history is trimmed."""
         for line in self._lines():
             if line.inherited is not None:
                 line.inherited.sift(len(line.inherited.rest))
-                self._take_in(line)
+                self._absorb_inherited(line)
 
-    def _take_in(self, line: ClosedLine | History) -> None:
+    def _absorb_inherited(self, line: ClosedLine | History) -> None:
         """Moves inherited events into the line once all of them are filtered."""
         inherited = line.inherited
         if inherited is None or inherited.rest:
@@ -440,12 +440,12 @@ class History:
         else:
             part.inherited = Inherited(self.events.copy(), keys)
         for line in self.closed:
-            taken = ClosedLine(*line.metadata())
+            new_line = ClosedLine(*line.metadata())
             if keys == EVERYWHERE:
-                taken.events, taken.byte_count = line.events.copy(), line.byte_count
+                new_line.events, new_line.byte_count = line.events.copy(), line.byte_count
             else:
-                taken.inherited = Inherited(line.events.copy(), keys)
-            part.add_closed(taken)
+                new_line.inherited = Inherited(line.events.copy(), keys)
+            part.add_closed(new_line)
         part._forget(level)
         left = sum(len(line.inherited.rest) for line in part._lines() if line.inherited is not None)
         part.sift_entries = -(-left // SIFTED_AN_ENTRY)

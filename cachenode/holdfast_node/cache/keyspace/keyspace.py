@@ -56,7 +56,7 @@ class Keyspace:
         self.pages = Pages()
         self.tombstones = Pages()  # see tombstones.py
         self.history = History()
-        # The events since `State.take_events` was last called, or None if there are no watchers.
+        # The events since `State.pop_events` was last called, or None if there are no watchers.
         self.new_events: list[Change] | None = None
         # How many keys this entry may still evict, and visit.
         self.evicts_left = EVICT_KEYS_MAX

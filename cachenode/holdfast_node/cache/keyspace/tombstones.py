@@ -28,5 +28,5 @@ def add(tombstones: Pages, key: bytes, stamp_ms: int) -> None:
     for _ in range(DROPPED_MAX):
         if tombstones.byte_count <= limits.TOMBSTONES_BYTES_MAX:
             return
-        (oldest,) = tombstones.deadlines.take(stamp_ms or 1, 1)
+        (oldest,) = tombstones.deadlines.due_keys(stamp_ms or 1, 1)
         tombstones.remove(oldest)

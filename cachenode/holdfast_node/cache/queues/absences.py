@@ -46,7 +46,7 @@ def inserts(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[Count]
     if not stored:
         return []
     marks = _inherited(space, op, stored)
-    for key in _taken_for_absent(space, op, steps):
+    for key in _assumed_absent(space, op, steps):
         own = [step for step in stored if step.key == key]
         for queue in space.storing(key):
             if isinstance(outcome := _insert(queue, key, own), OpResult):
@@ -106,7 +106,7 @@ def _is_recount(op: Op) -> bool:
     )
 
 
-def _taken_for_absent(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[bytes]:
+def _assumed_absent(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[bytes]:
     """Returns the keys whose absence allows the steps to run."""
     keys, written = [], set[bytes]()
     for step in filter(_is_for_database, steps):

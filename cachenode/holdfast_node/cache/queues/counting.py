@@ -83,8 +83,8 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
                 counts.append(Count(queue, step.key, start, 0, premise))
     if op.txn is None or not steps:
         return changed[0] if changed else op, counts
-    taken = tuple(changed)
-    txn = op.txn._replace(then=taken) if steps is op.txn.then else op.txn._replace(otherwise=taken)
+    new_steps = tuple(changed)
+    txn = op.txn._replace(then=new_steps) if steps is op.txn.then else op.txn._replace(otherwise=new_steps)
     return replace(op, txn=txn), counts
 
 

@@ -291,7 +291,7 @@ class ProjectedCluster:
     def fits(self, node: int, shard: ProjectedShard) -> bool:
         """Returns whether the node has the memory and disk for a replica, assuming that its caches evict."""
         memory = self.loads.node(node).memory
-        if memory.disk is not None and not memory.disk.takes(shard.size, sum(self.incoming.get(node, ()))):
+        if memory.disk is not None and not memory.disk.fits(shard.size, sum(self.incoming.get(node, ()))):
             return False
         wanted = memory.kept_bytes + self._coming_memory[node] + shard.memory_bytes
         return not memory.limit_bytes or wanted <= KEPT_SHARE * memory.keys_bytes_max

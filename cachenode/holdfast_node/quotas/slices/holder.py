@@ -226,7 +226,7 @@ class SliceHolder:
     def _ticket(self, unit: int) -> int:
         return (self._shard.group.term << 32) + self._claims[unit].followed
 
-    def take(self, order: SliceOrder) -> None:
+    def handle_order(self, order: SliceOrder) -> None:
         """Follows an order, if this replica leads."""
         shard, unit = self._shard, order.unit
         if unit not in self.units or not shard.group.is_leader:

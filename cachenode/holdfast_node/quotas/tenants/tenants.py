@@ -149,7 +149,7 @@ class Tenants:
             self._configure()
         return tuple(usages)
 
-    def take_slices(self, message: RateSlices) -> None:
+    def apply_slices(self, message: RateSlices) -> None:
         """Applies the placement leader's answer to a report."""
         now = self._now()
         self._elsewhere, self._answered_until = message.active_elsewhere, now + ACTIVE_S

@@ -123,14 +123,14 @@ class DeviceRouter:
         The batch needs no session, because it is never sent again, and documents recognise a client's retry.
         """
         frame = self._frame
-        caller, reply = frame.caller.cleared(frame.namespace, None), partial(self._take_reply, prepared)
+        caller, reply = frame.caller.cleared(frame.namespace, None), partial(self._handle_reply, prepared)
         batch = Batch(caller, frame.namespace, b"", reply, began=frame.began, deadline=frame.deadline)
         batch.units = frame.units
         writes = [update.op for update, _ in prepared.values()]
         self._destinations.note_updates(writes)
         self._stream.executor.run(batch, [update.data for update, _ in prepared.values()], writes)
 
-    def _take_reply(self, prepared: _Updates, reply: Reply) -> None:
+    def _handle_reply(self, prepared: _Updates, reply: Reply) -> None:
         assert isinstance(reply, Settled), "the batch has only writes"
         ops: list[Op] = []
         outcomes: list[OpResult | HoldfastError] = []

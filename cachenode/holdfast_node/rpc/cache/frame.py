@@ -142,7 +142,7 @@ class Frame(Batch):
             return
         # The items that a node forwards are independent calls, so they may be refused as a whole.
         if self.has_columns and not self.caller.has_node_secret:
-            self._take_apart(data, ops)
+            self._split_mixed_puts(data, ops)
         self.working += item_count
         context.hold(self.tenant, item_count, 0)
         if has_features:
@@ -168,7 +168,7 @@ class Frame(Batch):
             size_bytes = sum(len(op.key) + len(op.value) for op in writes)
             self.queue.rates.charge(0, size_bytes, 0, self._owner.context.now())
 
-    def _take_apart(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
+    def _split_mixed_puts(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         """Splits each PutMany that spans shards or is not fully permitted into single items.
 
         Refusing it as a whole would let later writes overtake it.

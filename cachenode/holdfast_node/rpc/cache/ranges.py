@@ -52,12 +52,12 @@ class _Walk:
         self._done = done
         self._earlier: list[Origin] = []
 
-    def _submit(self, operation: pb.Operation, take: Callable[[Answered | HoldfastError], None]) -> None:
+    def _submit(self, operation: pb.Operation, callback: Callable[[Answered | HoldfastError], None]) -> None:
         try:
             if not self._call.is_over:
-                self._gateway.submit(replace(self._request, operation=operation), self._call, take)
+                self._gateway.submit(replace(self._request, operation=operation), self._call, callback)
         except HoldfastError as exc:
-            take(exc.with_traceback(None))
+            callback(exc.with_traceback(None))
 
 
 class ScanWalk(_Walk):
@@ -66,9 +66,9 @@ class ScanWalk(_Walk):
     _empty: Answered | None = None
 
     def start(self) -> None:
-        self._submit(self._request.operation, self._take)
+        self._submit(self._request.operation, self._handle_result)
 
-    def _take(self, outcome: Answered | HoldfastError) -> None:
+    def _handle_result(self, outcome: Answered | HoldfastError) -> None:
         if isinstance(outcome, HoldfastError):  # after progress, the next call meets the error
             self._done(self._empty or outcome, self._earlier)
             return
@@ -128,9 +128,9 @@ class DeleteWalk(_Walk):
                 keys.places.start, keys.places.end = part
             else:
                 keys.prefix, (keys.start, keys.end) = b"", part
-        self._submit(operation, self._take)
+        self._submit(operation, self._handle_result)
 
-    def _take(self, outcome: Answered | HoldfastError) -> None:
+    def _handle_result(self, outcome: Answered | HoldfastError) -> None:
         if isinstance(outcome, HoldfastError):
             self._failed(outcome)
             return

@@ -384,9 +384,9 @@ class Relay:
         assert turn is not None, "it has started"
         message, relays = parsed.operation, self._relays
         if parsed.is_for_device:
-            relays.devices.start(message, frame, operation, partial(self._take_from_devices, operation))
+            relays.devices.start(message, frame, operation, partial(self._handle_device_result, operation))
             return
-        done, token = partial(self._take, operation), b""
+        done, token = partial(self._handle_result, operation), b""
         if frame.token and types.LEVEL_SESSION in (message.get.level, message.scan.level):
             messages.check_token_size(token := frame.token)
         if parsed.access is Access.READ:
@@ -415,16 +415,16 @@ class Relay:
 
     # ---- results in ----
 
-    def _take_from_devices(
+    def _handle_device_result(
         self, operation: Operation, outcome: pb.Result | HoldfastError, origin: Origin | None
     ) -> None:
         origin = origin or Origin(self._context.node)
         if isinstance(outcome, HoldfastError):
             self._fail(operation, outcome, origin)
         else:
-            self._take(operation, Answered(origin, outcome))
+            self._handle_result(operation, Answered(origin, outcome))
 
-    def _take(
+    def _handle_result(
         self, operation: Operation, outcome: Answered | HoldfastError, earlier: Sequence[Origin] = ()
     ) -> None:
         if operation.is_over:  # nothing cancels the walk of a range

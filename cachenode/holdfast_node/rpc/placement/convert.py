@@ -51,7 +51,7 @@ def refusal(refused: Refusal) -> HoldfastError:
 # ---- plans ---------------------------------------------------------------------------------------------
 
 
-def take_text(request: Any) -> None:
+def convert_text(request: Any) -> None:
     """Converts text fields to bytes, because older nodes do not know the text fields. Raises INVALID."""
     if isinstance(request, pb.SplitShardRequest):
         if request.WhichOneof("where") == "key_text":

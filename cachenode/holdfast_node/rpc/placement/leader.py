@@ -86,7 +86,7 @@ class LeaderCalls:
         """
 
         async def handle(message: Any, call: Call) -> Any:
-            placement_convert.take_text(message)
+            placement_convert.convert_text(message)
             if rpc_of(message).name in _NAMING and has_token(message.SerializeToString().decode("latin-1")):
                 raise error(Reason.INVALID, "the request contains an API token, which other users would see")
             try:

@@ -107,7 +107,7 @@ class Reader(Protocol):
 
     keys: KeyRange
 
-    def take(self, feed: Feed, events: Events) -> None:
+    def on_events(self, feed: Feed, events: Events) -> None:
         """Receives the next events for the reader's keys."""
 
     def review(self) -> None:
@@ -555,7 +555,7 @@ class Feed:
             readers = list(self._readers[keys])
             count += len(readers)
             for reader in readers:
-                reader.take(self, shared)
+                reader.on_events(self, shared)
         self._context.outboxes.make_room()
         for reader in list(self.waiting):
             reader.review()

@@ -298,7 +298,7 @@ class PrefixWatch:
 
     # ---- responses ----
 
-    def take(self, feed: Feed, events: Events) -> None:
+    def on_events(self, feed: Feed, events: Events) -> None:
         """Adds events from the current feed to the open response."""
         if feed is not self._feed:
             self._quiet.clear()

@@ -260,14 +260,14 @@ class Recorder:
             if stopping.is_set():
                 return
             if gathered is not None:
-                pause_s, seen_ms = self._take(gathered, seen_ms), self._diary.now_ms()
+                pause_s, seen_ms = self._record_findings(gathered, seen_ms), self._diary.now_ms()
                 del gathered  # it is large
             else:
                 self.finding_counts = Counter()
                 for subject in [each for each in self._events.ongoing if each[0] == kinds.FINDING]:
                     self._events.end(subject, seen_ms, is_known=False)
 
-    def _take(self, gathered: Gathered, seen_ms: int) -> float:
+    def _record_findings(self, gathered: Gathered, seen_ms: int) -> float:
         """Records the findings of one check, and returns the pause until the next."""
         self.finding_counts = Counter(problem.kind for problem in gathered.problems)
         unanswered = {*gathered.picture.overview.unanswered}

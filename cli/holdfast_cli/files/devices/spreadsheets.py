@@ -143,7 +143,7 @@ class Spreadsheet:
         for column, cell in zip(columns, row, strict=False):
             try:
                 if cell:
-                    self._take(entry, column, cell)
+                    self._read_cell(entry, column, cell)
             except RowError as error:
                 raise RowError(f"column {shown(column.title)}", f"{error}{_advice(column, error)}") from None
         if len(row) == 1 < len(columns):
@@ -163,7 +163,7 @@ class Spreadsheet:
         """Returns ", or ADVICE" for an import, and nothing for a list, which lacks the option."""
         return "" if self._options.is_list else f", or {advice}"
 
-    def _take(self, entry: Entry, column: Column, cell: str) -> None:
+    def _read_cell(self, entry: Entry, column: Column, cell: str) -> None:
         if column.role == "device":
             entry.name = names.name_in(cell, self._remark)
         elif column.role == "version":
@@ -176,11 +176,11 @@ class Spreadsheet:
         elif column.role == MORE:
             self._lacks_last_row &= cells.WORDS.get(cell) is not False
         elif column.role != "skip":
-            self._take_field(entry, column, cell)
+            self._read_field(entry, column, cell)
         elif not column.title:
             self._remark("left out: cells in a column without a name")
 
-    def _take_field(self, entry: Entry, column: Column, cell: str) -> None:
+    def _read_field(self, entry: Entry, column: Column, cell: str) -> None:
         kind = "text" if column.role == "labels" and column.path else column.kind
         value = cells.value_of(cell, kind, self._decimal, has_commas=self._dialect.separator == ",")
         if kind == "auto" and not self._is_export and not cell.startswith(('"', '="')):

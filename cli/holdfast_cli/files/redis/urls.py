@@ -70,7 +70,7 @@ def parse(url: str, db: int | None) -> Address:
     login, _, rest = ("", "", rest) if rest.startswith("/") else rest.rpartition("@")
     place, _, query = rest.partition("?")
     given = dict(parse_qsl(query, keep_blank_values=True))
-    tls = _take_tls(given) if scheme == "rediss" else None
+    tls = _pop_tls(given) if scheme == "rediss" else None
     numbers = [given.pop("db", None), None if db is None else str(db)]
     if given:
         known = ", ".join((*_TLS_FILES, *_TLS_CHECKS))
@@ -88,7 +88,7 @@ def parse(url: str, db: int | None) -> Address:
     return Address(host, port, int(named.pop()) if named else 0, tls, _login(login))
 
 
-def _take_tls(given: dict[str, str]) -> dict[str, Any]:
+def _pop_tls(given: dict[str, str]) -> dict[str, Any]:
     """Pops the TLS parameters from `given`. Every check is on unless a parameter turns it off."""
     tls: dict[str, Any] = {name: given.pop(name) for name in _TLS_FILES if name in given}
     for name, choices in _TLS_CHECKS.items():

@@ -78,7 +78,7 @@ class Schedule:
         due, now = self._due, self._clock()
         if due > now or due >= self._end or now >= self._end + GRACE_S:
             return None
-        self._take()
+        self._advance()
         return DueOperation(due, due)
 
     def wait(self) -> asyncio.Future[DueOperation | None]:
@@ -101,7 +101,7 @@ class Schedule:
     def skip_before(self, before: float) -> None:
         """Drops operations that were due earlier: a backlog of the warm-up must not delay the measurement."""
         self._started = max(self._started, self._pace.due_before(before)) - 1
-        self._take()
+        self._advance()
         self._release_callers()
 
     def count_not_begun(self) -> int:
@@ -111,7 +111,7 @@ class Schedule:
         due = self._pace.due_before(self._end)
         return max((due if self._last is None else min(due, self._last)) - self._started, 0)
 
-    def _take(self) -> None:
+    def _advance(self) -> None:
         self._started += 1
         self._due = float("inf") if self._started == self._last else self._pace.due(self._started)
 
@@ -126,7 +126,7 @@ class Schedule:
             operation = self._waiting.pop()
             if not operation.done():
                 operation.set_result(DueOperation(self._due, min(now, self._due + TIMER_S)))
-                self._take()
+                self._advance()
         self._release_callers()
         if self._waiting:
             self._set_timer(now)

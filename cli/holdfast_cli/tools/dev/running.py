@@ -59,10 +59,10 @@ class Run:
         Raises CommandError or HoldfastError on failure.
         """
         processes = supervisor.Supervisor(self.folder, self.shape, note, is_throwaway=self.is_throwaway)
-        with signals.handled_by(lambda number: self._take_signal(number, processes)):
+        with signals.handled_by(lambda number: self._handle_signal(number, processes)):
             await processes.run(lambda: self._beside(processes))
 
-    def _take_signal(self, number: int, processes: supervisor.Supervisor) -> None:
+    def _handle_signal(self, number: int, processes: supervisor.Supervisor) -> None:
         if self.program and self.program.is_running:
             self.program.pass_on(number)
         else:

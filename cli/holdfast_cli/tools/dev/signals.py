@@ -30,14 +30,14 @@ def raising_exit() -> Iterator[None]:
 
 
 @contextmanager
-def handled_by(take: Callable[[int], None]) -> Iterator[None]:
-    """Passes stop signals to `take` while the nodes run.
+def handled_by(handler: Callable[[int], None]) -> Iterator[None]:
+    """Passes stop signals to `handler` while the nodes run.
 
     Afterwards they are ignored, because only the cleanup is left.
     """
     loop, numbers = asyncio.get_running_loop(), _stop_signals()
     for number in numbers:
-        loop.add_signal_handler(number, take, number)
+        loop.add_signal_handler(number, handler, number)
     try:
         yield
     finally:

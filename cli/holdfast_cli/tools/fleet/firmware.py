@@ -47,7 +47,7 @@ class Firmware:
         self,
         broker: tuple[str, int],
         name: str,
-        take: Callable[[Changes], dict[str, Any] | None],
+        on_changes: Callable[[Changes], dict[str, Any] | None],
         *,
         resumes: bool = False,
     ) -> None:
@@ -56,11 +56,11 @@ class Firmware:
         Args:
             broker: The broker's host and port.
             name: The name of the device.
-            take: Applies a delta or all desired fields, and returns what to report, if anything.
+            on_changes: Applies a delta or all desired fields, and returns what to report, if anything.
             resumes: Whether to use a persistent session and fetch the shadow only once, as AWS's samples do.
         """
         self.settled, self.unsettled_reason = asyncio.Event(), "it is not connected"
-        self._broker, self._name, self._take, self._resumes = broker, name, take, resumes
+        self._broker, self._name, self._on_changes, self._resumes = broker, name, on_changes, resumes
         level = re.sub("[%/+#]", lambda match: f"%{ord(match[0]):02X}", name)
         self._topic = f"$aws/things/{level}/shadow/"
         self._client: Client | None = None
@@ -168,5 +168,5 @@ class Firmware:
     def _apply(self, version: int, changes: Changes, *, differs: bool) -> None:
         if version >= self._version:
             self._version = version
-            if (fields := self._take(changes)) is not None and differs:
+            if (fields := self._on_changes(changes)) is not None and differs:
                 self.report(fields)

@@ -63,7 +63,7 @@ class Simulated:
     is_reported: bool = False
     watch: asyncio.Task[None] | None = None
 
-    def take(self, changes: Changes) -> None:
+    def apply(self, changes: Changes) -> None:
         if changes:
             self.settings, self.is_reported = changes.applied_to(self.settings), False
         self.point = changes.point
@@ -95,7 +95,7 @@ class Fleet:
             labels = {"site": self._rng.choice(SITES), "simulated": "yes"}
             update = partial(self._service.update, device.name, settings, reported=settings, labels=labels)
             await self._patiently(partial(update, replace=True))
-            device.take(await self._patiently(partial(self._service.sync, device.name)))
+            device.apply(await self._patiently(partial(self._service.sync, device.name)))
             device.is_reported = device.settings == settings
 
         await self._for_each(self._all, provision)
@@ -166,8 +166,8 @@ class Fleet:
         bad = self._plan.bad
         return bad is not None and not patches.delta(bad, device.settings)
 
-    def _take(self, device: Simulated, changes: Changes) -> None:
-        device.take(changes)
+    def _apply(self, device: Simulated, changes: Changes) -> None:
+        device.apply(changes)
         if changes and self._hangs(device):
             self._took_bad[device.name] = device
 
@@ -208,7 +208,7 @@ class Fleet:
                     sync = partial(sync, report, replace=not device.is_reported)
                 changes, device.is_reported = await self._patiently(sync), True
                 self.counts.update(syncs=1, full=changes.full)
-                self._take(device, changes)
+                self._apply(device, changes)
                 if not changes:
                     return
         finally:

@@ -71,5 +71,5 @@ class MqttFleet(Fleet):
 
     def _received(self, device: Simulated, changes: Changes) -> dict[str, Any] | None:
         self.counts["full" if changes.full else "pushed"] += 1
-        self._take(device, changes)
+        self._apply(device, changes)
         return None if self._hangs(device) else device.settings

@@ -319,14 +319,14 @@ class NodeStream(Link):
             self._listener.on_slow_welcome(self, unsent)
 
     def _on_goodbye(self) -> None:
-        self._listener.on_goodbye(self, self._take_unsent())
+        self._listener.on_goodbye(self, self._pop_unsent())
 
     def _on_end(self, why: str) -> None:
         sent = frames.calls_in(self.outstanding.values())
         self.outstanding.clear()
-        self._listener.on_end(self, why, sent, self._take_unsent())
+        self._listener.on_end(self, why, sent, self._pop_unsent())
 
-    def _take_unsent(self) -> list[Call]:
+    def _pop_unsent(self) -> list[Call]:
         unsent = self.backlog + [call for queue in self._queues.values() for call in queue]
         self.backlog = []
         self._queues.clear()

@@ -146,7 +146,7 @@ class StreamPool:
         stream.is_awaited = False
         self._changed.set()
 
-    def take_backlogs(self) -> list[Call]:
+    def pop_backlogs(self) -> list[Call]:
         """Removes the calls that are waiting for any stream, and returns them in sequence order."""
         waiting: list[Call] = []
         for stream in self.by_address.values():

@@ -402,7 +402,7 @@ class Document(StoredDocument):
 
     # ---- retried and late requests ----
 
-    def take_sequence(self, sequence: int) -> bool:
+    def record_sequence(self, sequence: int) -> bool:
         """Records a report's sequence number, and returns whether it is new.
 
         Raises CONDITION_FAILED if the report is late.

@@ -93,7 +93,7 @@ class Write(ABC):
             if earlier is not None:
                 return Draft(document, earlier.answer - 1, earlier)
         before = document.revision(*texts)
-        is_later = sequence and texts.get("reported") and document.take_sequence(sequence)
+        is_later = sequence and texts.get("reported") and document.record_sequence(sequence)
         has_changed = self.change(document)
         # A retry always stores its receipt, because the first attempt may still arrive.
         must_write = has_changed or document.must_be_stored or is_new or bool(receipt and waited_ms)

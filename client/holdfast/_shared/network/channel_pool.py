@@ -135,10 +135,10 @@ class ChannelPool:
 
     def reset(self) -> None:
         """Ends all calls, and gives later ones new channels."""
-        for channel in self._take_channels():
+        for channel in self._pop_channels():
             self._close_soon(channel, 0.0)
 
-    def _take_channels(self) -> list[Channel]:
+    def _pop_channels(self) -> list[Channel]:
         in_use, self._open = [known.channel for known in self._open.values()], {}
         return [*in_use, *self._draining.values(), *self._separate]
 
@@ -157,7 +157,7 @@ class ChannelPool:
         Later calls fail: nothing would close their socket.
         """
         self._is_closed = True
-        channels = self._take_channels()
+        channels = self._pop_channels()
         async with contextlib.AsyncExitStack() as stack:
             for channel in channels:
                 stack.push_async_callback(channel.close)

@@ -42,7 +42,7 @@ def framed(message: bytes) -> bytes:
     return _LENGTH.pack(len(message)) + message
 
 
-def take_message(buffer: bytearray, bytes_max: int = MESSAGE_BYTES_MAX, skip: int = 0) -> bytes | None:
+def pop_message(buffer: bytearray, bytes_max: int = MESSAGE_BYTES_MAX, skip: int = 0) -> bytes | None:
     """Removes and returns the first message in the buffer, or returns None if it is incomplete.
 
     `skip` is the number of bytes before the length prefix. Raises ConnectionError if the message is too
@@ -92,7 +92,7 @@ class DirectConnection(asyncio.Protocol):
         if self._in_a_row > TURN_MESSAGES:
             self._in_a_row = 0
             await asyncio.sleep(0)
-        while (message := take_message(self._buffer, bytes_max)) is None:
+        while (message := pop_message(self._buffer, bytes_max)) is None:
             if self.is_lost:
                 return EOF
             if self._is_paused and not self._transport.is_closing():

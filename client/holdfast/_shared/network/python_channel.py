@@ -536,7 +536,7 @@ class _Call:
         if self._request is not None:
             request, self._request = self._request, None
             await self.write(request, is_last=True)
-        while (message := self._take_message()) is None:
+        while (message := self._pop_message()) is None:
             if self._error is not None:
                 raise self._error
             if self._has_ended:
@@ -546,9 +546,9 @@ class _Call:
             await self._arrived.wait()
         return message
 
-    def _take_message(self) -> bytes | None:
+    def _pop_message(self) -> bytes | None:
         try:
-            return direct.take_message(self._buffer, skip=len(_UNCOMPRESSED))
+            return direct.pop_message(self._buffer, skip=len(_UNCOMPRESSED))
         except ConnectionError as error:
             raise TransportError(StatusCode.RESOURCE_EXHAUSTED, str(error)) from None
 

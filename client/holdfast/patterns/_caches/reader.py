@@ -103,7 +103,9 @@ class Reader:
                 raise LoadTimeoutError(f"others have been loading {tickets[0].wanted.key!r} for too long")
             turn = self._turn(tickets, loader)
             turn.attempt, turn.is_overdue = attempt, left_s <= 0
-            fetched |= await self._take(caller, turn, loader, began_ms, left_s if left_s > 0 else wait_s)
+            fetched |= await self._load_or_wait(
+                caller, turn, loader, began_ms, left_s if left_s > 0 else wait_s
+            )
             if not (missing := [each for each in readings if each.key not in fetched]):
                 break
             readings = await self.read(caller, missing, loader, is_first=False)
@@ -181,7 +183,7 @@ class Reader:
             since_ms = math.inf
         return Turn(tickets, since_ms=since_ms, is_private=has_written or is_recursive, needs_slot=needs_slot)
 
-    async def _take(
+    async def _load_or_wait(
         self, caller: Caller, turn: Turn, loader: Loader, began_ms: float, wait_s: float
     ) -> FetchedByKey:
         """Loads its own tickets before it waits for the others, so two batches never wait for each other."""

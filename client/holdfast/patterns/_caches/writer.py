@@ -142,7 +142,7 @@ class Writer:
         scope, is_called = Scope(prefix, frozenset([key])), False
         try:
             try:
-                if not needs_slot or await caller.run(slots.take(holder)):
+                if not needs_slot or await caller.run(slots.acquire(holder)):
                     is_called = True
                     step()
                     with enclosing(prefix, frozenset()):
@@ -185,7 +185,7 @@ class Writer:
         call, value = partial(loader.bound([wanted])), None
         try:
             with contextlib.suppress(Exception), enclosing(settings.prefix, frozenset()):
-                if not await caller.run(slots.take(holder)):
+                if not await caller.run(slots.acquire(holder)):
                     return None
                 if runs_in_caller(caller, loader.function, settings) and not enforces_timeout(
                     caller, settings

@@ -144,7 +144,7 @@ class Loads:
             elif not markers.is_placeholder(seen):  # its transaction is too old; the next one can store
                 self._ages.saw(key, await self._write_marker(key, seen, PLACEHOLDER_MS))
         except HoldfastError as error:
-            self._not_taken(key, error)
+            self._handle_store_error(key, error)
 
     async def _write_marker(self, key: bytes, seen: Reading, ttl_ms: int) -> int:
         """Writes the loading marker and returns its revision, or 0 if the key has changed."""
@@ -181,7 +181,7 @@ class Loads:
         if is_behind := may_be_stored(self._cluster, self._settings):
             await self._wait_until_stored(turn)
         is_bypassing = turn.mine[0].seen is None
-        if turn.needs_slot and not await self.source.slots.take(turn, is_bypassing=is_bypassing):
+        if turn.needs_slot and not await self.source.slots.acquire(turn, is_bypassing=is_bypassing):
             message = f"the load of {key!r} waited {seconds_text(self.source.slots.wait_s)} for others"
             raise LoadTimeoutError(f"{message}: see `concurrency`")
         self.source.admit(key)
@@ -356,14 +356,14 @@ class Loads:
         except ConditionFailedError:
             return
         except HoldfastError as error:
-            self._not_taken(key, error)
+            self._handle_store_error(key, error)
             if ticket.claim == (key, ticket.mark) or error.reason is Reason.OUT_OF_SPACE:
                 await self._client.delete(key, if_revision=ticket.mark)  # others must not wait for it
             return
         self._cluster.invalidations.written(key)
         ticket.stored_ms, self._is_full = sent_ms, False
 
-    def _not_taken(self, key: bytes, error: HoldfastError) -> None:
+    def _handle_store_error(self, key: bytes, error: HoldfastError) -> None:
         if not is_outage(error):
             raise error
         if is_unstored(error):

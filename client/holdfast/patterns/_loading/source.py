@@ -49,7 +49,7 @@ class Slots:
     def are_taken(self) -> bool:
         return len(self._holders) >= self._most
 
-    async def take(self, holder: object, *, is_bypassing: bool = False) -> bool:
+    async def acquire(self, holder: object, *, is_bypassing: bool = False) -> bool:
         """Acquires a slot, or returns False on timeout. The caller must call `release` in every case."""
         if not (self._is_for_all or is_bypassing):
             return True

@@ -52,7 +52,7 @@ class ThreadBlock(Block):
 
     def enter(self, wait_s: float, *, in_generator: bool) -> Lease:
         async def take() -> Lease:
-            lease = await self.claim.take(wait_s)
+            lease = await self.claim.acquire(wait_s)
             if in_generator:
                 _collect_while_held(lease, lease._ttl_ms / 1000)
             return lease
@@ -119,7 +119,7 @@ class TaskBlock(Block):
             self.check()
 
     async def _take(self, wait_s: float) -> Lease:
-        lease = await self.claim.take(wait_s, self._is_leaving)
+        lease = await self.claim.acquire(wait_s, self._is_leaving)
         lease._keeper.add_done_callback(self._on_lease_ended)
         return lease
 

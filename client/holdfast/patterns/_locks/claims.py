@@ -67,7 +67,7 @@ class Claim:
         self._giving_back: asyncio.Task[None] | None = None
         self._given_back: asyncio.Future[None] = self._loop.create_future()
 
-    async def take(self, wait_s: float, is_leaving: Callable[[], bool] = lambda: False) -> Lease:
+    async def acquire(self, wait_s: float, is_leaving: Callable[[], bool] = lambda: False) -> Lease:
         """Acquires a permit, or raises LockTimeoutError after `wait_s`.
 
         `is_leaving` returns whether `end` will follow soon, in which case a closing client waits for the
@@ -85,7 +85,7 @@ class Claim:
             try:
                 with binding.applied():
                     readings = await self._permits.read(client)
-                    if lease := await self._take_one(readings, binding):
+                    if lease := await self._acquire_one(readings, binding):
                         return lease
             except RefusedError:
                 if not (binding.is_broken and pause):  # otherwise the next attempt is in the new cluster
@@ -96,7 +96,7 @@ class Claim:
             f"{name!r} was not free within {seconds_text(wait_s)}; it is held by {holder!r}"
         )
 
-    async def _take_one(self, readings: list[Reading], binding: Binding) -> Lease | None:
+    async def _acquire_one(self, readings: list[Reading], binding: Binding) -> Lease | None:
         client, (_, keys, ttl_ms, is_renewed) = self._client, self._permits
         free = [pair for pair in zip(keys, readings, strict=True) if pair[1].value in (None, self._owner)]
         # An earlier attempt may have taken a permit and lost the answer. Try that permit first.

@@ -87,7 +87,7 @@ class Leases:
             del self._requests[next(iter(self._requests))]
         return groups
 
-    def take_reply(self, peer: int, sent_at_ns: int, accepted: Iterable[int], promise_ms: int) -> None:
+    def handle_reply(self, peer: int, sent_at_ns: int, accepted: Iterable[int], promise_ms: int) -> None:
         """Records the promises in a peer's reply to the heartbeat sent at `sent_at_ns`."""
         request, known = self._requests.get(sent_at_ns), self._granted.get(peer)
         if request is not None and (known is None or request.monotonic > known.sent_at):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, Change, Observed, Taken, judge
+from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, AppliedValue, Change, Observed, judge
 
 IN_TIME = [(value, 1000 * value + 50) for value in range(7)]
 
@@ -13,7 +13,7 @@ def observed(taken, reported=6):
     rounds = enumerate((QUIET, *FAULTS), 1)
     changes = [Change("d", value, fault, 1000 * value, 1000 * value + 900) for value, fault in rounds]
     down_ms = {each.fault: (each.sent_ms - 10, each.sent_ms + 10) for each in changes[1:]}
-    return Observed(changes, {"d": [Taken(*each) for each in taken]}, down_ms, {"d": reported})
+    return Observed(changes, {"d": [AppliedValue(*each) for each in taken]}, down_ms, {"d": reported})
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from holdfast_chaos.plan.keyspace import PARTS
 
 def test_a_key_is_replaced_after_some_operations():
     keys, rng = KeyRotation(3, operations_max=10), random.Random(1)
-    used = Counter(keys.take(rng, n % PARTS) for n in range(500))
+    used = Counter(keys.pick(rng, n % PARTS) for n in range(500))
 
     assert max(used.values()) == 10
     assert sum(len(keys.in_use(part)) for part in range(PARTS)) == 3

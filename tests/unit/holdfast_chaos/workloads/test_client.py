@@ -161,7 +161,7 @@ def test_a_received_token_is_noted(tmp_path: Path) -> None:
     async def act() -> None:
         process, other = await desk.process(), await desk.process(2)
         await process.execute(Request("put", "k", "a"))
-        other.take_token(process)
+        other.merge_token(process)
 
     desk = Desk(tmp_path)
     asyncio.run(act())

@@ -115,17 +115,17 @@ def test_events_are_collected_only_for_watchers() -> None:
     """Without watchers no events are collected. With them each is returned once."""
     state = State()
     put(state, b"a")
-    assert state.take_events() == []
+    assert state.pop_events() == []
     state.keep_events = True
     put(state, b"b", b"1")
     put(state, b"b", b"2")
-    first, second = state.take_events()
+    first, second = state.pop_events()
     assert (first.key, first.value, first.previous_value, first.revision) == (b"b", b"1", None, 2)
     assert (second.value, second.previous_value) == (b"2", b"1")
-    assert state.take_events() == []
+    assert state.pop_events() == []
     state.keep_events = False
     put(state, b"c")
-    assert state.take_events() == []
+    assert state.pop_events() == []
 
 
 def test_the_policy_is_part_of_the_state() -> None:

@@ -28,7 +28,7 @@ def test_peers_are_all_other_nodes() -> None:
 def test_metadata_replaces_all_addresses() -> None:
     """A removed node has no address any more; a moved one has its new address."""
     book = AddressBook((ONE, TWO), (1, 2))
-    book.take((ONE._replace(address="127.0.0.3:1"),), (1,))
+    book.apply_metadata((ONE._replace(address="127.0.0.3:1"),), (1,))
 
     assert (book.address(1), book.address(2), book.placement) == ("127.0.0.3:1", "", (1,))
     assert repr(book) == "<AddressBook nodes [1], placement 0 on (1,)>"
@@ -37,12 +37,12 @@ def test_metadata_replaces_all_addresses() -> None:
 def test_the_location_of_the_placement_group_never_goes_back() -> None:
     """Each move gives the group a higher id, so late metadata updates the nodes but not the location."""
     book = AddressBook((ONE, TWO), (1,), 1)
-    book.take_placement(9, (2,))
-    book.take((ONE, TWO), (1,), 1)
-    book.take_placement(1, (1,))
+    book.update_placement(9, (2,))
+    book.apply_metadata((ONE, TWO), (1,), 1)
+    book.update_placement(1, (1,))
 
     assert (book.placement, book.placement_group) == ((2,), 9)
-    book.take((ONE,), (1,), 12)
+    book.apply_metadata((ONE,), (1,), 12)
     assert book.placement == (1,)
 
 
@@ -60,10 +60,10 @@ def test_a_moved_node_announces_its_own_address() -> None:
 
     assert book.move(1, "127.0.0.3:1")
     assert not book.move(1, "127.0.0.3:1")
-    book.take((ONE, TWO), (1,))
+    book.apply_metadata((ONE, TWO), (1,))
     assert (book.address(1), book.has_moved(1), book.peers_of(2)) == ("127.0.0.3:1", True, {1: "127.0.0.3:1"})
     assert book.corrected(told).shards[0].replicas == (Replica(1, "127.0.0.3:1"), Replica(2, "127.0.0.2:1"))
-    book.take((ONE._replace(address="127.0.0.4:1"), TWO), (1,))
+    book.apply_metadata((ONE._replace(address="127.0.0.4:1"), TWO), (1,))
     assert (book.address(1), book.has_moved(1), book.corrected(told)) == ("127.0.0.4:1", False, told)
 
 
@@ -73,7 +73,7 @@ def test_configured_addresses_override_saved_ones() -> None:
 
     book.correct({1: Move("127.0.0.1:1", "127.0.0.3:1")})
     book.move(1, "127.0.0.3:1")  # it reports the same address
-    book.take((ONE, TWO), (1,))
+    book.apply_metadata((ONE, TWO), (1,))
     assert book.address(1) == "127.0.0.3:1"
     assert book.move(1, "127.0.0.1:1")  # it returned before the placement group learned of the move
     assert not book.has_moved(1)
@@ -85,7 +85,7 @@ def test_an_unknown_node_cannot_move() -> None:
 
     assert not book.move(9, "127.0.0.3:1")
     book.move(1, "127.0.0.3:1")
-    book.take((), ())
+    book.apply_metadata((), ())
     assert not book.has_moved(1)
 
 
@@ -95,9 +95,9 @@ def test_a_configured_address_holds_until_the_published_one_changes() -> None:
     book.correct({1: Move("", ONE.address), 2: Move("", "127.0.0.9:1")})
     assert not book.has_moved(2)
 
-    book.take((ONE, TWO), (1,))
+    book.apply_metadata((ONE, TWO), (1,))
     assert (book.address(2), book.has_moved(1), book.has_moved(2)) == ("127.0.0.9:1", False, True)
-    book.take((ONE, TWO._replace(address="127.0.0.8:1")), (1,))
+    book.apply_metadata((ONE, TWO._replace(address="127.0.0.8:1")), (1,))
     assert book.address(2) == "127.0.0.8:1"
 
 
@@ -105,8 +105,8 @@ def test_a_node_keeps_its_own_address() -> None:
     """The placement group may publish another one, where another process used a copy of its data."""
     book = AddressBook((ONE, TWO), (1,))
     book.serve_at(1, "127.0.0.9:1")
-    book.take((ONE._replace(address="127.0.0.8:1"), TWO), (1,))
+    book.apply_metadata((ONE._replace(address="127.0.0.8:1"), TWO), (1,))
 
     assert (book.address(1), book.has_moved(1)) == ("127.0.0.9:1", True)
-    book.take((ONE._replace(address="127.0.0.9:1"), TWO), (1,))
+    book.apply_metadata((ONE._replace(address="127.0.0.9:1"), TWO), (1,))
     assert not book.has_moved(1)

@@ -23,11 +23,11 @@ class Host:
 
 def test_a_host_is_ready_once_when_all_its_nodes_are():
     host = Host(2)
-    host.start.take(1, SERVING)
+    host.start.record(1, SERVING)
     assert host.lines == ["STATUS=process 2 of 2: starting"]
 
-    host.start.take(2, SERVING)
-    host.start.take(2, SERVING)
+    host.start.record(2, SERVING)
+    host.start.record(2, SERVING)
     assert host.lines[1:] == ["STATUS=all 2 processes: serving", "READY=1"]
 
 
@@ -35,20 +35,20 @@ def test_a_host_is_ready_once_when_all_its_nodes_are():
 def test_a_node_that_waits_holds_the_start_up_for_a_bounded_time(stage):
     host = Host(1)
     host.now = 1000.0  # the time for loading does not count
-    host.start.take(1, Report(stage, "why"))
+    host.start.record(1, Report(stage, "why"))
     assert host.lines == ["STATUS=why"]
 
     host.now += STAGE_WAIT_S[stage]
-    host.start.take(1, Report(stage, "why"))
+    host.start.record(1, Report(stage, "why"))
     assert host.lines == ["STATUS=why", "READY=1"]
 
 
 def test_an_empty_node_gets_time_to_join_once_the_first_one_serves():
     host = Host(2)
-    host.start.take(2, EMPTY)
+    host.start.record(2, EMPTY)
     host.now += 60
-    host.start.take(2, EMPTY)
-    host.start.take(1, SERVING)
+    host.start.record(2, EMPTY)
+    host.start.record(1, SERVING)
 
     assert not host.count("READY")
 
@@ -57,19 +57,19 @@ def test_only_progress_extends_the_start():
     host = Host(1)
     for _ in range(100):
         host.now += 100
-        host.start.take(1, PROGRESS)
-        host.start.take(1, PROGRESS._replace(has_progressed=False))
+        host.start.record(1, PROGRESS)
+        host.start.record(1, PROGRESS._replace(has_progressed=False))
 
     assert (host.count("EXTEND_TIMEOUT_USEC=120000000"), host.count("READY")) == (100, 0)
 
 
 def test_a_process_that_keeps_ending_lets_the_start_fail_with_its_cause():
     host = Host(2)
-    host.start.take(1, SERVING)
+    host.start.record(1, SERVING)
     for _ in range(10):
         host.now += 30
-        host.start.take(2, PROGRESS)
-        host.start.take(2, Report(Stage.FAILED, "the log is damaged"))
+        host.start.record(2, PROGRESS)
+        host.start.record(2, Report(Stage.FAILED, "the log is damaged"))
         host.start.ended(2, 1)
 
     assert (host.count("EXTEND"), host.count("READY")) == (ATTEMPTS_MAX, 0)
@@ -79,14 +79,14 @@ def test_a_process_that_keeps_ending_lets_the_start_fail_with_its_cause():
 def test_a_host_that_stops_does_not_become_ready():
     host = Host(1)
     host.start.stopping()
-    host.start.take(1, SERVING)
+    host.start.record(1, SERVING)
 
     assert host.lines == ["STOPPING=1", "STATUS=serving"]
 
 
 def test_a_status_is_one_line_of_a_size_that_systemd_takes():
     host = Host(1)
-    host.start.take(1, Report(Stage.FAILED, "first\nsecond " + "𝄞" * 5000))
+    host.start.record(1, Report(Stage.FAILED, "first\nsecond " + "𝄞" * 5000))
 
     (line,) = host.lines
     assert line.startswith("STATUS=first second")

@@ -62,7 +62,7 @@ class Stream:
         self.answers.release()
         return [
             pb.Result.FromString(responses.result(op.sequence, op.kind, result))
-            for _, ops, results, _ in self.answers.take().chunks
+            for _, ops, results, _ in self.answers.next_response().chunks
             for op, result in zip(ops, results, strict=True)
         ] or None
 

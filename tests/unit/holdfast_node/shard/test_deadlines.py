@@ -83,7 +83,7 @@ def test_take_all_leaves_nothing() -> None:
     clock, driver, deadlines = stage()
     item = Item(101.0)
     deadlines.add(item)
-    assert deadlines.take_all() == [item]
+    assert deadlines.pop_all() == [item]
     clock.now = 200.0
     driver.run_timers()
 

@@ -71,7 +71,7 @@ def test_deletes_and_renewals_pass_a_write_that_waits(is_paused):
     assert [waits, *behind] == [[], [], []]
     replica.shard.want_memory_bound(MemoryBound())
     replica.write(upkeep(b"c", 3, delete={}), session=OTHER)
-    replica.shard.slices.take(order(replica, 4))
+    replica.shard.slices.handle_order(order(replica, 4))
     settle(replica)
     assert waits[0][0][0].error == 0
     assert replica.shard.state.get(b"new") is None
@@ -81,7 +81,7 @@ def test_deletes_and_renewals_pass_a_write_that_waits(is_paused):
 def test_a_write_waits_for_a_lower_slice_only_for_a_while(is_committed):
     """Whether the policy entry is slow, or the eviction after it."""
     replica = sliced(Eviction.CLOCK)
-    replica.shard.slices.take(order(replica, 1, evicts=True))
+    replica.shard.slices.handle_order(order(replica, 1, evicts=True))
     replica.turn()
     if is_committed:
         replica.group.committed()
@@ -97,13 +97,13 @@ def test_an_order_counts_from_its_arrival_and_only_once():
     """The report has the new slice before the state has. A late copy does not undo the next order."""
     replica = sliced()
     first = order(replica, 60)
-    replica.shard.slices.take(first)
+    replica.shard.slices.handle_order(first)
     assert [report.granted for report in replica.shard.slices.reports()] == [60]
     settle(replica)
-    replica.shard.slices.take(order(replica, 10))
+    replica.shard.slices.handle_order(order(replica, 10))
     settle(replica)
 
-    replica.shard.slices.take(first)
+    replica.shard.slices.handle_order(first)
     settle(replica)
 
     assert replica.shard.state.policy.slice.keys == 10

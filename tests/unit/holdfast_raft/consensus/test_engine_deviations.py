@@ -58,10 +58,10 @@ def test_only_the_audited_core_is_accepted(tmp_path: Path) -> None:
 def test_d1_a_repeated_append_does_not_truncate_acknowledged_entries() -> None:
     """D1: entries behind a message without new entries are kept."""
     engine = follower()
-    assert engine.take_append(2, 1, append(1, 0, 1, 1, 1, 1)) == AppendReply(True, 5)
+    assert engine.handle_append(2, 1, append(1, 0, 1, 1, 1, 1)) == AppendReply(True, 5)
 
-    assert engine.take_append(2, 1, append(1, 0, 1, 1)) == AppendReply(True, 3)
-    assert engine.take_append(2, 1, append(3, 1)) == AppendReply(True, 3)
+    assert engine.handle_append(2, 1, append(1, 0, 1, 1)) == AppendReply(True, 3)
+    assert engine.handle_append(2, 1, append(3, 1)) == AppendReply(True, 3)
     assert engine.journal.last_index == 5
 
 
@@ -69,16 +69,16 @@ def test_d1_a_real_conflict_is_truncated_from_its_first_entry() -> None:
     """The correction of D1 keeps Raft's own rule: the conflicting entries go, the matching prefix is kept."""
     engine = follower(1, 1, 1)
 
-    assert engine.take_append(2, 2, append(1, 0, 1, 2)) == AppendReply(True, 3)
+    assert engine.handle_append(2, 2, append(1, 0, 1, 2)) == AppendReply(True, 3)
     assert [engine.journal.term_at(i) for i in (2, 3, 4)] == [1, 2, None]
 
 
 def test_a_leader_that_contradicts_a_committed_entry_stops_the_replica() -> None:
     """State machine safety: a committed entry is never overwritten."""
     engine = follower(1, 1)
-    engine.take_append(2, 1, append(1, 0, 1, 1, commit=3))
+    engine.handle_append(2, 1, append(1, 0, 1, 1, commit=3))
 
-    assert isinstance(engine.take_append(3, 2, append(2, 1, 2)), Broken)
+    assert isinstance(engine.handle_append(3, 2, append(2, 1, 2)), Broken)
     assert engine.journal.term_at(3) == 1
 
 
@@ -202,10 +202,10 @@ def test_d8_a_repeated_vote_counts_once() -> None:
     engine.campaign()
 
     for voter in (2, 2, 2):
-        engine.take_vote(voter, engine.term)
+        engine.handle_vote(voter, engine.term)
     assert engine.role is Role.CANDIDATE
 
-    engine.take_vote(3, engine.term)
+    engine.handle_vote(3, engine.term)
     assert engine.is_leader
 
 
@@ -310,6 +310,6 @@ def test_votes_of_non_members_do_not_count() -> None:
     engine.campaign()
     term = engine.term
 
-    engine.take_vote(7, term)
+    engine.handle_vote(7, term)
     assert not engine.is_leader
     assert VoteReply(granted=True).granted

@@ -154,9 +154,9 @@ def test_d17_a_vote_is_granted_again_to_the_same_candidate() -> None:
     """D17: a candidate whose reply was lost asks again and gets the vote. Another candidate does not."""
     engine = follower()
 
-    assert engine.take_vote_request(2, 5, Vote(1, 0, transfer=False))
-    assert engine.take_vote_request(2, 5, Vote(1, 0, transfer=False))
-    assert not engine.take_vote_request(3, 5, Vote(1, 0, transfer=False))
+    assert engine.handle_vote_request(2, 5, Vote(1, 0, transfer=False))
+    assert engine.handle_vote_request(2, 5, Vote(1, 0, transfer=False))
+    assert not engine.handle_vote_request(3, 5, Vote(1, 0, transfer=False))
 
 
 def test_d22_every_proposal_ends_by_its_deadline() -> None:

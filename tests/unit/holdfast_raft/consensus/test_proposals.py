@@ -15,7 +15,7 @@ def test_an_entry_of_another_term_at_its_index_refuses_the_proposal() -> None:
     proposals, out = Proposals(), []
     proposals.add(7, proposal(out, term=3))
 
-    assert proposals.take(7, term=4) is None
+    assert proposals.pop(7, term=4) is None
     assert isinstance(out[0], Superseded)
     assert proposals.size_bytes == 0
 
@@ -31,7 +31,7 @@ def test_a_proposal_past_its_deadline_is_unknown_and_answered_once() -> None:
     proposals.fail_all(LeadershipLost("gone"))
 
     assert [type(o) for o in out] == [DeadlinePassed]
-    assert proposals.take(7, 3) is None
+    assert proposals.pop(7, 3) is None
 
 
 def test_the_end_of_a_leadership_answers_every_proposal() -> None:

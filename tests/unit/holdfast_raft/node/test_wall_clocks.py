@@ -35,7 +35,7 @@ class Node:
         self.now += there
         wall_ms = self.right_ms() + error_ms
         self.now += back
-        self.walls.take(2, wall_ms, asked_at)
+        self.walls.record_reply(2, wall_ms, asked_at)
 
     def peer_error_ms(self) -> int | None:
         """How wrong the peer's clock seems to be."""
@@ -106,7 +106,7 @@ def test_a_suspension_of_the_machine_does_not_set_a_peers_clock_back() -> None:
     node.ask()
     asked_at, wall_ms = node.now, node.right_ms()
     node.suspended, node.now = 600.0, node.now + 0.125
-    node.walls.take(2, wall_ms, asked_at)
+    node.walls.record_reply(2, wall_ms, asked_at)
 
     assert node.peer_error_ms() == 0
 

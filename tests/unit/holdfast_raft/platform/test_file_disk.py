@@ -150,10 +150,10 @@ def test_a_large_file_is_removed_without_room_for_its_temporary_name(disk, monke
         return take
 
     disk.create("large", LARGE_BYTES + 1).close()
-    monkeypatch.setattr(disk._removal, "take", refuse(errno.EIO))
+    monkeypatch.setattr(disk._removal, "remove", refuse(errno.EIO))
     with pytest.raises(OSError, match="Input/output"):
         disk.unlink("large")
-    monkeypatch.setattr(disk._removal, "take", refuse(errno.ENOSPC))
+    monkeypatch.setattr(disk._removal, "remove", refuse(errno.ENOSPC))
     disk.unlink("large")
 
     assert disk.names("") == []

@@ -128,6 +128,6 @@ def test_the_refusal_of_an_older_version_proves_another_cluster():
     """It has only words."""
     reported = []
     own = HandshakeRules(rules().hello, {1: ""}, Members(), At(0), None, lambda at, *_: reported.append(at))
-    own.take_refusal(Goodbye("node 2 is not a peer of node 1"), "a:1")
-    own.take_refusal(Goodbye("incarnation 00000000000007d0 of node 2 is not admitted: if its data"), "b:1")
+    own.handle_refusal(Goodbye("node 2 is not a peer of node 1"), "a:1")
+    own.handle_refusal(Goodbye("incarnation 00000000000007d0 of node 2 is not admitted: if its data"), "b:1")
     assert reported == ["b:1"]

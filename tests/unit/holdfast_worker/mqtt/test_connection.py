@@ -72,7 +72,7 @@ def test_large_messages_count_as_a_backlog_too():
 
 def test_a_message_that_is_never_acknowledged_ends_the_connection(monkeypatch):
     """Its device would wait for ever, and with it the acknowledgements of all later requests."""
-    monkeypatch.setattr(connection, "TAKEN_S", 0)
+    monkeypatch.setattr(connection, "ACK_TIMEOUT_S", 0)
 
     async def scenario():
         async with opened() as (link, _):

@@ -231,7 +231,7 @@ async def test_a_value_that_cannot_be_stored_is_refused(row):
 
 @pytest.mark.parametrize("row", [None, b"", LOADING, ABSENT, ESCAPED + b"x"])
 @in_loop
-async def test_nothing_is_kept_briefly_and_no_value_is_taken_for_a_mark(row):
+async def test_none_is_cached_briefly_and_no_value_is_mistaken_for_a_marker(row):
     """Values that look like marks are escaped."""
     db = Database(row)
     cache = db.cache(serializer=BYTES)

@@ -142,7 +142,7 @@ async def test_a_tag_that_is_invalidated_during_a_load_wins():
     assert (await first, await later, await cache.get(1)) == ("old", "new", "new")
 
 
-def test_one_text_is_not_taken_for_its_letters(client):
+def test_a_string_is_not_treated_as_a_list_of_tags(client):
     """Tags are a list."""
     with pytest.raises(InvalidError, match=r"\[tag\]"):
         BlockingCached(client, **PATIENT).set(1, 1, tags="user")

@@ -17,7 +17,7 @@ def test_the_index_stays_small_however_often_one_key_is_written() -> None:
     for i in range(20_000, 0, -1):
         pages.set(b"k", pack_record(0, 1, i, b""))
     assert len(pages.deadlines._marks) < 2000
-    assert list(pages.deadlines.take(10**6, 1)) == [b"k"]
+    assert list(pages.deadlines.due_keys(10**6, 1)) == [b"k"]
 
 
 def test_an_expire_entry_is_one_revision_earliest_first() -> None:

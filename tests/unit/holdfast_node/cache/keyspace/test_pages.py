@@ -81,7 +81,7 @@ def test_pages_behave_like_a_sorted_dict_and_never_change_for_those_who_share_th
                 assert pages.remove_up_to(start, end, revision - 4) == len(gone)
             case 2:
                 due = [expected.pop(key) for at, key in by_deadline(expected)[:20] if at <= 4]
-                assert [pages.remove(key) for key in pages.deadlines.take(4, 20)] == due
+                assert [pages.remove(key) for key in pages.deadlines.due_keys(4, 20)] == due
             case 3:
                 pages = pages.cut(b"", start).joined(part.shifted(1)).joined(pages.cut(end, b""))
                 for at, key in by_deadline(inside):

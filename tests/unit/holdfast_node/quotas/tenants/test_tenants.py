@@ -62,7 +62,7 @@ class Cluster:
         self._usages[number] = node_messages.decode(node_messages.encode(report)).usage
         if self.has_leader and report.usage:
             answer = node_messages.encode(slices_for(number, self._usages, self.limits.get))
-            self.nodes[number].take_slices(node_messages.decode(answer))
+            self.nodes[number].apply_slices(node_messages.decode(answer))
 
     def send(self, node, count=1, kind=PUT, size=1, name="a", answer_s=ANSWER_S, timeout_s=5.0):
         frame = Frame(self, node, self.nodes[node].of(name), count, (kind, size, answer_s), timeout_s)

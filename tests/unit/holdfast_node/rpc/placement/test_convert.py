@@ -204,12 +204,12 @@ def test_keys_can_be_given_as_text() -> None:
     create = pb.CreateNamespaceRequest(cuts_text=["g", "ö"])
     both = pb.CreateNamespaceRequest(cuts=[b"a"], cuts_text=["g"])
 
-    convert.take_text(split)
-    convert.take_text(create)
+    convert.convert_text(split)
+    convert.convert_text(create)
 
     assert split == pb.SplitShardRequest(group=2, key="ä".encode())
     assert create == pb.CreateNamespaceRequest(cuts=[b"g", "ö".encode()])
-    assert refusal(lambda: convert.take_text(both)).field == "cuts_text"
+    assert refusal(lambda: convert.convert_text(both)).field == "cuts_text"
 
 
 def test_the_default_policy_is_clock_below_its_feature_level() -> None:

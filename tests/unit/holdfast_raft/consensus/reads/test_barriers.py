@@ -138,7 +138,7 @@ def test_a_term_is_confirmed_only_once_it_is_durable() -> None:
     def confirmed() -> list[list[int]]:
         return [message.confirmed for message in sent if isinstance(message, ReadRoundReply)]
 
-    follower.group(2).take_term(leader.number, term)
+    follower.group(2).handle_term(leader.number, term)
     follower.driver.received(leader.number, ReadRound(7, [2, term, 3, follower.group(3).term], []))
 
     cluster.world.run_for(0.04)
@@ -154,7 +154,7 @@ def test_the_reads_of_a_round_end_with_the_leadership() -> None:
     group.barrier(leader.monotonic() + 1, answers.append)
     [(peer, asked)] = leader.driver.rounds.requests(leader.monotonic()).items()
 
-    group.take_term(follower.number, group.term + 1)
+    group.handle_term(follower.number, group.term + 1)
     leader.driver.rounds.replied(peer, ReadRoundReply(asked.nonce, [2], [], []))
 
     assert [type(answer) for answer in answers] == [NotLeader]

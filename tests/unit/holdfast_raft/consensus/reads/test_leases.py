@@ -39,7 +39,7 @@ def test_a_lease_counts_from_the_sending_and_ends_before_its_promise() -> None:
     """A slow reply does not prolong it."""
     world, leases = asked()
     world.run_for(LEASE_S - 0.002)
-    leases.take_reply(2, 1, [2], PROMISE_MS)
+    leases.handle_reply(2, 1, [2], PROMISE_MS)
     assert leases.holds(2, (2, 3), 0)
 
     world.run_for(0.003)
@@ -50,11 +50,11 @@ def test_a_lease_counts_from_the_sending_and_ends_before_its_promise() -> None:
 def test_a_lease_needs_a_majority_that_was_asked_in_this_leadership() -> None:
     """Of five, two followers. A group that did not ask, or that a follower did not accept, has no promise."""
     world, leases = asked()
-    leases.take_reply(2, 1, [2, 7], PROMISE_MS)
-    leases.take_reply(3, 1, [7], PROMISE_MS)
+    leases.handle_reply(2, 1, [2, 7], PROMISE_MS)
+    leases.handle_reply(3, 1, [7], PROMISE_MS)
     assert not leases.holds(2, (2, 3, 4, 5), 0)
 
-    leases.take_reply(4, 1, [2, 7], PROMISE_MS)
+    leases.handle_reply(4, 1, [2, 7], PROMISE_MS)
 
     assert leases.holds(2, (2, 3, 4, 5), world.now)
     assert not leases.holds(2, (2, 3, 4, 5), world.now + 0.001)
@@ -67,11 +67,11 @@ def test_a_reply_to_an_older_or_forgotten_heartbeat_changes_nothing() -> None:
     for number in range(2, HEARTBEATS_KEPT + 2):
         world.run_for(0.001)
         leases.request_promises(number, world.now)
-    leases.take_reply(2, 1, [2], PROMISE_MS)
+    leases.handle_reply(2, 1, [2], PROMISE_MS)
     assert not leases.holds(2, (2, 3), 0)
 
-    leases.take_reply(2, 3, [2], PROMISE_MS)
-    leases.take_reply(2, 2, [], PROMISE_MS)
+    leases.handle_reply(2, 3, [2], PROMISE_MS)
+    leases.handle_reply(2, 2, [], PROMISE_MS)
 
     assert leases.holds(2, (2, 3), 0)
 
@@ -80,7 +80,7 @@ def test_a_reply_to_an_older_or_forgotten_heartbeat_changes_nothing() -> None:
 def test_a_suspension_or_a_jump_of_the_wall_clock_ends_a_lease(suspended_s: int, jump_ms: int) -> None:
     """The monotonic clock shows neither, and a wall clock that misses the suspension does not hide it."""
     world, leases = asked()
-    leases.take_reply(2, 1, [2], PROMISE_MS)
+    leases.handle_reply(2, 1, [2], PROMISE_MS)
     before = SimClock(world, 1).monotonic()
     world.suspend(1)
     world.run_for(suspended_s)
