@@ -52,7 +52,7 @@ from holdfast_chaos.workloads.label_operator import LabelOperator
 from holdfast_chaos.workloads.recorder import Recorder
 from holdfast_chaos.workloads.replica_monitor import ReplicaMonitor
 from holdfast_chaos.workloads.timed_users import TimedUsers
-from holdfast_chaos.workloads.watchers import PREFIX, Watcher, note_changes
+from holdfast_chaos.workloads.watchers import PREFIX, Watcher, record_changes
 
 RECORD: Final = "record.jsonl"
 VERDICT: Final = "verdict.json"
@@ -344,7 +344,7 @@ class Run:
                     for n in range(self._watchers)
                 ]
             if not MOVES_SHARDS & set(self._options.nemeses):
-                await self._note_shards()
+                await self._record_shards()
             await self._under_load(watchers)
             self._recorder.note(LOAD_END)
             self._say(f"{self._recorder.now_s:.0f} s: the load has ended; final reads and health checks")
@@ -352,23 +352,23 @@ class Run:
             await self._client_pool.read_finally()
             await self._label_operator.read_finally()
             await self._replica_monitor.settle()
-            await self._replica_monitor.note_health()
-            await self._replica_monitor.note_logs()
+            await self._replica_monitor.record_health()
+            await self._replica_monitor.record_logs()
             if client is not None:
-                await self._note_changes(client, beginning)
+                await self._record_changes(client, beginning)
             self._recorder.note("end")
         finally:
             await self._client_pool.close()
             if client is not None:
                 await client.aclose()
 
-    async def _note_changes(self, client: holdfast.Client, beginning: Sequence[WatchPoint]) -> None:
+    async def _record_changes(self, client: holdfast.Client, beginning: Sequence[WatchPoint]) -> None:
         """Records all changes to the watched keys, as the reference for the watch checker.
 
         If the shards' history no longer has them all, watches cannot be checked.
         """
         try:
-            count = await note_changes(client, beginning, lambda: self._mark(client), self._recorder)
+            count = await record_changes(client, beginning, lambda: self._mark(client), self._recorder)
         except holdfast.RefusedError as error:
             if error.reason is not holdfast.Reason.COMPACTED:
                 raise
@@ -380,7 +380,7 @@ class Run:
         else:
             self._say(f"{count} changes in the shards' history")
 
-    async def _note_shards(self) -> None:
+    async def _record_shards(self) -> None:
         """Records which group serves which keys. This is valid only if the shards never change."""
         for shard in await self._cluster.admin.shards():
             ends = {"start": shard.start.decode(), "end": shard.end.decode()}

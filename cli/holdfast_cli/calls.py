@@ -55,7 +55,7 @@ def call_admin(
     The keyword arguments are passed on to `run`.
     """
     if writes:
-        options.note_cluster()
+        options.announce_cluster()
 
     async def connected() -> Answer:
         async with open_admin(options) as admin:

@@ -253,7 +253,7 @@ class Options:
         options.given, options.typed = {field: name, "timeout_s": timeout_s}, {field}
         return options
 
-    def note_cluster(self) -> None:
+    def announce_cluster(self) -> None:
         """Prints which cluster is about to be changed, if its address came from a context.
 
         The user has not typed the address in that case. The message is printed at most once.
@@ -464,7 +464,7 @@ def run(
         work.close()  # if it never ran, Python would print a warning
 
 
-def note_age(ages_ms: Iterable[int | None]) -> None:
+def print_staleness(ages_ms: Iterable[int | None]) -> None:
     """Prints how stale a mirror's responses may be.
 
     An age of 0 means that the primary responded, and None or 2^32 - 1 means that the age is unknown.

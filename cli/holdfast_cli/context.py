@@ -94,7 +94,7 @@ def _used(options: Options, known: context_file.Contexts) -> str | None:
     return name
 
 
-def _note_environment(options: Options) -> None:
+def _warn_of_environment(options: Options) -> None:
     if endpoints := options.given.get("endpoints"):
         note(f"HOLDFAST_ENDPOINTS is set: commands without --context connect to {endpoints}")
 
@@ -176,7 +176,7 @@ def _print(options: Options, name: str, text: str) -> None:
     is_used = known.current == name
     note(text + (", and commands use it" if is_used else f"; to use it: holdfast context use {name}"))
     if is_used:
-        _note_environment(options)
+        _warn_of_environment(options)
 
 
 @output_option
@@ -192,7 +192,7 @@ def list_contexts(options: Options) -> None:
     none = "no contexts; to add one: holdfast context add NAME --endpoints HOST:PORT[,...]"
     print_rows(options, rows, columns, empty=none)
     if rows and not options.is_json:
-        _note_environment(options)
+        _warn_of_environment(options)
 
 
 @click.argument("name", shell_complete=complete_context)

@@ -139,7 +139,7 @@ class WatchRelay:
                 async for data in messages:
                     yield pb.WatchPrefixResponse.FromString(data)
         except TransportError as exc:
-            failure = unary.note_failure(session, address, exc, is_write=False)
+            failure = unary.record_failure(session, address, exc, is_write=False)
             is_rejected = failure.reason is Reason.UNAUTHENTICATED
             if not (is_rejected and session.channels.has_newer_token(address, method)):
                 raise failure from None

@@ -503,7 +503,7 @@ class WatchStream:
             self._session.streams.rebalance(self.address)  # a replica without a leader sends no progress
         except Exception as exc:  # noqa: BLE001 - after any failure the parts are subscribed elsewhere
             self.why = describe(exc)
-            self._session.note_connection_failure(f"{self.address}: watch: {self.why}")
+            self._session.record_connection_failure(f"{self.address}: watch: {self.why}")
         finally:
             await self._end(writer)
 

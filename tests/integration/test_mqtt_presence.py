@@ -39,7 +39,7 @@ def test_a_device_shows_as_connected_only_while_the_bridge_knows_it(broker, clus
         until("connection/state=unknown")
 
 
-def test_a_device_cannot_note_its_own_connection(cluster):  # noqa: F811
+def test_a_device_cannot_record_its_own_connection_state(cluster):  # noqa: F811
     """Its right covers only reports."""
     with cluster.connect(cluster.user("own", "device -n fleet"), namespace="fleet") as client:
         note = DevicesUpdateRequest(device="own", connection={"connected": True})

@@ -888,7 +888,7 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
 
         job._delivery._changes.take = take_and_write
         job._hand_in = lambda page: handed_in.set() or hand_in(page)
-        job._claim.note_round = lambda _: False  # a checkpoint needs the turn, and would hold up the page
+        job._claim.record_round = lambda _: False  # a checkpoint needs the turn, and would hold up the page
         async with running(job):
             # A run does not announce its count, so this polls.
             while run.items < 2:  # noqa: ASYNC110

@@ -171,5 +171,5 @@ class _Monitor(ReplicaMonitor):
         finally:
             await connection.close()
 
-    async def note_logs(self) -> None:
+    async def record_logs(self) -> None:
         """The simulator compares the logs on its disks after every event."""

@@ -21,7 +21,7 @@ class Backoff:
     def __init__(self) -> None:
         self._lost_at, self._limit_s = -math.inf, 0.0
 
-    def note_loss(self, claimed_at: float, now: float) -> None:
+    def record_loss(self, claimed_at: float, now: float) -> None:
         """Records a lost lease, and doubles the maximum delay if losses recur.
 
         A single stall causes no delay, however many leases it ends.

@@ -217,7 +217,7 @@ class WorkerProcess:
             log.exception("job.failed job=%s", holder.job.path)
         else:
             if holder.has_lost_lease:
-                self._backoff.note_loss(holder.claimed_at, time.monotonic())
+                self._backoff.record_loss(holder.claimed_at, time.monotonic())
             if holder.phase:
                 self._look_again.set()
         finally:

@@ -100,7 +100,7 @@ def joined(
         queue.begin_at([(span, it.queues.get(number), it.revision) for span, it in sources], whole.level)
     whole.lost = reduce(LostWrites.joined, (space.lost for space in spaces))
     for space in spaces:  # A source may have been sealed before it learned of a dropped consumer.
-        whole.note_dropped(space.queues)
+        whole.record_dropped(space.queues)
     whole.history = History.joined(
         [(space.history, group, space.revision) for space, group in zip(spaces, groups, strict=True)],
         whole.revision,

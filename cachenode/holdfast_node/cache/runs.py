@@ -124,7 +124,7 @@ def _write(space: Content, op: Op) -> OpResult:
     if space.is_read_only:
         return OpResult(int(Reason.READ_ONLY), message=space.policy.mirror.refusal_text())
     if op.meaning and space.mirrored.promoted_revision:
-        mirror_steps.note_removals(space, op)
+        mirror_steps.record_removals(space, op)
     if op.sum and op.sum.settles and not counting.may_settle(space, op.key, op.sum.settles):
         return counting.NOT_COUNTING
     return consuming.write(space, op) if space.queues else operations.write(space, op)

@@ -123,12 +123,12 @@ class EvictionDriver:
             return self._evictor is not None or self._is_near_budget()
         return self._shard.state.wants_touch()
 
-    def note_reads(self, ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> None:
+    def record_reads(self, ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> None:
         """Samples the keys that were read, if eviction is near."""
         if not self.wants_reads():
             return
         if self._has_own_policy():
-            self._note(*_hits_and_misses(ops, results))
+            self._record_samples(*_hits_and_misses(ops, results))
             return
         samples = self._samples
         for op in ops:
@@ -147,7 +147,7 @@ class EvictionDriver:
         if entry.kind != TOUCH_SAMPLES or not self._group.is_leader:
             return
         if self._has_own_policy():
-            self._note(*(((), entry.keys) if entry.stamp_ms == _MISSES else (entry.keys, ())))
+            self._record_samples(*(((), entry.keys) if entry.stamp_ms == _MISSES else (entry.keys, ())))
         elif entry.stamp_ms == _HITS and self._shard.state.wants_touch():
             capacity = limits.TOUCH_KEYS_MAX - len(self._samples)
             self._samples.update(dict.fromkeys(entry.keys[:capacity]))
@@ -277,7 +277,7 @@ class EvictionDriver:
         else:
             self._tasks.propose(EVICT, encode_evict, now)
 
-    def _note(self, hits: Sequence[bytes], misses: Sequence[bytes]) -> None:
+    def _record_samples(self, hits: Sequence[bytes], misses: Sequence[bytes]) -> None:
         self.hits += hits
         self.misses += misses
         if len(self.hits) + len(self.misses) >= HITS_MAX:

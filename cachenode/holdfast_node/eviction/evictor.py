@@ -194,14 +194,14 @@ class Evictor:
                     sizes[op.key] = len(op.key) + len(op.value) + _OVERHEAD
                 else:
                     named += op.keys()
-                    self._note_reads_of(op)
+                    self._record_reads_of(op)
                     sizes.update(self._expected_of(op, sizes))
         budget_bytes = self._state.policy.budget_bytes
         if max(sizes.values(), default=0) > budget_bytes:
             sizes = {key: size for key, size in sizes.items() if size <= budget_bytes}
         return sizes, named
 
-    def _note_reads_of(self, op: Op) -> None:
+    def _record_reads_of(self, op: Op) -> None:
         """Tells the policy which keys a write reads.
 
         Compares do not count, because a loader compares its marker.

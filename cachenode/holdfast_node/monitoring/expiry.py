@@ -68,11 +68,11 @@ class ExpiringClients:
     def __init__(self) -> None:
         self._uses: dict[str, _Use] = {}
 
-    def note_expiring(self, name: str, valid_until: float, now: float) -> None:
+    def record_expiring(self, name: str, valid_until: float, now: float) -> None:
         if name in self._uses or len(self._uses) < CLIENTS_MAX:
             self._uses[name] = _Use(valid_until, now)
 
-    def note_renewed(self, name: str) -> None:
+    def record_renewed(self, name: str) -> None:
         if name in self._uses:
             self._uses[name].remembered_s = REPLACED_S
 

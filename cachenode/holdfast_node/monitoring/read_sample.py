@@ -113,7 +113,7 @@ class ReadSample:
         self._minute_work = self._chunk_work = 0
         self._shard_keys = KEYS
 
-    def note_reads(
+    def record_reads(
         self, group: int, content: Content, now_ms: int, ops: Sequence[Op], results: Sequence[object],
         keys: int,
     ) -> None:  # fmt: skip
@@ -127,7 +127,7 @@ class ReadSample:
         chunk.hits += hits
         chunk.misses += misses
 
-    def note_writes(
+    def record_writes(
         self, group: int, content: Content, now_ms: int, ops: Sequence[Op], results: Sequence[object]
     ) -> None:
         """Records writes that a shard has applied."""

@@ -24,7 +24,7 @@ class Starvation:
         self._cpu = cpu_seconds()
         self._waits: deque[tuple[float, float]] = deque()  # (end time, duration in seconds)
 
-    def note_stall(self, seconds: float) -> None:
+    def record_stall(self, seconds: float) -> None:
         """Records that a timer fired `seconds` late."""
         before, self._cpu = self._cpu, self._cpu_seconds()
         if (waited_s := seconds - (self._cpu - before)) > 0:

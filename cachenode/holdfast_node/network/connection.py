@@ -252,9 +252,9 @@ class Connection(asyncio.BufferedProtocol):
         name = holder.device or certificate.common_name
         now = system.wall()
         if now >= self._warn_from:
-            self._port.expiring_clients.note_expiring(name, self._valid_until, now)
+            self._port.expiring_clients.record_expiring(name, self._valid_until, now)
         else:
-            self._port.expiring_clients.note_renewed(name)
+            self._port.expiring_clients.record_renewed(name)
 
     def review(self, ended_proofs: Collection[bytes]) -> None:
         """Aborts the connection if the client's identity has changed.

@@ -330,13 +330,13 @@ class NodeParts:
         )
         self._directory.hints.disk = driver.disk
         driver.on_sync = self._traffic.wal_sync_seconds.add
-        driver.on_stall = self._note_stall
+        driver.on_stall = self._record_stall
         self._stack.callback(driver.close)
         return driver
 
-    def _note_stall(self, seconds: float) -> None:
+    def _record_stall(self, seconds: float) -> None:
         self._traffic.loop_stall_seconds.add(seconds)
-        self._node.starvation.note_stall(seconds)
+        self._node.starvation.record_stall(seconds)
 
     def _close_threads(self, runner: AsyncioRunner) -> None:
         """Stops the disk threads with a timeout, so that a hung disk cannot block the exit."""
@@ -384,7 +384,7 @@ class NodeParts:
             latest = filter(None, map(self._driver.store.latest, self._driver.known_groups()))
             chunk_count = sum(info.chunk_count for info in latest)
             for done, _ in enumerate(self._core.opening()):
-                progress.note("snapshots", done, chunk_count)
+                progress.report("snapshots", done, chunk_count)
                 await asyncio.sleep(0)  # keep answering probes
             self._survivor.resume()
             return

@@ -385,7 +385,7 @@ class NodeStats:
         while not replayed.done():
             await asyncio.wait([replayed], timeout=REPORT_EVERY_S)
             done = sum(min(group.applied_index, last) - first for group, first, last in spans)
-            progress.note("log", done, sum(last - first for _, first, last in spans))
+            progress.report("log", done, sum(last - first for _, first, last in spans))
 
     def _has_ended(self, group: int) -> bool:
         """Returns whether the replica is sealed, so that its targets serve and it will be removed."""

@@ -20,7 +20,7 @@ class StartProgress:
         self._monotonic = monotonic
         self._reported_at = monotonic()
 
-    def note(self, part: str, done: int, total: int) -> None:
+    def report(self, part: str, done: int, total: int) -> None:
         """Reports the progress in reading "snapshots" or "log", unless the last report is recent."""
         if (now := self._monotonic()) >= self._reported_at + REPORT_EVERY_S:
             percent = 100 * done // max(total, done, 1)

@@ -77,9 +77,11 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
     state.placement = StoredShard(first, PLACEMENT_NAMESPACE, b"", b"", (coordinator,), first, first)
 
     rights = newest_rights(outcome) or AccessTable()
-    note = pb.RecoveryAttempt(finished=True)
-    note.MergeFrom(attempt)
-    state.access = AccessTable(rights.version + JUMP, {**rights.rows, RECOVERED: note.SerializeToString()})
+    finished_attempt = pb.RecoveryAttempt(finished=True)
+    finished_attempt.MergeFrom(attempt)
+    state.access = AccessTable(
+        rights.version + JUMP, {**rights.rows, RECOVERED: finished_attempt.SerializeToString()}
+    )
 
     shards = [(entry, entry.group, tuple(r.node for r in entry.replicas)) for entry in outcome.kept]
     for group, (entry, source, _) in zip(groups, outcome.rebuilt, strict=True):

@@ -94,7 +94,7 @@ class _Salvage:
         wal_id = bytes.fromhex(directory.wal_id)
         self._remains = read_remains(disk, FOLDER, wal_id)
         self._logs = self._remains.replay.groups
-        self._notes = CommittedIndexes.read(disk, wal_id)
+        self._committed = CommittedIndexes.read(disk, wal_id)
         self._indexes = stored_indexes(disk)
         self._snapshots = {group: newest_readable(disk, group) for group in self._indexes}
         self._metadata = _saved_metadata(directory)
@@ -147,10 +147,12 @@ class _Salvage:
         """Returns every replica that the WAL still knows or that has a snapshot."""
         salvaged = []
         for group in self._groups:
-            state, note = self._logs[group].state, self._notes.get(group)
+            state, committed = self._logs[group].state, self._committed.get(group)
             namespace = node_messages.decode_descriptor(self._created(group).about).namespace
             last_index = state.last if state.is_replica else None
-            salvaged.append(SalvagedReplica(group, namespace, last_index, note.index if note else 0))
+            salvaged.append(
+                SalvagedReplica(group, namespace, last_index, committed.index if committed else 0)
+            )
         return salvaged
 
     def store(self, aside: Path) -> None:
@@ -166,7 +168,7 @@ class _Salvage:
         prepare_folder(disk)
         with closing(Wal(disk, WalOptions(segment_bytes=SEGMENT_BYTES_MIN), self._remains.replay)) as wal:
             disk.sync_dir(FOLDER)
-            self._replace_notes(disk, wal.wal_id)
+            self._replace_committed_indexes(disk, wal.wal_id)
 
     def _check_disk_space(self, disk: Disk) -> None:
         entries = (entry for log in self._logs.values() for entry in log.entries.values())
@@ -191,27 +193,27 @@ class _Salvage:
             incarnation=incarnation,
             lost=earlier.lost,
             lost_addresses=earlier.lost_addresses,
-            closed=sorted({*self._logs, *self._notes, *self._indexes}),
+            closed=sorted({*self._logs, *self._committed, *self._indexes}),
         )
         if directory.saved_access() is None and table is not None:
             store_table(directory, table)  # at the new level, a missing file means unknown
         directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
 
-    def _replace_notes(self, disk: Disk, wal_id: bytes) -> None:
+    def _replace_committed_indexes(self, disk: Disk, wal_id: bytes) -> None:
         """Rewrites the file of committed indexes, keeping the ones that still hold.
 
         They tell the recovery plan how old a replica is.
         """
         if committed_index.PATH in disk.names(""):
             disk.unlink(committed_index.PATH)
-        with closing(CommittedIndexes.open(disk, wal_id)) as notes:
-            for group, note in self._notes.items():
-                if self._is_true(group, note):
-                    notes.record(group, *note)
-            notes.write()
+        with closing(CommittedIndexes.open(disk, wal_id)) as indexes:
+            for group, committed in self._committed.items():
+                if self._is_true(group, committed):
+                    indexes.record(group, *committed)
+            indexes.write()
 
-    def _is_true(self, group: int, note: CommittedEntry) -> bool:
-        return self._has_entry(group, note.index) and holds(self._logs[group], [], note)
+    def _is_true(self, group: int, committed: CommittedEntry) -> bool:
+        return self._has_entry(group, committed.index) and holds(self._logs[group], [], committed)
 
 
 def _saved_metadata(directory: DataDirectory) -> ClusterMetadata | None:

@@ -23,7 +23,7 @@ class AttemptTimes:
         batch.spans = batch.spans or {}
         batch.spans[request.op.sequence] = [span for span in spans if span is not None]
 
-    def note_answer(
+    def record_answer(
         self, request: Request, batch: RequestBatch, reply: Reply | None, failure: HoldfastError | None
     ) -> None:
         """Records the end of an attempt that has a result.
@@ -33,12 +33,12 @@ class AttemptTimes:
         now = self._context.now()
         if not request.is_over:
             reason = failure.reason.name if failure else ""
-            self.note_attempt(request, batch, reply, reason, now)
+            self.record_attempt(request, batch, reply, reason, now)
         elif reply is not None and now >= request.call.deadline:
             # The request expired before its batch did. Only this reply shows what it was waiting for.
-            self.note_attempt(request, batch, reply, Reason.DEADLINE.name, request.call.deadline)
+            self.record_attempt(request, batch, reply, Reason.DEADLINE.name, request.call.deadline)
 
-    def note_attempt(
+    def record_attempt(
         self, request: Request, batch: RequestBatch, reply: Reply | None, reason: str, ended: float
     ) -> None:
         """Ends the spans of an attempt, and lists it if it was slow. A success includes earlier attempts."""
@@ -61,7 +61,7 @@ class AttemptTimes:
                 timed._replace(parts=earlier + timed.parts, forwarded_to=0 if reply else target_node)
             )
 
-    def note_failure(self, request: Request, failure: HoldfastError) -> None:
+    def record_failure(self, request: Request, failure: HoldfastError) -> None:
         """Lists a slow request that failed after no attempt or several.
 
         A single attempt is already listed.

@@ -420,7 +420,7 @@ class Gateway:
             failure = wire.failure(result.error, result.revision)
         slow, began = self._context.slow, request.call.waits_since
         if batch.spans or (now - began >= slow.threshold_s and slow.admits(batch.namespace, began, now)):
-            self._times.note_answer(request, batch, reply, failure)
+            self._times.record_answer(request, batch, reply, failure)
         if request.is_over:
             return
         if (run := request.spec.run) is not None and (failure is None or failure.reason in VERDICTS):
@@ -478,7 +478,7 @@ class Gateway:
         for request in requests.values():
             if not request.is_over:
                 lost = retry.connection_lost(f"{batch.address}: {why}", batch.is_started, request.is_write)
-                self._times.note_attempt(request, batch, None, lost.reason.name, self._context.now())
+                self._times.record_attempt(request, batch, None, lost.reason.name, self._context.now())
                 self._failed(request, batch, lost)
 
     # ---- failures ----
@@ -528,7 +528,7 @@ class Gateway:
     def _refuse(self, request: Request, refusal: HoldfastError) -> None:
         """Fails a request outside an attempt, unless it has already ended."""
         if not request.is_over:
-            self._attempts_of(request).note(refusal.with_traceback(None))
+            self._attempts_of(request).record(refusal.with_traceback(None))
             self._give_up(request)
 
     def expire(self, request: Request) -> None:
@@ -536,18 +536,18 @@ class Gateway:
         batch, call = request.batch, request.call
         is_started = batch is not None and batch.is_started
         if batch is not None and batch.address != LOCAL:
-            self._times.note_attempt(request, batch, None, Reason.DEADLINE.name, self._context.now())
+            self._times.record_attempt(request, batch, None, Reason.DEADLINE.name, self._context.now())
         where = f" from the node at {batch.address}" if batch is not None and batch.address else ""
         message = f"no answer{where} within {seconds_text(call.deadline - call.began)}"
         outcome = Outcome.UNKNOWN if is_started else Outcome.REFUSED
-        self._attempts_of(request).note(error(Reason.DEADLINE, message, outcome=outcome))
+        self._attempts_of(request).record(error(Reason.DEADLINE, message, outcome=outcome))
         self._give_up(request)
 
     def _give_up(self, request: Request) -> None:
         failure = self._attempts_of(request).error()
         if not request.spec.encoded:
             failure = identities.explained(failure, request.spec.session)
-        self._times.note_failure(request, failure)
+        self._times.record_failure(request, failure)
         request.attempts = None
         self._context.count_refusal(request.spec.namespace, failure)
         self._end(request, failure)

@@ -103,7 +103,7 @@ class PeerLinks:
         """Returns whether the node at this address failed to respond within the last UNRESPONSIVE_S."""
         return address in self._failed_at and self.now() < self._failed_at[address] + UNRESPONSIVE_S
 
-    def note_answer(self, address: str, *, has_answered: bool) -> None:
+    def record_answer(self, address: str, *, has_answered: bool) -> None:
         """Records whether the node at this address is responsive."""
         if has_answered:
             self._failed_at.pop(address, None)
@@ -203,7 +203,7 @@ class PeerLink(Link):
         owner, welcome = self._owner, first.welcome
         owner.contacted.add(self.address)
         owner.on_welcome(self.node)
-        owner.note_answer(self.address, has_answered=True)
+        owner.record_answer(self.address, has_answered=True)
         for stamp in welcome.stamps:
             owner.clocks.learn(stamp.group, stamp.stamp_ms, 1000 * owner.now())
         self._takes_tags = welcome.takes_tags
@@ -243,7 +243,7 @@ class PeerLink(Link):
             self.abandon("it is not needed any more")
 
     def _on_slow_welcome(self) -> None:
-        self._owner.note_answer(self.address, has_answered=False)
+        self._owner.record_answer(self.address, has_answered=False)
         self._lose(self._pop_waiting(), "no welcome yet")
 
     def _on_goodbye(self) -> None:
@@ -254,7 +254,7 @@ class PeerLink(Link):
         self._owner.remove(self)
         left, self._sent = [*self._sent.values(), *self._pop_waiting()], {}
         if left:
-            self._owner.note_answer(self.address, has_answered=False)
+            self._owner.record_answer(self.address, has_answered=False)
         self._lose(left, why)
 
     def _pop_waiting(self) -> deque[RequestBatch]:

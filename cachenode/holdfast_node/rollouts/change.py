@@ -168,7 +168,7 @@ class Change:
         else:
             desired = self.lift(document, mark, document.values("desired"), step)
             if document.patch("desired", desired, replace=True) and not mark.restored:
-                document.note_unsent()
+                document.record_unsent()
 
     def lift(self, document: Document, mark: Mark, present: Json, step: int) -> Json:
         """Withdraws the mark, and returns the remaining desired values for the caller to store."""

@@ -250,7 +250,7 @@ class Fleet:
                 with suppress(InvalidError):  # the schema requires the field, so its default stays
                     desired = change.lift(document, mark, desired, mark.step)
         if document.patch("desired", desired, replace=True) and not any(mark.restored for mark in leaving):
-            document.note_unsent()
+            document.record_unsent()
         return any(mark.withdrawn for mark in leaving)
 
 

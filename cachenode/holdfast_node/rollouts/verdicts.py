@@ -94,8 +94,8 @@ class Judge:
             return None
         if judgment.outcome is Outcome.TRYING:
             return Judgment(Outcome.REVERTING, judgment.detail)
-        noted = self._record.connection
-        is_connected = noted.connected and noted.run == self._run
+        connection = self._record.connection
+        is_connected = connection.connected and connection.run == self._run
         has_received = self._record.heard_ms > mark.restored_ms or is_connected or not objection
         return Judgment(
             Outcome.KEPT, judgment.detail, is_bad=judgment.outcome is Outcome.FAILED and has_received
@@ -141,14 +141,14 @@ class Judge:
 
     def _unreceived(self) -> Judgment | None:
         """Judges a device that may have been asleep when the bridge sent the values, or returns None."""
-        trial, noted = self._mark.trial, self._record.connection
+        trial, connection = self._mark.trial, self._record.connection
         if not marks.may_have_missed(self._mark):
             return None
         if trial.away:
             return Judgment(Outcome.PENDING, "it seems to sleep, and may not have received the change")
-        sleeps = noted.was_brief and not trial.restarts
-        was_off = not noted.connected and (sleeps or noted.run not in (0, trial.run))
-        was_new = noted.since_ms > self._record.created_ms + self._received_ms - signs.BRIEF_MS
+        sleeps = connection.was_brief and not trial.restarts
+        was_off = not connection.connected and (sleeps or connection.run not in (0, trial.run))
+        was_new = connection.since_ms > self._record.created_ms + self._received_ms - signs.BRIEF_MS
         if was_off or (was_new and (not self._run or self._run != trial.run)):
             detail = "the bridge cannot tell whether it has received the change"
             return self._in_doubt(self._received_ms, detail)

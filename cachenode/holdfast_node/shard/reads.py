@@ -410,8 +410,8 @@ class Reads:
             if self._sampled_at != origin.applied_index:
                 self.decide_sampling()
             if self._is_sampled:
-                traffic.sample.note_reads(self._entry.group, self._shard.state, now_ms, ops, results, keys)
-                self._eviction.note_reads(ops, results)
+                traffic.sample.record_reads(self._entry.group, self._shard.state, now_ms, ops, results, keys)
+                self._eviction.record_reads(ops, results)
 
     def _age_ms(self, read: Read) -> int | None:
         """Returns the age of the replica's state for a non-linearizable read, or None if it is unknown."""

@@ -66,8 +66,8 @@ class Users:
     async def running(self) -> AsyncIterator[None]:
         """Runs all clients during the block."""
         async with AsyncExitStack() as stack:
-            logging.getLogger("holdfast").addFilter(self._note_warning)
-            stack.callback(logging.getLogger("holdfast").removeFilter, self._note_warning)
+            logging.getLogger("holdfast").addFilter(self._record_warning)
+            stack.callback(logging.getLogger("holdfast").removeFilter, self._record_warning)
             connect = partial(holdfast.connect, self._endpoints, timeout_s=PATIENT_S)
             self._client = await stack.enter_async_context(connect())
             self._near = await stack.enter_async_context(connect(near_cache=holdfast.NearCache("")))
@@ -140,7 +140,7 @@ class Users:
         items = self._client.scan(timeout_s=PATIENT_S)
         return {i.key.decode(): i.value.decode() async for i in items if _WRITTEN.encode() in i.key}
 
-    def _note_warning(self, record: logging.LogRecord) -> bool:
+    def _record_warning(self, record: logging.LogRecord) -> bool:
         if _IS_SESSION_READER.get() and "with a new session" in record.getMessage():
             self._warned_ms = now_ms()
         return True

@@ -55,9 +55,9 @@ class ReplicaMonitor:
             poll_replicas += 1
             with_digests = poll_replicas % DIGEST_EVERY == 0
             replicas = await self._cluster.admin.all_replicas(timeout_s=0.5, digests=with_digests)
-            self._note_leaders(replicas)
+            self._record_leaders(replicas)
             if with_digests:
-                self._note_digests(await self._trusted(replicas), final=False)
+                self._record_digests(await self._trusted(replicas), final=False)
             await asyncio.sleep(self._poll_s)
 
     async def _trusted(self, replicas: tuple[Replica, ...]) -> tuple[Replica, ...]:
@@ -71,7 +71,7 @@ class ReplicaMonitor:
         kept = {(each.node, each.group) for each in await self._cluster.admin.all_replicas(timeout_s=0.5)}
         return tuple(r for r in replicas if r.node not in released or (r.node, r.group) in kept)
 
-    def _note_leaders(self, replicas: tuple[Replica, ...]) -> None:
+    def _record_leaders(self, replicas: tuple[Replica, ...]) -> None:
         for replica in replicas:
             name = (replica.group, replica.term, replica.node)
             if replica.leads and name not in self._terms:
@@ -79,7 +79,7 @@ class ReplicaMonitor:
                 value = {"term": replica.term, **_of_placement(replica)}
                 self._recorder.note("leader", value, node=replica.node, group=replica.group)
 
-    def _note_digests(self, replicas: tuple[Replica, ...], *, final: bool) -> None:
+    def _record_digests(self, replicas: tuple[Replica, ...], *, final: bool) -> None:
         for replica in replicas:
             if replica.digest:
                 value = {"digest": replica.digest, **_of_placement(replica)}
@@ -97,13 +97,13 @@ class ReplicaMonitor:
         end = loop.time() + SETTLE_S
         while True:
             replicas = await self._cluster.admin.all_replicas(digests=True)
-            self._note_leaders(replicas)
+            self._record_leaders(replicas)
             if at_same_index(replicas) or loop.time() > end:
                 break
             await asyncio.sleep(POLL_S)
-        self._note_digests(replicas, final=True)
+        self._record_digests(replicas, final=True)
 
-    async def note_health(self) -> None:
+    async def record_health(self) -> None:
         """Waits for the cluster to become healthy, and records any problems that remain."""
         loop = asyncio.get_running_loop()
         end = loop.time() + WELL_WITHIN_S
@@ -133,7 +133,7 @@ class ReplicaMonitor:
         items, _ = json.JSONDecoder().raw_decode(answer)  # text for people follows the JSON
         return [text for item in items for text in item["complaints"]]
 
-    async def note_logs(self) -> None:
+    async def record_logs(self) -> None:
         """Records the terms and committed entries in every node's WAL, even if the node is down.
 
         Only the last entries are recorded, along with the first ones that differ between nodes.
@@ -148,7 +148,7 @@ class ReplicaMonitor:
                 self._recorder.note("durable", {"term": log.term}, node=node.id, group=group)
                 until = committed.get((node.id, group), 0)
                 logs.setdefault(group, {})[node.id] = [e for e in log.entries if e.index <= until]
-        await self._note_frozen()
+        await self._record_frozen()
         for group, by_node in logs.items():
             differing = _differing(by_node.values())[:ENTRIES_MAX]
             for node_id, entries in by_node.items():
@@ -157,7 +157,7 @@ class ReplicaMonitor:
                     if entry.index in noted:
                         self._recorder.note("entry", asdict(entry), node=node_id, group=group)
 
-    async def _note_frozen(self) -> None:
+    async def _record_frozen(self) -> None:
         """Records what the disks held each time that the `freeze` nemesis stopped all nodes."""
         for number in self._cluster.frozen:
             folder = self._cluster.home / FROZEN / str(number)

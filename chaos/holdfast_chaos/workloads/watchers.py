@@ -47,14 +47,14 @@ class Watcher:
     async def run(self) -> None:
         """Records the watch's events until the task is cancelled or the history has been compacted."""
         end = PREFIX[:-1] + chr(ord(PREFIX[-1]) + 1)
-        self._note("watch-open", start=PREFIX, end=end)
+        self._record_note("watch-open", start=PREFIX, end=end)
         points: Sequence[WatchPoint] = ()
         first, or_snapshot = True, self._rng.random() < 0.3
         while True:
             watch = self._client.watch(prefix=PREFIX, from_=points, or_snapshot=first and or_snapshot)
             if not first:
                 self.resumed += 1
-                self._note("watch-resume", points=[_as_json(point) for point in points])
+                self._record_note("watch-resume", points=[_as_json(point) for point in points])
             async with watch:
                 await self._follow(watch, self._rng.uniform(1.0, 8.0))
                 points = watch.points
@@ -81,7 +81,7 @@ class Watcher:
             if item.kind is MarkKind.CAUGHT_UP:
                 self._flush(watch)
                 points = [_as_json(p) for p in watch.points if (p.start, p.end) == (item.start, item.end)]
-                self._note("watch-caught-up", points=points)
+                self._record_note("watch-caught-up", points=points)
             return
         if item.kind is EventKind.SNAPSHOT:
             self._write(item, 0)
@@ -119,7 +119,7 @@ class Watcher:
             revision=event.revision,
         )
 
-    def _note(self, f: str, **value: object) -> None:
+    def _record_note(self, f: str, **value: object) -> None:
         self._recorder.note(f, {"watch": self.name, **value})
 
 
@@ -127,7 +127,7 @@ Marked = Callable[[], Awaitable[Mapping[int, int]]]
 """A function that writes a key into every watched shard and returns the revisions by group."""
 
 
-async def note_changes(
+async def record_changes(
     client: holdfast.Client, beginning: Sequence[WatchPoint], marked: Marked, recorder: Recorder
 ) -> int:
     """Records every change in the watched range since `beginning`, and returns how many there were.

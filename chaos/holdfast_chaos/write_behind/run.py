@@ -188,10 +188,10 @@ class _Run:
             began_ms = now_ms()
             what = await fault(rng, is_kill)
             self._seen.counts[f"{name}_{'kills' if is_kill else 'pauses'}"] += 1
-            self._note(f"{'killed' if is_kill else 'paused'} {what}", began_ms)
+            self._report_fault(f"{'killed' if is_kill else 'paused'} {what}", began_ms)
             await self._rows_are_stored()
 
-    def _note(self, what: str, began_ms: float) -> None:
+    def _report_fault(self, what: str, began_ms: float) -> None:
         self._begun += 1
         lasted_s = (now_ms() - began_ms) / 1000
         at_s = (began_ms - self._began_ms) / 1000

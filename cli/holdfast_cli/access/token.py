@@ -133,7 +133,7 @@ def _create_signed(
     *,
     as_lines: bool,
 ) -> None:
-    options.note_cluster()
+    options.announce_cluster()
     token_id = id_of(signer.public_key)
     known = call_admin(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
     revoked = {entry.key for entry in known.revocations}

@@ -11,10 +11,10 @@ from holdfast.errors import HoldfastError
 from holdfast_cli.admin import cluster_check, cluster_events, cluster_health, cluster_slow, cluster_upgrade
 from holdfast_cli.admin.overview import (
     node_fields,
-    note_unanswered,
     offset_text,
     placement_fields,
     placement_text,
+    print_unanswered,
     shard_row_fields,
     state_text,
 )
@@ -107,7 +107,7 @@ def status(options: Options) -> None:
     if running:
         remark(options, f"{count_text(len(running), 'plan')} running; `holdfast plan list` shows them")
     remark(options, why)
-    note_unanswered(options, overview)
+    print_unanswered(options, overview)
 
 
 def _state_text(overview: Overview, node: Node) -> str:

@@ -49,7 +49,7 @@ def cluster_upgrade(options: Options, finalize: bool) -> None:
         fields = _upgrade_fields(upgrade, changed=False)
     print_rows(options, fields["nodes"], _COLUMNS, document=fields)
     if not options.is_json:
-        _note_level(fields)
+        _print_level(fields)
 
 
 def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
@@ -89,7 +89,7 @@ def _brings(upgrade: Upgrade) -> list[str]:
     ]
 
 
-def _note_level(fields: Fields) -> None:
+def _print_level(fields: Fields) -> None:
     active = f"feature level {fields['active_level']} is active"
     if fields["next_level"] is None:
         note(f"finalized: {active}" if fields["changed"] else f"{active}; there is nothing to finalize")

@@ -50,7 +50,7 @@ def find_group(overview: Overview, number: int) -> Shard:
     return group
 
 
-def note_unanswered(options: Options, overview: Overview) -> None:
+def print_unanswered(options: Options, overview: Overview) -> None:
     """Prints a line for each node that did not respond."""
     addresses = {node.id: node.address for node in overview.nodes}
     for node, why in overview.unanswered.items():

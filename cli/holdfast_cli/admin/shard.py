@@ -13,8 +13,8 @@ from holdfast.shardmap import Shard, ShardMap
 from holdfast_cli.admin import shard_reshape, shard_top
 from holdfast_cli.admin.overview import (
     find_group,
-    note_unanswered,
     placement_text,
+    print_unanswered,
     read_overview,
     replica_fields,
     shard_row_fields,
@@ -99,7 +99,7 @@ def list_shards(options: Options, namespace: str | None) -> None:
     overview = read_overview(options)
     shards = [shard for shard in overview.shards if namespace in (None, shard.namespace)]
     print_rows(options, shards, _COLUMNS, partial(shard_row_fields, overview))
-    note_unanswered(options, overview)
+    print_unanswered(options, overview)
 
 
 @click.argument("shard", type=int)

@@ -15,7 +15,7 @@ from holdfast._shared.status.overview import Overview
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard
 
-from holdfast_cli.admin.overview import note_unanswered, shard_row_fields
+from holdfast_cli.admin.overview import print_unanswered, shard_row_fields
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, note
 from holdfast_cli.lazy import asyncio, survey
@@ -159,4 +159,4 @@ def top(
     print_rows(options, shards[:limit], _COLUMNS, fields)
     if len(shards) > limit:
         remark(options, f"{limit} of {len(shards)} shards; --limit shows more")
-    note_unanswered(options, overview)
+    print_unanswered(options, overview)

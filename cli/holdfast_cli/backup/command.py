@@ -247,7 +247,7 @@ def restore_backup(
         raise click.UsageError("--as needs exactly one -n")
     if no_users and replace_users:
         raise click.UsageError("give --no-users or --replace-users, not both")
-    options.note_cluster()
+    options.announce_cluster()
     if backup is None:
         opened = call_admin(
             options, restore.abort, if_unknown=restore.UNFINISHED, continues=restore.UNFINISHED

@@ -162,7 +162,7 @@ class _Imaging:
             self._images.append(await self._image(shard, replica) if replica else self._no_image(shard))
         except HoldfastError:
             if replica:
-                self._sources.note_failure(replica.address)
+                self._sources.record_failure(replica.address)
             raise
         return True
 

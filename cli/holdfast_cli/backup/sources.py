@@ -47,7 +47,7 @@ class Sources:
                 self._no_leader = error
             else:
                 addresses = {each.node: each.address for shard in known.map.shards for each in shard.replicas}
-                await self._admin.note_nodes(addresses)
+                await self._admin.record_nodes(addresses)
                 return known
         if not (copies := await self._copies()):
             raise self._no_leader
@@ -80,7 +80,7 @@ class Sources:
         nodes, _ = await survey.nodes(self._admin)
         for node in nodes:
             if node.state != node.STATE_UP:
-                self.note_failure(node.address)
+                self.record_failure(node.address)
         return [node for node in nodes if node.state == node.STATE_UP]
 
     async def _copies(self) -> list[pb.GetCatalogResponse]:
@@ -105,7 +105,7 @@ class Sources:
         # Prefer followers, and try replicas that have failed last.
         return min(shard.replicas, key=lambda r: (self._failed.get(r.address, 0), r.node == shard.leader))
 
-    def note_failure(self, address: str) -> None:
+    def record_failure(self, address: str) -> None:
         self._failed[address] = max(self._failed.values(), default=0) + 1
 
 

@@ -43,11 +43,11 @@ def is_revoked(folder: Path, key: str) -> bool:
     return (folder / REVOKED / key).exists()
 
 
-def note_revoked(folder: Path, keys: Iterable[str]) -> None:
+def record_revoked(folder: Path, keys: Iterable[str]) -> None:
     for key in keys:
         (folder / REVOKED).mkdir(exist_ok=True)
         (folder / REVOKED / key).touch()
 
 
-def note_unrevoked(folder: Path, key: str) -> None:
+def record_unrevoked(folder: Path, key: str) -> None:
     (folder / REVOKED / key).unlink(missing_ok=True)

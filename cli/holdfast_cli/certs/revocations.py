@@ -106,11 +106,11 @@ def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
 
 def forget(options: Options, undone: Fields, folder: Path) -> None:
     """Brings the folder's records in line with a revocation that was undone."""
-    records.note_unrevoked(folder, undone["key"])
+    records.record_unrevoked(folder, undone["key"])
     if issued := undone.get("earlier_than"):
         known = [each for _, each in _certificates_in(folder) if _keys(each)[-1].startswith(issued["names"])]
         for key in {each["key"] for each in known} - _covered(_revocations(options), known):
-            records.note_unrevoked(folder, key)
+            records.record_unrevoked(folder, key)
 
 
 def _revocation_fields(outcome: Fields) -> Fields:
@@ -152,7 +152,7 @@ def _revoke_replaced(options: Options, fields: Fields, later_key: str, folder: P
 def _remember(folder: Path, keys: Collection[str]) -> None:
     try:
         if (folder / "ca.crt").exists():
-            records.note_revoked(folder, keys)
+            records.record_revoked(folder, keys)
     except OSError as error:
         note(f"warning: cannot record the revocation, so `certs renew` must ask the cluster: {error}")
 

@@ -13,7 +13,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, dry_run_option, note, verb
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.data.client import Freshness, call_cluster, client_options, wait_option, wait_until_stored
-from holdfast_cli.data.options import IF_REVISION, PREVIOUS, note_pattern, note_previous
+from holdfast_cli.data.options import IF_REVISION, PREVIOUS, print_previous, warn_if_pattern
 from holdfast_cli.data.scan import PAGE_KEYS, pages
 from holdfast_cli.output import DRY_RUN, bytes_field, count_text, parse_bytes, print_line, remark
 
@@ -102,12 +102,12 @@ def delete(
             note(f"at most {PAGE_KEYS} keys can be deleted atomically: add --paged")
         return
     if not any(bounds.values()):
-        options.note_cluster()
+        options.announce_cluster()
         confirm_deletion(namespace, confirm)
     deleted = call(lambda client: _delete_range(client, bounds, paged=paged), writes=True)
     _print_deleted(options, {"deleted": deleted})
     if not deleted:
-        note_pattern(prefix or "")
+        warn_if_pattern(prefix or "")
 
 
 def _key_of(key: str) -> bytes:
@@ -130,7 +130,7 @@ def _delete_key(
     fields = {**bytes_field("key", key), "revision": result.revision, "deleted": result.deleted, **before}
     _print_deleted(options, fields)
     if previous and not options.is_json:
-        note_previous(result.previous)
+        print_previous(result.previous)
 
 
 def _check_removal(*, remove: bool, wait: bool, is_range: bool, previous: bool) -> None:

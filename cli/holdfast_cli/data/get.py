@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from holdfast_cli.commands import EXIT_ERROR, Options, note, note_age, verb
+from holdfast_cli.commands import EXIT_ERROR, Options, note, print_staleness, verb
 from holdfast_cli.data.client import call_cluster, client_options, freshness_options, parse_freshness
 from holdfast_cli.output import (
     bytes_field,
@@ -90,7 +90,9 @@ def get(
             _write_value(reading.value, raw=raw, is_alone=not options.is_shell)
             lifetime = f", expires in {reading.ttl_ms} ms" if reading.ttl_ms else ""
             note(f"revision {reading.revision}{lifetime}; {served_text(reading.served)}")
-    note_age(reading.served.age_ms for reading in readings if len(names) > 1 and not (level or bound_ms))
+    print_staleness(
+        reading.served.age_ms for reading in readings if len(names) > 1 and not (level or bound_ms)
+    )
     if not all(reading.found for reading in readings):
         click.get_current_context().exit(EXIT_ERROR)
 

@@ -9,7 +9,7 @@ import click
 
 from holdfast_cli.commands import EXIT_ERROR, Options, note, verb
 from holdfast_cli.data.client import call_cluster, client_options, wait_option, wait_until_stored
-from holdfast_cli.data.options import IF_REVISION, PREVIOUS, TTL, note_previous, value_arguments, value_of
+from holdfast_cli.data.options import IF_REVISION, PREVIOUS, TTL, print_previous, value_arguments, value_of
 from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_line
 from holdfast_cli.parameters import TTL_MS
 
@@ -96,7 +96,7 @@ def put(
     fields = {**bytes_field("key", raw), "revision": result.revision, **before}
     print_line(options, fields, f"revision {result.revision}")
     if previous and not options.is_json:
-        note_previous(result.previous)
+        print_previous(result.previous)
 
 
 def _print_revision(options: Options, key: bytes, revision: int) -> None:

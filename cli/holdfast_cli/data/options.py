@@ -61,12 +61,12 @@ def _read(source: BinaryIO, name: str) -> bytes:
     return value
 
 
-def note_previous(previous: bytes | None) -> None:
+def print_previous(previous: bytes | None) -> None:
     """Prints the value that a write replaced."""
     note("previous: " + (bytes_text(previous) if previous is not None else "none"))
 
 
-def note_pattern(prefix: str) -> None:
+def warn_if_pattern(prefix: str) -> None:
     """Prints a hint if a prefix such as `device/*` looks as if it was meant as a pattern."""
     if prefix.endswith("*"):
         note(f"{prefix} is a prefix, not a pattern: leave out the * to find the keys that start with it")

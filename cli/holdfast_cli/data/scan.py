@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from holdfast_cli.commands import Options, note, note_age, verb
+from holdfast_cli.commands import Options, note, print_staleness, verb
 from holdfast_cli.data.client import (
     Freshness,
     call_cluster,
@@ -16,7 +16,7 @@ from holdfast_cli.data.client import (
     freshness_options,
     parse_freshness,
 )
-from holdfast_cli.data.options import note_pattern
+from holdfast_cli.data.options import warn_if_pattern
 from holdfast_cli.output import (
     bytes_field,
     bytes_text,
@@ -90,7 +90,7 @@ def scan(
             if page.items and not count_only:
                 click.echo("\n".join(line(item, page, keys_only) for item in page.items))
         if level is None and bound_ms is None:
-            note_age(ages_ms)
+            print_staleness(ages_ms)
         return count
 
     count = call_cluster(options, namespace, session_file, print_keys)
@@ -99,7 +99,7 @@ def scan(
     else:
         print_line(options, {"count": count}, str(count))
     if not count:
-        note_pattern(prefix)
+        warn_if_pattern(prefix)
 
 
 async def pages(

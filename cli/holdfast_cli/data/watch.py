@@ -23,7 +23,7 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.data.client import open_client
-from holdfast_cli.data.options import note_pattern
+from holdfast_cli.data.options import warn_if_pattern
 from holdfast_cli.data.state_files import StateFile, read_state, saving, write_state
 from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_json_line
 
@@ -77,7 +77,7 @@ def watch(
         raise click.UsageError("give either PREFIX or --start and --end")
     bounds = {"prefix": parse_bytes(prefix)} if start is None and end is None else {}
     bounds |= {name: parse_bytes(text) for name, text in (("start", start), ("end", end)) if text is not None}
-    note_pattern(prefix)
+    warn_if_pattern(prefix)
     of = " ".join(f"{name} {bytes_text(bound)}" for name, bound in bounds.items() if bound) or "all keys"
     keys = f"{of} in {namespace}"
     points = read_points(resume_file, keys, or_snapshot=snapshot) if resume_file is not None else ()

@@ -18,8 +18,8 @@ from holdfast_cli.commands import (
     Options,
     in_namespace,
     note,
-    note_age,
     noun,
+    print_staleness,
     verb,
 )
 from holdfast_cli.data.client import call_cluster, wait_option, wait_until_stored
@@ -170,7 +170,9 @@ def _done(options: Options, device: str, done: Updated, *, is_new: bool = False)
         click.echo(f"revision {done}: {', '.join(parts) or 'nothing has changed'}")
 
 
-def _note_merged(words: tuple[str, ...], patch: Fields, before: Fields, replaced: list[patches.Path]) -> None:
+def _warn_of_merge(
+    words: tuple[str, ...], patch: Fields, before: Fields, replaced: list[patches.Path]
+) -> None:
     """Lists the fields that a merge keeps, because PATH={...} looks as if it replaced the object."""
     kept = patches.fields(patches.merged(before, patch)).keys() - patches.fields(patch).keys()
     for word in words if assignments.are_assignments(words) else ():
@@ -194,7 +196,7 @@ def show(options: Options, device: str, namespace: str) -> None:
     document = _existing(
         _call_devices(options, namespace, lambda devices: devices.get(device)), device, namespace
     )
-    note_age([document.age_ms])
+    print_staleness([document.age_ms])
     if options.is_json:
         stamps = {
             n: {path: at._asdict() for path, at in getattr(document, n).stamps.items()}
@@ -283,7 +285,7 @@ def set_fields(
         patch = _meant(typed, words, before, literal=literal)
         done = await devices.update(device, patch, **given)
         if patch and not (replace or is_row):
-            _note_merged(words, patch, before, replaced)
+            _warn_of_merge(words, patch, before, replaced)
         return done, is_new
 
     done, is_new = _call_devices(options, namespace, work, writes=True)
@@ -381,7 +383,7 @@ def sync(
         return synced
 
     synced = _call_devices(options, namespace, work, writes=True)
-    note_age([synced.age_ms])
+    print_staleness([synced.age_ms])
     print_json(
         {"patch": synced.patch, "point": synced.point, "full": synced.full}
         if options.is_json

@@ -24,7 +24,7 @@ from holdfast._shared.documents.patches import Json
 from holdfast.client import Client
 from holdfast.devices import Device, Section
 
-from holdfast_cli.commands import CommandError, Options, note, note_age
+from holdfast_cli.commands import CommandError, Options, note, print_staleness
 from holdfast_cli.data.client import call_cluster
 from holdfast_cli.files.devices.cells import cell_of
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, OWN_FEATURE, shown
@@ -86,7 +86,7 @@ def export(
             raise
         places = f"{file or 'standard output'}" + " or its rows in TMPDIR" * (form == "csv")
         raise CommandError(f"cannot write {places}: {error.strerror or error}") from None
-    note_age(ages_ms)
+    print_staleness(ages_ms)
     if has_rows and form != "holdfast":
         note(f"the format {form} has no row versions: to keep them, use --format holdfast")
     if options.is_json and file is not None:

@@ -18,10 +18,10 @@ from holdfast_cli.commands import (
     cluster_options,
     namespace_option,
     note,
-    note_age,
+    print_staleness,
 )
 from holdfast_cli.data.client import call_cluster
-from holdfast_cli.data.options import note_pattern
+from holdfast_cli.data.options import warn_if_pattern
 from holdfast_cli.data.state_files import StateFile, read_state, saving, write_state
 from holdfast_cli.devices import showing
 from holdfast_cli.devices.selecting import selection_options
@@ -106,7 +106,7 @@ def list_devices(
                 rows.append(row(each))
 
     call_cluster(options, namespace, None, work)
-    note_age(ages_ms)
+    print_staleness(ages_ms)
     if not options.is_json:
         print_table(("DEVICE", "HEARD", "DIFFERS", "LABELS", *map(patches.where, paths)), sorted(rows))
     for doubt in doubts:
@@ -117,7 +117,7 @@ def _count(
     options: Options, namespace: str, selection: Fields, by: tuple[str, ...], limit: int | None
 ) -> None:
     counts = call_cluster(options, namespace, None, lambda client: client.devices.count(**selection, by=by))
-    note_age([counts.age_ms])
+    print_staleness([counts.age_ms])
     groups = counts.groups[: limit or (None if options.is_json else ROWS_DEFAULT)]
     total = counts.total if by else min(counts.total, limit or counts.total)
     if options.is_json:
@@ -153,7 +153,7 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
     only checks in, without changing anything, is not printed. With -o json there is one line for each change
     to a document.
     """
-    note_pattern(prefix)
+    warn_if_pattern(prefix)
     since = None if file is None else _read_point(file)
 
     async def follow(client: Client) -> None:

@@ -11,7 +11,7 @@ import click
 from holdfast._shared.documents import patches
 from holdfast.errors import HoldfastError
 
-from holdfast_cli.data.options import note_pattern
+from holdfast_cli.data.options import warn_if_pattern
 from holdfast_cli.devices import assignments
 from holdfast_cli.parameters import LABEL, SECONDS
 
@@ -68,7 +68,7 @@ def selection_options(function: Any) -> Any:
         *arguments: Any, prefix: str, labels: tuple[tuple[str, str], ...], where: tuple[str, ...],
         differs: bool, silent_for: float | None, **others: Any,
     ) -> Any:  # fmt: skip
-        note_pattern(prefix)
+        warn_if_pattern(prefix)
         selection = {
             "prefix": prefix,
             "labels": assignments.labels_of(labels, _way_out(labels)),

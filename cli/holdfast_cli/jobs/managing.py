@@ -127,7 +127,7 @@ def setting_lines(settings: dict[str, Any]) -> list[tuple[str, str]]:
 async def pause(options: Options, name: str, wait_s: float) -> None:
     async with tracking.open_tracker(options) as tracker:
         job = _unfinished(await tracker.find(name)).job
-        options.note_cluster()
+        options.announce_cluster()
         entry = await tracker.pause(job, wait_s)
     if entry.holder:
         raise CommandError(
@@ -141,7 +141,7 @@ async def pause(options: Options, name: str, wait_s: float) -> None:
 async def resume(options: Options, name: str) -> None:
     async with tracking.open_tracker(options) as tracker:
         entry = _unfinished(await tracker.find(name))
-        options.note_cluster()
+        options.announce_cluster()
         if entry.job.paused or entry.phase == "stopped":
             await tracker.jobs.change(entry.job, paused=False)
         entry = await tracker.settled(entry.job)
@@ -174,7 +174,7 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
                 f" and nothing can stop or undo that. First run `holdfast rollout abort {where}` or `undo`,"
                 f" or add --confirm {job.name}"
             )
-        options.note_cluster()
+        options.announce_cluster()
         discarded = await _drop_consumer(tracker.jobs, entry, is_confirmed=confirm is not None)
         release_s = max(RELEASE_S, options.timeout_s)
         if entry.holder and not entry.flaw and (holder := (await tracker.pause(job, release_s)).holder):

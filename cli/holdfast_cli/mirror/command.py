@@ -176,7 +176,7 @@ def reverse_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> N
 
 
 def _copy(options: Options, names: tuple[str, ...], **copy_options: Any) -> None:
-    options.note_cluster()
+    options.announce_cluster()
     run(managing.create(options, names, **copy_options), continues="run the same command again to continue")
 
 
@@ -229,7 +229,7 @@ def promote_mirrors(
     """
     if planned and force:
         raise click.UsageError("give only one of --planned (loses no writes) and --force (may lose some)")
-    options.note_cluster()
+    options.announce_cluster()
     work = managing.promote(options, names, source, planned=planned, force=force)
     run(work, continues="both sides may refuse writes until you run the same command again")
 
@@ -251,5 +251,5 @@ def delete_mirrors(options: Options, names: tuple[str, ...], force: bool, source
 
     If the cluster with the copy is lost, run this command against the source, with --force.
     """
-    options.note_cluster()
+    options.announce_cluster()
     run(managing.delete(options, names, source, force=force), writes=True)

@@ -24,7 +24,7 @@ async def create(
     settings = {"prefix": prefix, "allow": allow}
     job = Job(namespace=namespace, name=name, kind=KIND, destination=destination, settings=settings)
     entries.check(job)
-    options.note_cluster()
+    options.announce_cluster()
     async with tracking.open_tracker(options, namespace) as tracker:
         entry = await setup.create(tracker, job, replace=replace)
         problem = await tracker.problem_of(entry)

@@ -76,7 +76,7 @@ def advise(options: Options, name: str) -> None:
     if ratios:
         _print_ratios(prediction, setting, size)
     click.echo(advice)
-    figures.note_unanswered(unanswered)
+    figures.print_unanswered(unanswered)
 
 
 async def _samples(admin: Connection, name: str) -> tuple[list[pb.GetReadSampleResponse], list[Fields]]:

@@ -436,7 +436,7 @@ def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> N
     Finished jobs are deleted along with the namespace.
     """
     if not dry_run:
-        options.note_cluster()
+        options.announce_cluster()
         confirm_deletion(name, confirm)
 
     async def work(admin: Admin) -> DeleteNamespaceResponse:

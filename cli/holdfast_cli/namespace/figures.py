@@ -89,7 +89,7 @@ def print_stats(fields: Fields) -> None:
     click.echo()
     unknown = [(name, UNKNOWN, UNKNOWN) for name in ("hit ratio", "reads", "writes", "evictions", "refusals")]
     print_table(("FIGURE", "RECENT", "TOTAL"), _stat_rows(recent, total, least) if total else unknown)
-    note_unanswered(fields["unanswered"])
+    print_unanswered(fields["unanswered"])
 
 
 def _limit_rows(fields: Fields, least: str) -> Iterable[tuple[str, str, str, str | None]]:
@@ -139,7 +139,7 @@ def percent_text(ratio: float | None) -> str | None:
     return None if ratio is None else f"{100 * ratio:.1f} %"
 
 
-def note_unanswered(unanswered: Iterable[Fields]) -> None:
+def print_unanswered(unanswered: Iterable[Fields]) -> None:
     """Prints which nodes are missing from the statistics."""
     for each in unanswered:
         if each["node"] is None:

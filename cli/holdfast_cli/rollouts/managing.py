@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from holdfast.rollouts import Rollout, RolloutDevice
 
 POLL_S: Final = 0.25
-NOTE_S: Final = 5.0
+PROGRESS_INTERVAL_S: Final = 5.0
 """The minimum interval between two progress lines."""
 WORKER_S: Final = 10.0
 """How long a start waits for a worker, before it reports that there is none."""
@@ -51,7 +51,7 @@ async def start(
     `selection` and `settings` are keyword arguments for `Rollouts.start`.
     """
     async with open_client(options, namespace) as client:
-        options.note_cluster()
+        options.announce_cluster()
         await typos.warn(client.devices, patch, selection, settings["devices"])
         rollout = await client.rollouts.start(name, patch, **selection, **settings)
         if not rollout.total:
@@ -88,7 +88,7 @@ async def show(options: Options, namespace: str, name: str, outcomes: Sequence[s
 async def change(options: Options, namespace: str, name: str, action: str) -> None:
     """Applies `action` (pause, resume, abort or undo) to a rollout, and prints the result."""
     async with open_client(options, namespace) as client:
-        options.note_cluster()
+        options.announce_cluster()
         rollout = await getattr(client.rollouts, action)(name)
         kept = []
         with _after(f"the {action} is stored"):
@@ -157,7 +157,7 @@ async def _wait_for_worker(client: Client, name: str) -> Rollout:
 async def _settled(client: Client, name: str) -> Rollout:
     """Prints progress until the rollout has ended or is standing. Short outages do not end the wait."""
     clock = asyncio.get_running_loop().time
-    worked_at, noted_at, noted = clock(), clock(), ""
+    worked_at, printed_at, printed = clock(), clock(), ""
     while True:
         try:
             if (rollout := await client.rollouts.get(name)).is_settled:
@@ -172,8 +172,8 @@ async def _settled(client: Client, name: str) -> Rollout:
             text = str(failure)
         if clock() > worked_at + max(STUCK_S, client.timeout_s):
             raise CommandError(f"rollout {name} is stored, but makes no progress: {text}", EXIT_UNKNOWN)
-        if clock() > noted_at + NOTE_S and text != noted:
-            noted_at, noted = clock(), text
+        if clock() > printed_at + PROGRESS_INTERVAL_S and text != printed:
+            printed_at, printed = clock(), text
             note(text)
         await asyncio.sleep(POLL_S)
 

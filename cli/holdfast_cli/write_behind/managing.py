@@ -65,7 +65,7 @@ async def create(options: Options, arguments: CreateOptions) -> None:
     destination = tracking.destination_name(options, arguments.destination, "database")
     job = Job(namespace=arguments.namespace, name=arguments.name, kind=KIND, destination=destination)
     entries.check(job)
-    options.note_cluster()
+    options.announce_cluster()
     async with tracking.open_tracker(options, job.namespace) as tracker:
         if existing := await tracker.predecessor(job, replace=arguments.replace):
             entry = await setup.replace(tracker, existing, destination, request)

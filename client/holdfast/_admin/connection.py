@@ -153,7 +153,7 @@ class Connection(Admin):
 
     # ---- which cluster is where ----
 
-    async def note_nodes(self, addresses: Mapping[int, str]) -> None:
+    async def record_nodes(self, addresses: Mapping[int, str]) -> None:
         """Records the address of each node by its id. Call this before calling any of the nodes.
 
         If the node behind the endpoint cannot be reached at its own address, the endpoint becomes its route.
@@ -313,7 +313,7 @@ class Connection(Admin):
         try:
             link = await self._connect(address, self.silence_s)
         except TransportError as failure:
-            self._note_failure(failures, address, failure, self.silence_s)
+            self._record_failure(failures, address, failure, self.silence_s)
             raise failures.error("backups") from None
         call = link.channel.stream(rpc_of(request).path, self._token.metadata(), request.SerializeToString())
         try:
@@ -327,7 +327,7 @@ class Connection(Admin):
             failures.add_silence(address, "has stopped answering")
             raise failures.error("backups") from None
         except TransportError as failure:
-            self._note_failure(failures, address, failure, self.timeout_s)
+            self._record_failure(failures, address, failure, self.timeout_s)
             raise failures.error("backups") from None
         finally:
             call.cancel()
@@ -371,8 +371,8 @@ class Connection(Admin):
         """
         overdue_at = system.monotonic() + self.silence_s
 
-        def note(address: str, failure: TransportError) -> None:
-            self._note_failure(failures, address, failure, timeout_s)
+        def record_failure(address: str, failure: TransportError) -> None:
+            self._record_failure(failures, address, failure, timeout_s)
 
         def gives_up(silent: Collection[str]) -> bool:
             is_overdue = failures.has_refusal and system.monotonic() >= overdue_at
@@ -380,10 +380,10 @@ class Connection(Admin):
                 return False
             for address in silent:
                 self._findings.clusters[address] = None
-                note(address, _timed_out(self.silence_s))
+                record_failure(address, _timed_out(self.silence_s))
             return True
 
-        return await Hedge(left, attempt, note).first(min(timeout_s, self.timeout_s), gives_up)
+        return await Hedge(left, attempt, record_failure).first(min(timeout_s, self.timeout_s), gives_up)
 
     def _headers(self) -> Metadata:
         """Returns the header that asks for a node in the majority, if there is a choice of endpoints.
@@ -428,7 +428,7 @@ class Connection(Admin):
                 except TransportError as failure:
                     if failure.was_sent and not failure.lacks_method and not _lacks_quorum(failure):
                         raise error_of(failure, address, is_write=True, trusts_status=True) from None
-                    self._note_failure(failures, address, failure, timeout_s)
+                    self._record_failure(failures, address, failure, timeout_s)
                 else:
                     self._prefer(address)
                     return answer
@@ -444,7 +444,7 @@ class Connection(Admin):
         is_behind_proxy = address in nodes and nodes.isdisjoint(self._given) and not is_local
         return f"{why}. {NEEDS_DIRECT}" if is_behind_proxy else why
 
-    def _note_failure(
+    def _record_failure(
         self, failures: Failures, address: str, failure: TransportError, timeout_s: float
     ) -> None:
         """Records a failed attempt that had no effect.

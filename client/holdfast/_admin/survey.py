@@ -104,7 +104,7 @@ async def nodes(admin: Connection, *, with_disks: bool = False) -> tuple[list[pb
     """
     listing = admin.list_nodes(pb.ListNodesRequest())
     answer, own = await asyncio.gather(listing, _own_states(admin)) if with_disks else (await listing, {})
-    await admin.note_nodes({node.id: node.address for node in answer.nodes if node.address})
+    await admin.record_nodes({node.id: node.address for node in answer.nodes if node.address})
     for node in answer.nodes:
         node.MergeFrom(own.get(node.id, pb.Node()))
     return sorted(answer.nodes, key=lambda node: node.id), (*_open_nodes(answer.nodes), *answer.warnings)

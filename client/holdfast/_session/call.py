@@ -180,7 +180,7 @@ class Call(asyncio.Future[Answer]):
         )
         if self.failures is None:
             return late
-        self.failures.note(late)
+        self.failures.record(late)
         return self.failures.error()
 
 

@@ -78,7 +78,7 @@ class ConnectionFailures:
             self._diagnose_at[address] = now + DIAGNOSE_EVERY_S
             self._spawn(self._diagnose(address))
 
-    def note_denial(self, address: str, denial: HoldfastError | None) -> None:
+    def record_denial(self, address: str, denial: HoldfastError | None) -> None:
         """Remembers whether a proxy has denied the latest attempt to connect."""
         self._denials.pop(address, None)
         if denial is not None:

@@ -30,7 +30,7 @@ class MapListener(Protocol):
     def learn_map(self, newer: ShardMap) -> None:
         """Handles a shard map that a node has sent."""
 
-    def note_connection_failure(self, what: str) -> None:
+    def record_connection_failure(self, what: str) -> None:
         """Records why a map request failed."""
 
 
@@ -76,7 +76,7 @@ class MapRefresh:
                 self.answered_at = self._loop.time()
             else:
                 self._timeout_s = min(2 * self._timeout_s, GET_MAP_S_MAX)
-            self._listener.note_connection_failure(f"map: {describe(exc)}")
+            self._listener.record_connection_failure(f"map: {describe(exc)}")
         finally:
             self._is_fetching = False
 

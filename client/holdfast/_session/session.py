@@ -626,7 +626,7 @@ class Session:
         self.streams.close_departed_later()
         self.channels.lookups.prepare(self.router.nodes().values())
 
-    def note_connection_failure(self, what: str) -> None:
+    def record_connection_failure(self, what: str) -> None:
         """Remembers a connection failure for the message of a later deadline error."""
         self._failures.latest = what
 
@@ -804,7 +804,7 @@ class Session:
             self._identity.record_failure(stream.address, was_rejected=stream.rejection is not None)
             if not self._identity.trusts_rejection(stream.address):
                 stream.rejection = None
-            self._failures.note_denial(stream.address, stream.proxy_denial)
+            self._failures.record_denial(stream.address, stream.proxy_denial)
             self._failures.not_connected(stream.address, why, stream.rejection)
         else:
             self._identity.record_loss(self._loop.time())

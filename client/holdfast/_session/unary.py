@@ -108,7 +108,7 @@ async def call(
                 return await channels.call_once(address, method, data, left_s, headers, connect_s=share_s)
             return await channels.call(address, method, data, min(left_s, waits_s + share_s), headers)
         except TransportError as exc:
-            failure = note_failure(session, address, exc, is_write=is_write)
+            failure = record_failure(session, address, exc, is_write=is_write)
             if exc.lacks_method:
                 lacking.add(address)
                 if lacking.issuperset(within_reach(session)):  # waiting would not help
@@ -204,7 +204,7 @@ async def reach(session: Session, address: str, timeout_s: float = REACH_S) -> N
         raise copy.copy(rejection) or error(Reason.STOPPED, f"{address} did not answer: it cannot be reached")
 
 
-def note_failure(session: Session, address: str, exc: TransportError, *, is_write: bool) -> HoldfastError:
+def record_failure(session: Session, address: str, exc: TransportError, *, is_write: bool) -> HoldfastError:
     """Makes the session suspect a node that has not answered. Returns the error for the retry table."""
     failure = error_of(exc, address, is_write=is_write)
     if exc.lacks_method:  # INVALID would be final, but another node may have the method

@@ -384,7 +384,7 @@ class Attempts:
         `has_untried`.
         """
         before = self._telling
-        self.note(failure)
+        self.record(failure)
         if circumstances.get("has_hint"):  # a redirect that is followed does not explain what fails after it
             self._telling = before
         self.count += 1
@@ -431,7 +431,7 @@ class Attempts:
             self._stalled_ms = 1000 * (now - self.began)
         return self._stalled_ms
 
-    def note(self, failure: HoldfastError) -> None:
+    def record(self, failure: HoldfastError) -> None:
         """Records a failure that needs no decision, such as the end of the call's time."""
         self.last = failure = failure if self._is_write else failure.under(Outcome.REFUSED)
         self.in_doubt |= failure.outcome is Outcome.UNKNOWN

@@ -445,7 +445,7 @@ class AdminClient:
         if not self._settings.addresses[0].startswith("unix:"):  # other nodes do not accept its user
             groups = known.placement, *known.map.shards
             nodes = {each.node: each.address for shard in groups for each in shard.replicas if each.address}
-            await connection.note_nodes(nodes)
+            await connection.record_nodes(nodes)
             connection.endpoints = list(dict.fromkeys([*connection.endpoints, *nodes.values()]))
 
     async def _wait_for_nodes(self, cluster: Connection, name: str, *, exists: bool) -> None:

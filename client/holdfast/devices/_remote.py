@@ -263,7 +263,7 @@ class RemoteDevices:
                         yield response
                 failure = error(Reason.STOPPED, f"{address} has ended it")
             except TransportError as exc:
-                failure = unary.note_failure(session, address, exc, is_write=False)
+                failure = unary.record_failure(session, address, exc, is_write=False)
                 if exc.lacks_method and tried.union([address]).issuperset(unary.within_reach(session)):
                     raise failure from None
             except HoldfastError as unreached:

@@ -93,7 +93,7 @@ class Alias:
         result = self._callers.get((fork_guard.count(), blocks))
         if result is None:
             result = caller_of(self.client, blocks=blocks)
-            result.cluster.invalidations.note_bound(self.options.near_cache_ms)
+            result.cluster.invalidations.record_bound(self.options.near_cache_ms)
             result.cluster.shards.pings_nodes = True
             self._callers[fork_guard.count(), blocks] = result
         return result
@@ -230,15 +230,15 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         if bound_ms and (hit := caller.cluster.from_memory(name, bound_ms)) is not None:
             change = operations.transactions.find(name)
             return loads(change.current if change else hit.value, default)
-        return self._noted(operations, name, finished(operations.get(caller, name, default)))
+        return self._record_session_miss(operations, name, finished(operations.get(caller, name, default)))
 
     async def aget(self, key: Any, default: Any = None, version: Version = None) -> Any:
         """Returns the cached value or `default`. This is the async form of `get`."""
         caller = await self._task_caller()
         operations, name = await self._locate(caller, key, version)
-        return self._noted(operations, name, await operations.get(caller, name, default))
+        return self._record_session_miss(operations, name, await operations.get(caller, name, default))
 
-    def _noted(self, operations: Operations, name: bytes, value: Any) -> Any:
+    def _record_session_miss(self, operations: Operations, name: bytes, value: Any) -> Any:
         if isinstance(operations, CopyOperations):
             _missed.set(name if value is None else None)
         return value

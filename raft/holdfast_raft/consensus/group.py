@@ -97,7 +97,7 @@ class Group:
         barrier, join_round, index_for: Methods of `Barriers`.
         transfer: The method `LeaderTransfer.start`.
         is_receiving: A method of `Replication`.
-        has_quorum, keeps_up, staleness_ms, age_ms, is_recovering, note_age: Methods of `Freshness`.
+        has_quorum, keeps_up, staleness_ms, age_ms, is_recovering, record_age: Methods of `Freshness`.
     """
 
     def __init__(
@@ -162,7 +162,7 @@ class Group:
         self.is_recovering = self._freshness.is_recovering
         self.has_quorum = self._freshness.has_quorum
         self.keeps_up = self._freshness.keeps_up
-        self.note_age = self._freshness.note_age
+        self.record_age = self._freshness.record_age
         self.transfer = self._transfer.start
         self.is_receiving = self._replication.is_receiving
         self.refusal_of_growth = node.disk_capacity.refusal
@@ -454,7 +454,7 @@ class Group:
         if self.engine.commit_index > self.engine.applied_index:  # it is patient, or its disk is slow
             self._node.mark_log(self)
         if self._recall.is_ageless:
-            self.note_age()  # record the first proof now: the process may end before the next second
+            self.record_age()  # record the first proof now: the process may end before the next second
         if self._has_callers():
             self._proposals.expire(now)
             self._applier.waits.expire(now)
@@ -532,7 +532,7 @@ class Group:
                 self._commit(leadership)
             if engine.commit_index > engine.applied_index:
                 self._apply()
-            if self._recall.noted < engine.applied_index:
+            if self._recall.recorded_index < engine.applied_index:
                 self._recall.applied(self.journal, engine.applied_index)
         except Exception as error:  # noqa: BLE001 - it is logged
             self.fail(error)
@@ -554,7 +554,7 @@ class Group:
         index = leadership.committed_index(self.journal.durable_index)
         if index > before and self.engine.commit(index):
             now = self._node.clock.monotonic()
-            self._proposals.note_committed(before, index, now)
+            self._proposals.record_committed(before, index, now)
             self._replication.committed(leadership, now)
             if 0 < self._notify_index <= index:
                 self._notify_index = 0
@@ -584,7 +584,7 @@ class Group:
         durable = journal.durable_index
         may_commit = False
         if leadership is not None and durable > before:
-            self._proposals.note_durable(before, durable, self._node.clock.monotonic())
+            self._proposals.record_durable(before, durable, self._node.clock.monotonic())
             may_commit = leadership.committed_index(durable) > self.engine.commit_index
         if may_commit or self._owes_apply or self.engine.applied_index > before:
             self._node.mark_log(self)
@@ -611,17 +611,17 @@ class Group:
         while not self.stopped and self.engine.commit_index > self.engine.applied_index:
             self._apply()
 
-    def note_when_durable(self, lsn: int) -> None:
+    def record_when_durable(self, lsn: int) -> None:
         """Stores no commit index beyond the base until the creation record at `lsn` is durable.
 
         A leader's snapshot can arrive earlier. After a crash, its stored index would look like proof of a
         lost log.
         """
         recall = self._recall
-        recall.notes_to = self.created.base_index
+        recall.record_up_to = self.created.base_index
 
         def allow() -> None:
-            recall.notes_to = math.inf
+            recall.record_up_to = math.inf
 
         self._node.when_durable(lsn, allow)
 

@@ -68,12 +68,12 @@ class Proposals:
         self.count += 1
         self.size_bytes += proposal.size_bytes
 
-    def note_durable(self, after: int, up_to: int, now: float) -> None:
+    def record_durable(self, after: int, up_to: int, now: float) -> None:
         for index in range(after + 1, up_to + 1):
             if (proposal := self._by_index.get(index)) is not None:
                 proposal.times.durable_at = now
 
-    def note_committed(self, after: int, up_to: int, now: float) -> None:
+    def record_committed(self, after: int, up_to: int, now: float) -> None:
         for index in range(after + 1, up_to + 1):
             if (proposal := self._by_index.get(index)) is not None:
                 proposal.times.committed_at = now

@@ -171,12 +171,12 @@ class Copy:
         if isinstance(body, CopyRefused):
             self._try_next_node(f"node {sender} refuses: {body.why}")
         elif isinstance(body, CopyChunk):
-            self._note_reply(body.commit_index, body.behind_bytes, len(body.data))
+            self._record_reply(body.commit_index, body.behind_bytes, len(body.data))
             self._handle_chunk(sender, body)
         else:
             size = sum(len(data) for _, data in body.entries)
             if body.has_leader or body.entries:
-                self._note_reply(body.commit_index, body.behind_bytes, size)
+                self._record_reply(body.commit_index, body.behind_bytes, size)
             self._handle_entries(sender, body, size)
 
     def disconnected(self, peer: int) -> None:
@@ -265,7 +265,7 @@ class Copy:
         self._next_node = (self._next_node + 1) % max(1, len(self.from_nodes))
         self._node.call_later(RETRY_PAUSE, self._send_request)
 
-    def _note_reply(self, commit_index: int, behind_bytes: int, size: int) -> None:
+    def _record_reply(self, commit_index: int, behind_bytes: int, size: int) -> None:
         now = self._node.clock.monotonic()
         self.stall_reason = ""
         self.commit_index = max(self.commit_index, commit_index)

@@ -195,13 +195,13 @@ class DiskSpace:
         if error is None:
             self._failures.pop(group, None)
         else:
-            self._note_failure(group, error)
+            self._record_failure(group, error)
         if group in self._groups or group in self._copies:
             self._sizes[group] = self._sizes_of(group)
         if self._waiting or self.is_tight or not (self._is_roomy or self._claims):
             self._retain_soon()
 
-    def _note_failure(self, group: int, error: BaseException) -> None:
+    def _record_failure(self, group: int, error: BaseException) -> None:
         """Schedules the retry of a failed snapshot, and logs the error unless it is a repeat."""
         message = error.strerror or str(error) if isinstance(error, OSError) else str(error)
         before = self._failures.get(group)

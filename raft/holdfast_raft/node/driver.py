@@ -592,11 +592,11 @@ class Driver:
             self._next_retention = now + RETENTION_EVERY
             self._retain_log()
             self.disk_capacity.measure()
-            self.call_later(AGES_AFTER, self._note_ages)
+            self.call_later(AGES_AFTER, self._record_ages)
 
-    def _note_ages(self) -> None:
+    def _record_ages(self) -> None:
         for group in self.groups.values():
-            group.note_age()
+            group.record_age()
         self.committed.save(self.files)
 
     def _tick_at(self, when: float) -> None:

@@ -25,11 +25,11 @@ from holdfast_raft.wal.replay import GroupReplay, Replay
 
 
 def check_log(
-    replay: Replay, notes: Mapping[int, CommittedEntry], snapshots: Mapping[int, list[int]]
+    replay: Replay, committed: Mapping[int, CommittedEntry], snapshots: Mapping[int, list[int]]
 ) -> None:
     """Raises LogShortened if the stored commit indexes or snapshots show that the WAL once held more.
 
-    `notes` comes from `CommittedIndexes.read`, and `snapshots` from `stored_indexes`.
+    `committed` comes from `CommittedIndexes.read`, and `snapshots` from `stored_indexes`.
 
     The commit index of an unknown group proves nothing yet, because a crash can leave it without the creation
     record of the group and of its sources. No replica of that group can vote before
@@ -39,25 +39,25 @@ def check_log(
     for group, log in replicas.items():
         _check_snapshots(group, log, snapshots.get(group, []))
     for group, log in replicas.items():
-        note = notes.get(group)
-        if note is not None and not holds(log, snapshots.get(group, []), note):
+        entry = committed.get(group)
+        if entry is not None and not holds(log, snapshots.get(group, []), entry):
             raise LogShortened(
-                f"the WAL has lost synced entries: the file `{PATH}` proves that it held entry {note.index}"
-                f" of term {note.term} of group {group}, but that log now ends at {log.state.last} without it"
+                f"the WAL has lost synced entries: the file `{PATH}` proves that it held entry {entry.index}"
+                f" of term {entry.term} of group {group}, but that log now ends at {log.state.last} without it"
             )
 
 
 def verify_log(disk: Disk) -> WalCheck:
     """Checks whether a node would start with its WAL, and adds recovery advice if not. This blocks."""
     # The node may be running, and so may record newer entries and replace snapshots while the WAL is read.
-    notes = CommittedIndexes.read(disk, first_wal_id(disk))
+    committed = CommittedIndexes.read(disk, first_wal_id(disk))
     earlier = stored_indexes(disk)
 
     def compare(replay: Replay) -> None:
         if not replay.chain:
             raise LogShortened("the WAL is lost: it has no segment")
         snapshots = {group: [*earlier.get(group, ()), *now] for group, now in stored_indexes(disk).items()}
-        check_log(replay, notes, snapshots)
+        check_log(replay, committed, snapshots)
 
     result = verify(disk, check=compare)
     if result.ok:
@@ -65,17 +65,17 @@ def verify_log(disk: Disk) -> WalCheck:
     return replace(result, damage=f"{result.damage}. {ways_out(describe_path(disk, ''))}")
 
 
-def holds(log: GroupReplay, snapshots: list[int], note: CommittedEntry) -> bool:
+def holds(log: GroupReplay, snapshots: list[int], entry: CommittedEntry) -> bool:
     """Returns whether a replica with snapshots at these indexes has the recorded entry.
 
     An entry is recorded only when it is durable here. But that may be in a leader's snapshot, or as the
     position at which the replica was created, before the WAL has the record of either.
     """
     assert log.state.created is not None, "it is a replica"
-    if note.index <= max(log.state.created.base_index, log.state.base_index, *snapshots):
+    if entry.index <= max(log.state.created.base_index, log.state.base_index, *snapshots):
         return True
-    stored = log.entries.get(note.index)
-    return stored is not None and stored.term == note.term
+    stored = log.entries.get(entry.index)
+    return stored is not None and stored.term == entry.term
 
 
 def _check_snapshots(group: int, log: GroupReplay, snapshots: list[int]) -> None:

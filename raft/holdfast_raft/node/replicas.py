@@ -66,7 +66,7 @@ class Replicas:
         self._replayed: set[int] = set()  # groups whose machine has the state at the base already
         self._read: dict[str, Builder] = {}  # by path: snapshots that were read before `open`
         self._is_tidy = False
-        self._drop_retired_notes()
+        self._drop_retired_commit_indexes()
 
     # ---- creating ------------------------------------------------------------------------------------
 
@@ -99,7 +99,7 @@ class Replicas:
         """Opens a replica whose creation record is `lsn`. `machine` has the state at its base."""
         journal.hard_state_lsn = journal.appended_lsn = lsn  # no message leaves before the record is durable
         opened = self._add(created, journal, machine, created.base_index)
-        opened.note_when_durable(lsn)
+        opened.record_when_durable(lsn)
         if created.inherits_state:  # members that were created earlier wait for this one
             for peer in opened.others():
                 self._node.send(peer, opened.id, opened.term, ReplicaCreated(), lsn, False)
@@ -112,10 +112,12 @@ class Replicas:
 
         The WAL has then lost the first creation record and all that followed. The next start is refused.
         """
-        note, snapshot = self._node.committed.get(new.id), self._node.store.latest(new.id)
-        if note is not None and note.index > max(new.created.base_index, snapshot.index if snapshot else 0):
+        committed, snapshot = self._node.committed.get(new.id), self._node.store.latest(new.id)
+        if committed is not None and committed.index > max(
+            new.created.base_index, snapshot.index if snapshot else 0
+        ):
             new.stop(
-                f"the WAL has lost synced entries: it once held entry {note.index} of this group, which is"
+                f"the WAL has lost synced entries: it once held entry {committed.index} of this group, which is"
                 f" now created again at {new.created.base_index}. Restart the node: it will explain how to"
                 " recover"
             )
@@ -277,17 +279,17 @@ class Replicas:
         del self._tombstone_lsns[group]
         recent = self._node.clock.monotonic() - ANSWER_EVERY
         self._answered = {key: when for key, when in self._answered.items() if when > recent}
-        self._drop_retired_notes()
+        self._drop_retired_commit_indexes()
         self._remove_files(group)
 
-    def _drop_retired_notes(self) -> None:
+    def _drop_retired_commit_indexes(self) -> None:
         """Drops the stored commit indexes of retired groups.
 
         The indexes of unknown groups stay, for `stop_if_shortened`.
         """
-        notes = self._node.committed
-        living = {group for group in notes.entries() if not self.is_retired(group)}
-        notes.keep_only(living | self._tombstone_lsns.keys())
+        committed = self._node.committed
+        living = {group for group in committed.entries() if not self.is_retired(group)}
+        committed.keep_only(living | self._tombstone_lsns.keys())
 
     def answer_retired(self, peer: int, message: RaftMessage) -> None:
         """Answers a message to a group that is not open here, if it is retired."""

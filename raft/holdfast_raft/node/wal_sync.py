@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 MARK_AFTER = 0.01
 """Seconds after its last sync at which an idle WAL writes a synced_to mark."""
-NOTE_EVERY = MARK_AFTER
+RECORD_EVERY = MARK_AFTER
 """Seconds between two writes of the committed indexes, because each delays its sync.
 
 At most MARK_AFTER, so that the last sync before an idle time writes them.
@@ -55,7 +55,7 @@ class WalSync:
         self._synced = synced
         self._fatal = fatal
         self._is_running = False
-        self._note_at = float("-inf")
+        self._record_at = float("-inf")
 
     @property
     def is_idle(self) -> bool:
@@ -73,10 +73,10 @@ class WalSync:
             return
         self._is_running = True
         self.mark_at = float("inf")
-        note = None
-        if now >= self._note_at and self._committed.unwritten:
-            note, self._note_at = self._committed.write_job(), now + NOTE_EVERY
-        run = job.run if note is None else partial(_in_order, note, job.run)
+        write_committed = None
+        if now >= self._record_at and self._committed.unwritten:
+            write_committed, self._record_at = self._committed.write_job(), now + RECORD_EVERY
+        run = job.run if write_committed is None else partial(_in_order, write_committed, job.run)
         self._on_wal_thread(run, lambda error: self._ended(job, now, error))
 
     def _ended(self, job: SyncJob, started: float, error: BaseException | None) -> None:

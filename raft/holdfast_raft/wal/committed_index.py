@@ -68,7 +68,7 @@ class CommittedIndexes:
         self._slots: dict[int, int] = {}  # group -> offset
         self._free: list[int] = []
         self._end = _SLOT_BYTES
-        self._notes: dict[int, tuple[int, int, int]] = {}
+        self._entries: dict[int, tuple[int, int, int]] = {}
         self._unsynced = False
         self._is_busy = self._has_failed = False
         self.unwritten: set[int] = set()  # the groups whose entry has changed since the last write
@@ -83,7 +83,7 @@ class CommittedIndexes:
         self._end = offset + _SLOT_BYTES
         if group and group not in self._slots and crc == crc32(fields, self._seed):
             self._slots[group] = offset
-            self._notes[group] = index, term, complete_at_ms
+            self._entries[group] = index, term, complete_at_ms
         else:
             self._free.append(offset)
 
@@ -122,19 +122,19 @@ class CommittedIndexes:
         return cls(None, wal_id, data).entries() if is_own else {}
 
     def __repr__(self) -> str:
-        return f"<Committed of {len(self._notes)} groups{'' if self._file else ', not kept'}>"
+        return f"<Committed of {len(self._entries)} groups{'' if self._file else ', not kept'}>"
 
     def get(self, group: int) -> CommittedEntry | None:
         """Returns the group's latest recorded entry, which after `open` is the previous process's."""
-        return CommittedEntry(*self._notes[group]) if group in self._notes else None
+        return CommittedEntry(*self._entries[group]) if group in self._entries else None
 
     def entries(self) -> dict[int, CommittedEntry]:
         """Returns the latest recorded entry of every group."""
-        return {group: CommittedEntry(*note) for group, note in self._notes.items()}
+        return {group: CommittedEntry(*fields) for group, fields in self._entries.items()}
 
     def record(self, group: int, index: int, term: int, complete_at_ms: int) -> None:
         """Keeps an entry that is applied and durable here for the next write."""
-        self._notes[group] = index, term, complete_at_ms
+        self._entries[group] = index, term, complete_at_ms
         self.unwritten.add(group)
 
     def write(self) -> None:
@@ -156,7 +156,7 @@ class CommittedIndexes:
         image, slots = self._image, self._slots
         offsets = [slots[group] if group in slots else self._new_slot(group) for group in groups]
         for group, offset in zip(groups, offsets, strict=True):
-            fields = _SLOT.pack(group, *self._notes[group])
+            fields = _SLOT.pack(group, *self._entries[group])
             image[offset : offset + _USED_BYTES] = fields + _CRC.pack(crc32(fields, self._seed))
         self._unsynced = True
         return partial(_write, self._file, image, min(offsets), max(offsets) + _USED_BYTES)
@@ -171,8 +171,8 @@ class CommittedIndexes:
 
     def keep_only(self, groups: Container[int]) -> None:
         """Removes all other groups and reuses their slots."""
-        for group in [group for group in self._notes if group not in groups]:
-            del self._notes[group]
+        for group in [group for group in self._entries if group not in groups]:
+            del self._entries[group]
             self.unwritten.discard(group)
             offset = self._slots.pop(group, None)
             if offset is not None:

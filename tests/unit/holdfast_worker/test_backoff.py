@@ -11,7 +11,7 @@ def test_only_repeated_losses_delay_the_starts(monkeypatch: pytest.MonkeyPatch) 
     starts, delays = backoff.Backoff(), []
     for now in (10, 20, 30, 40, 50, 60, 200):
         for _ in range(3):  # jobs
-            starts.note_loss(now - 5, now)
+            starts.record_loss(now - 5, now)
         delays.append(starts.delay_s(now))
         assert starts.delay_s(now + backoff.CALM_S) == 0
     assert delays == [0, 2, 4, 8, 16, 30, 0]

@@ -62,11 +62,11 @@ async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str
         is_late = time.monotonic() >= deadline
         # The next job learns from the table's position that this one is fenced, so that must be written too.
         complete_ms = _complete_ms(entry)
-        is_noted = complete_ms is not None and complete_ms > first.complete_ms
-        if is_empty and (is_noted or complete_ms is None or is_late):
+        is_recorded = complete_ms is not None and complete_ms > first.complete_ms
+        if is_empty and (is_recorded or complete_ms is None or is_late):
             return ""
         if not is_fenced and (
-            is_empty or is_noted or (complete_ms is None and await _keeps_up(source, first))
+            is_empty or is_recorded or (complete_ms is None and await _keeps_up(source, first))
         ):
             return ""
         if is_late or (entry and entry.phase in ("paused", "stopped")):

@@ -24,7 +24,7 @@ from paho.mqtt.reasoncodes import ReasonCode
 
 from holdfast_worker.destinations import Broker
 from holdfast_worker.mqtt import packets
-from holdfast_worker.mqtt.expiries import note_broker
+from holdfast_worker.mqtt.expiries import record_certificate
 from holdfast_worker.run import RetryError
 
 ANSWER_S: Final = 10
@@ -119,7 +119,7 @@ class Connection(asyncio.Protocol):
         """
         self._receive = receive
         link = await self._connect()
-        note_broker(self._broker, link.get_extra_info("ssl_object"))
+        record_certificate(self._broker, link.get_extra_info("ssl_object"))
         wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # in Paho
         wishes.SessionExpiryInterval, wishes.ReceiveMaximum = SESSION_S, UNACKNOWLEDGED_MAX
         wishes.MaximumPacketSize = PACKET_BYTES_MAX

@@ -69,9 +69,9 @@ class Contacts:
         """
         is_due = document.hear()
         if document.record.marks:
-            is_due |= marks.note_contact(document, is_sync=False, reported=report)
+            is_due |= marks.record_contact(document, is_sync=False, reported=report)
             if is_present and self._fetches.is_connected(thing) is not False:
-                is_due |= signs.note_return(document.record, document.now_ms)
+                is_due |= signs.record_return(document.record, document.now_ms)
         return is_due
 
     def doubt(self, thing: str, document: Document) -> None:

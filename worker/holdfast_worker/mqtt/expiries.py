@@ -22,7 +22,7 @@ It outlasts the connection, because no connection can be made with an expired ce
 """
 
 
-def note_broker(broker: Broker, link: ssl.SSLObject | None) -> None:
+def record_certificate(broker: Broker, link: ssl.SSLObject | None) -> None:
     """Keeps the certificate that the broker has shown on a new connection."""
     _shown.pop(broker.address, None)
     with contextlib.suppress(ValueError):

@@ -89,34 +89,34 @@ class Fetches:
         kind = Event.KIND_CAME if match["came"] else _kind_of_end(ending)
         if is_queued:
             ago_s = max(0, now_ms() / 1000 - int(match["second"]) - 1) if match["second"] else 0
-            self._presence.note_event(thing, Event(kind=kind, brief=True), monotonic() - ago_s)
+            self._presence.record_event(thing, Event(kind=kind, brief=True), monotonic() - ago_s)
         elif match["came"]:
-            self._note_coming(
+            self._record_connect(
                 thing, is_clean=match["clean"] == "1", timeout_s=int(match["keepalive"]) * 3 // 2
             )
         else:
-            self._note_leaving(thing, kind, has_timed_out="timeout" in ending)
+            self._record_disconnect(thing, kind, has_timed_out="timeout" in ending)
 
-    def _note_coming(self, thing: str, *, is_clean: bool, timeout_s: int) -> None:
+    def _record_connect(self, thing: str, *, is_clean: bool, timeout_s: int) -> None:
         if self.is_connected(thing):
-            self._note_leaving(thing, Event.KIND_SILENT, has_timed_out=False)
+            self._record_disconnect(thing, Event.KIND_SILENT, has_timed_out=False)
         keep(self._log, thing, _Line(Event.KIND_CAME, monotonic(), is_clean, timeout_s))
-        self._presence.note_connection(thing, Event(kind=Event.KIND_CAME))
+        self._presence.record_connection(thing, Event(kind=Event.KIND_CAME))
         if is_clean:
             asyncio.get_running_loop().call_later(SUBSCRIBE_S, self._greet, thing)
         else:
             self._greet(thing)
 
-    def _note_leaving(self, thing: str, kind: Event.Kind.ValueType, *, has_timed_out: bool) -> None:
+    def _record_disconnect(self, thing: str, kind: Event.Kind.ValueType, *, has_timed_out: bool) -> None:
         before = self._log.get(thing, self._before_log)
         silent_s = before.timeout_s if kind == Event.KIND_SILENT else 0
         event = Event(kind=kind, brief=1000 * (monotonic() - before.at - silent_s) < BRIEF_MS)
         if has_timed_out and not event.brief:  # for a device that sleeps, no soak time would ever pass
             event.unnoticed_ms = 1000 * silent_s
         keep(self._log, thing, _Line(kind, monotonic()))
-        self._presence.note_connection(thing, event)
+        self._presence.record_connection(thing, event)
 
-    def note_arrival(self, thing: str) -> None:
+    def record_request(self, thing: str) -> None:
         """Records that a thing has sent a request.
 
         If the request is too late to be a last will, the log must have missed a reconnect.
@@ -124,10 +124,10 @@ class Fetches:
         if (line := self._log.get(thing)) and not line.is_connected and monotonic() > line.at + LOG_S:
             del self._log[thing]
 
-    def note_deletion(self, device: str) -> None:
-        self._presence.note_deletion(device)
+    def record_deletion(self, device: str) -> None:
+        self._presence.record_deletion(device)
 
-    def note_delivery(self, device: str, *, had_subscriber: bool) -> None:
+    def record_delivery(self, device: str, *, had_subscriber: bool) -> None:
         if had_subscriber:
             self._unsubscribed.pop(device, None)
         else:

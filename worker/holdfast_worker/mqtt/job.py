@@ -130,7 +130,7 @@ class _Bridge:
     async def _start(self) -> None:
         run, connection, prefix = self._run, self._connection, self._settings.prefix
         await self._revocations.load()
-        following = self._revocations.follow(self._notices.note_gap)
+        following = self._revocations.follow(self._notices.record_gap)
         for work in (self._keep_versions(), following, self._presence.keep()):
             self._tasks.create_task(work)
         await connection.open(self._settings.filters(), LOG_TOPIC, self._receive)

@@ -206,7 +206,7 @@ class Notices:
             return None
         self._being_read.pop(device, None)
         self._again.pop(device, None)
-        self._fetches.note_deletion(device)
+        self._fetches.record_deletion(device)
         if before and self._requests.pop((device, -before.version), None):
             return None
         if event.kind is EventKind.DELETED:
@@ -278,7 +278,7 @@ class Notices:
 
     # ---- gaps and rollouts ----
 
-    def note_gap(self) -> None:
+    def record_gap(self) -> None:
         """Triggers a resend of all deltas, because some devices may have missed one."""
         self._has_gap.set()
 
@@ -345,7 +345,7 @@ class Notices:
                 is_subscribed = await self._publish(
                     device, "update/delta", shadows.delta(View(device, version, {}), {})
                 )
-                fetches.note_delivery(device, had_subscriber=is_subscribed)
+                fetches.record_delivery(device, had_subscriber=is_subscribed)
             else:
                 is_subscribed = True
             if is_subscribed and not fetches.must_wait(document) and not self._is_revoked(device):

@@ -102,21 +102,21 @@ class Presence:
 
     # ---- the hot path ----
 
-    def note_connection(self, thing: str, event: pb.DeviceConnectionEvent) -> None:
+    def record_connection(self, thing: str, event: pb.DeviceConnectionEvent) -> None:
         """Records an event from the broker's log for a thing and its named shadows."""
         self._has_log.set()
         if (device := self._find(thing)) is not None:
             now = monotonic()
             for name in (thing, *device.shadows):
                 self._set_state(name, event.kind == event.KIND_CAME, now)
-                self.note_event(name, event, now)
+                self.record_event(name, event, now)
 
-    def note_event(self, name: str, event: pb.DeviceConnectionEvent, at: float) -> None:
+    def record_event(self, name: str, event: pb.DeviceConnectionEvent, at: float) -> None:
         if (device := self._find(name)) is not None:
             device.events = _shortened((*device.events, (at, event)))
             self._eventful[name] = None
 
-    def note_request(self, device: str, rejection: str) -> None:
+    def record_request(self, device: str, rejection: str) -> None:
         """Records the outcome of a request. `rejection` is empty if the request was accepted."""
         self.follow(device)
         if rejection:
@@ -128,7 +128,7 @@ class Presence:
             known.is_rejected = False
             self._enqueue(device, known)
 
-    def note_deletion(self, device: str) -> None:
+    def record_deletion(self, device: str) -> None:
         if known := self._devices.get(device):
             known.has_document = False
 

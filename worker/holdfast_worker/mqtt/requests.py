@@ -118,7 +118,7 @@ class Requests:
         elif self._count >= WAITING_MAX or self._bytes >= WAITING_BYTES_MAX:
             self._turn_away(message, address, Rejected(429, "Too Many Requests", "the bridge is overloaded"))
         else:
-            self._fetches.note_arrival(address.thing)
+            self._fetches.record_request(address.thing)
             self._enter(_Waiting(message, address, self._now() + TIMEOUT_S))
 
     async def _drop_when_alone(self, message: Message) -> None:
@@ -132,14 +132,14 @@ class Requests:
             self._tasks.create_task(self._serve(level))
         line = self._lines[level]
         line.append(waiting)
-        self._note(line, waiting, 1)
+        self._account(line, waiting, 1)
         # The oldest request is dropped, so that the device's latest state is stored.
         while len(line) > LINE_MAX or line.bytes > LINE_BYTES_MAX:
-            self._note(line, oldest := line.popleft(), -1)
+            self._account(line, oldest := line.popleft(), -1)
             detail = "too many later requests of this device are waiting"
             self._turn_away(oldest.message, oldest.address, Rejected(429, "Too Many Requests", detail))
 
-    def _note(self, line: _Line, waiting: _Waiting, change: int) -> None:
+    def _account(self, line: _Line, waiting: _Waiting, change: int) -> None:
         """Counts a request that has entered (1) or left (-1)."""
         size = change * len(waiting.message.payload)
         self._count += change
@@ -158,9 +158,9 @@ class Requests:
             thing, device = waiting.address.thing, waiting.address.device
             answer = None if self._revocations.has(thing) else await self._answer(waiting)
             if answer and not self._revocations.has(thing):
-                self._fetches.note_delivery(device, had_subscriber=await self._connection.publish(*answer))
+                self._fetches.record_delivery(device, had_subscriber=await self._connection.publish(*answer))
                 self._fetches.release(thing, but=device if answer[0].endswith("/accepted") else "")
-            self._note(line, waiting, -1)
+            self._account(line, waiting, -1)
             self._connection.acknowledge(waiting.message)
             self._run.count(1)
         del self._lines[level]
@@ -174,7 +174,7 @@ class Requests:
             body = await self._actions.carry_out(address, request, waiting.give_up_at)
         except Rejected as rejection:
             return self._rejection(message, address, rejection, request.token if request else None)
-        self._presence.note_request(address.device, "")
+        self._presence.record_request(address.device, "")
         return message.topic + "/accepted", shadows.encoded(body, request.token)
 
     def _rejection(
@@ -182,7 +182,7 @@ class Requests:
     ) -> tuple[str, bytes]:
         if rejection.body["code"] != NOT_FOUND:  # which each new device gets
             self._rejected, self._last_rejected = self._rejected + 1, (address, rejection)
-            self._presence.note_request(address.device, f"{rejection.body['code']} {rejection.cause}")
+            self._presence.record_request(address.device, f"{rejection.body['code']} {rejection.cause}")
         token = shadows.guess_token(message.payload) if token is None else token
         return message.topic + "/rejected", shadows.encoded(shadows.members(rejection.body), token)
 

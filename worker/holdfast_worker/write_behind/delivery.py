@@ -132,7 +132,7 @@ class Delivery:
                 refusals = await self._try(changes, stages := self.order.stages(changes), due)
                 for page, stored in batch:
                     reasons = self.order.reasons(page, page.changes, stages, refusals)
-                    await self._note_refused_marks(page.changes, reasons)
+                    await self._record_refused_marks(page.changes, reasons)
                     if not stored.cancelled():
                         stored.set_result(reasons)
             self._has_work.set()
@@ -216,7 +216,7 @@ class Delivery:
         if not await client.txn([Compare.revision(key, change.revision)], [total]):
             await client.txn([Compare.revision(key, 0)], [again])
 
-    async def _note_refused_marks(self, changes: Sequence[Change], reasons: Refusals) -> None:
+    async def _record_refused_marks(self, changes: Sequence[Change], reasons: Refusals) -> None:
         """Records the marks of refused changes.
 
         This must precede the confirmation of the refusal, because a later write of the key inherits the
@@ -352,7 +352,7 @@ class Delivery:
                     self._table.marks -= {mark.refused() for mark in retried}
                     refusals = await self._try(tried, stages := self.order.stages(tried))
                     reasons |= self.order.reasons(page, tried, stages, refusals)
-                    await self._note_refused_marks(tried, reasons)
+                    await self._record_refused_marks(tried, reasons)
                     await self._invalidate(self._outdated(tried, reasons))
                 if reasons != before:
                     await self._changes.confirm(page, reasons)

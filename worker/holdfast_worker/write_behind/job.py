@@ -110,7 +110,7 @@ class WriteBehind:
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], due: Sequence[Change] = ()
     ) -> dict[bytes, Refusal]:
         refusals = await self._storing.store(changes, stages, due)
-        self._claim.note_stored(each.key for each in changes if each.key not in refusals)
+        self._claim.record_stored(each.key for each in changes if each.key not in refusals)
         await self._claim.save()
         self._run.count(len(changes) - len(refusals))
         return refusals
@@ -119,7 +119,7 @@ class WriteBehind:
         if not ended.all_complete_ms:
             return
         self._delivery.order.tried_ms = ended.all_complete_ms
-        if self._claim.note_round(ended.all_complete_ms):
+        if self._claim.record_round(ended.all_complete_ms):
             async with self._delivery.turn:
                 await self._store((), {})  # writes the new notes, and saves the state
         self._complete_ms = ended.all_complete_ms

@@ -34,7 +34,7 @@ class Deadlines:
         self._marks: list[bytes] = []
         self.count = 0
 
-    def note(self, mark: bytes) -> None:
+    def add_mark(self, mark: bytes) -> None:
         """Records the new earliest mark of a page."""
         heappush(self._marks, mark)
         if len(self._marks) > 2 * len(self._pages) + _STALE_MAX:

@@ -230,7 +230,7 @@ class Pages:
         if page.due != old.due:
             self.stored_bytes += len(page.due) - len(old.due)
             if page.due:
-                self.deadlines.note(page.due)
+                self.deadlines.add_mark(page.due)
         return old
 
     def _insert(self, at: int, start: bytes, page: Page) -> None:

@@ -106,7 +106,7 @@ def write(space: MirroredKeyspace, op: Op) -> OpResult:
     return OpResult(value=result.SerializeToString())
 
 
-def note_removals(space: MirroredKeyspace, op: Op) -> None:
+def record_removals(space: MirroredKeyspace, op: Op) -> None:
     """Records if a write to a promoted mirror removes a key that no consumer stores.
 
     A later job must know that it has missed a removal.

@@ -284,7 +284,7 @@ class ChangeQueue:
         for change in changes if self.early else ():
             self.early.pop(change[1], None)
         revision = changes[-1][2]
-        self._note_arrival(stamp_ms, revision)
+        self._record_arrival(stamp_ms, revision)
         if consumer.stores and level >= MARKS_LEVEL:
             self._inherit_marks([change[1] for change in changes], revision)
             self._mark_documents(changes if level >= UNCACHED_ROWS_LEVEL else ())
@@ -300,7 +300,7 @@ class ChangeQueue:
         """Queues the removal of a key for a consumer that stores. The key need not have existed."""
         if self.consumer.wants(key):
             self.early.pop(key, None)
-            self._note_arrival(stamp_ms, revision)
+            self._record_arrival(stamp_ms, revision)
             self.records.set(key, HEADER.pack(_GONE | DELETED, revision, 0))
             self._set_marks(key, Marks(hides_write=hides_write))
             self._replace_refused((key,), revision)
@@ -352,7 +352,7 @@ class ChangeQueue:
         if self.consumer.copies:
             self.copied, self.copy_revision = (), revision
 
-    def _note_arrival(self, stamp_ms: int, revision: int) -> None:
+    def _record_arrival(self, stamp_ms: int, revision: int) -> None:
         if not self.records.key_count:
             self.age = QueueAge(stamp_ms, stamp_ms, revision)
 
@@ -698,7 +698,7 @@ class QueuedKeyspace(Keyspace):
                 self.revision += 1  # so that no earlier page counts as a part of the new copy
                 queue.copy_again(self.revision)
             queue.bytes_max = min(consumer.bytes_max, policy.queue_bytes_max or consumer.bytes_max)
-        self.note_dropped(before)
+        self.record_dropped(before)
 
     def _recent_writes(self, consumer: Consumer) -> dict[bytes, int]:
         """Returns the consumer's recently written keys and their revisions, unless its copy stores them."""
@@ -710,7 +710,7 @@ class QueuedKeyspace(Keyspace):
                     revisions.setdefault(key, revision)
         return revisions
 
-    def note_dropped(self, before: Mapping[int, ChangeQueue]) -> None:
+    def record_dropped(self, before: Mapping[int, ChangeQueue]) -> None:
         """Records the unstored writes of dropped queues as lost. `before` holds the earlier queues."""
         for number, queue in before.items() if self.level >= MARKS_LEVEL else ():
             if queue.consumer.stores and number not in self.queues:
@@ -732,7 +732,7 @@ class QueuedKeyspace(Keyspace):
         count, self._queued_events = len(events) - self._queued_events, len(events)
         return list(islice(reversed(events), max(0, count)))[::-1]  # a restore may have replaced the history
 
-    def note_touches(self, keys: Iterable[bytes]) -> None:
+    def record_touches(self, keys: Iterable[bytes]) -> None:
         """Records keys as lost if a copy may have skipped them because of their deadlines.
 
         Call it before a touch removes those deadlines.

@@ -110,7 +110,7 @@ def write(space: QueuedKeyspace, op: Op) -> OpResult:
     """Applies one write in a shard that has consumers. Other shards use `operations.write`."""
     if op.kind == TOUCH or op.txn:
         steps = (*op.txn.then, *op.txn.otherwise) if op.txn else (op,)
-        space.note_touches(step.key for step in steps if step.kind == TOUCH and not step.ttl_ms)
+        space.record_touches(step.key for step in steps if step.kind == TOUCH and not step.ttl_ms)
     if op.value == LOADING and not op.meaning and op.kind == COMPARE_AND_SET and space.storing(op.key):
         return _MARKER_WITHOUT_FLAG
     if (

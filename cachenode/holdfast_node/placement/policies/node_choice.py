@@ -136,7 +136,7 @@ def replicas_permitted(hosts: HostRule, namespace: Namespace, present: int, node
     return replicas_wanted(namespace, present, hosts.capacity(nodes, namespace.replicas))
 
 
-def shortage_notes(
+def shortage_warnings(
     content: Content, loads: Loads, now_ms: int, namespace: Namespace, new_shards: Sequence[Part] = ()
 ) -> list[str]:
     """Returns a warning if there are enough nodes for the namespace's replicas, but too few hosts."""

@@ -133,7 +133,7 @@ def _obstacle(
     return f"one host would get the majority. {HOST_ADVICE}"
 
 
-def drain_notes(content: Content, loads: Loads, now_ms: int, node: int) -> list[str]:
+def drain_warnings(content: Content, loads: Loads, now_ms: int, node: int) -> list[str]:
     """Returns warnings about how draining a node affects the spread over hosts."""
     drained = Content()
     content.copy_into(drained)

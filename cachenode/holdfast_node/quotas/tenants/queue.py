@@ -157,7 +157,7 @@ class LightTraffic:
         self._elsewhere: Sequence[str] = ()
         self._elsewhere_until = -math.inf
 
-    def note(self, namespace: str, now: float) -> None:
+    def record(self, namespace: str, now: float) -> None:
         """Records a request that did not wait, unless it came from a worker or an unknown caller."""
         if namespace not in ("", JOBS_NAMESPACE):
             self._until.pop(namespace, None)
@@ -232,7 +232,7 @@ class Queue:
             if not self._is_running:
                 self._run()
             if not self._waiting:
-                self._light.note(self.rates.namespace, now)
+                self._light.record(self.rates.namespace, now)
             return
         if may_go_first and work.upkeep() is Upkeep.RENEWAL and self.rates.lets_go_first(now):
             self._start(work, now, is_charged=True)
@@ -374,7 +374,7 @@ class Queue:
                 listener()
         if bucket is not self._waits_for:
             for each in self.rates.buckets:
-                each.note_waiting(now, is_waiting=each is bucket)
+                each.record_waiting(now, is_waiting=each is bucket)
             self._waits_for = bucket
 
     def _start(self, work: Work, now: float, *, is_charged: bool) -> int:

@@ -87,7 +87,7 @@ class Bucket:
         self._balance = self.balance(now) - amount
         self._used += amount
 
-    def note_waiting(self, now: float, *, is_waiting: bool) -> None:
+    def record_waiting(self, now: float, *, is_waiting: bool) -> None:
         """Records whether requests wait for this bucket from now on."""
         if self._waits_since is not None:
             self._waited_s += now - self._waits_since
@@ -97,7 +97,7 @@ class Bucket:
         """Estimates the tenant's demand per second on this node, from its rate while it was not waiting."""
         seconds = now - self._measured_at
         if seconds >= MEASURE_S_MIN:
-            self.note_waiting(now, is_waiting=self._waits_since is not None)
+            self.record_waiting(now, is_waiting=self._waits_since is not None)
             before, self._used_per_s = self._used_per_s, max(0.0, self._used) / seconds
             used = max(self._used_per_s, (before + self._used_per_s) / 2, -self.balance(now))
             free_share = 1 - self._waited_s / seconds

@@ -56,7 +56,7 @@ class Destinations(Protocol):
 
     def execute(self, data: list[bytes], ops: list[Op | DecodeError]) -> None: ...
     def relay(self, operations: Sequence[bytes]) -> None: ...
-    def note_updates(self, writes: Sequence[Op]) -> None: ...
+    def record_updates(self, writes: Sequence[Op]) -> None: ...
 
 
 class DeviceRouter:
@@ -127,7 +127,7 @@ class DeviceRouter:
         batch = Batch(caller, frame.namespace, b"", reply, began=frame.began, deadline=frame.deadline)
         batch.units = frame.units
         writes = [update.op for update, _ in prepared.values()]
-        self._destinations.note_updates(writes)
+        self._destinations.record_updates(writes)
         self._stream.executor.run(batch, [update.data for update, _ in prepared.values()], writes)
 
     def _handle_reply(self, prepared: _Updates, reply: Reply) -> None:

@@ -161,7 +161,7 @@ class Frame(Batch):
         self._owner.context.hold(self.tenant, -len(operations), 0)
         self._owner.relay(self, operations)
 
-    def note_updates(self, writes: Sequence[Op]) -> None:
+    def record_updates(self, writes: Sequence[Op]) -> None:
         """Records prepared updates, and charges their bytes, which the queue could not know."""
         self.has_prepared_updates = True
         if self.pays_for_bytes:
@@ -320,7 +320,7 @@ class _FailedWrites:
         return failure or (self.latest if self._has_range or op.range is not None else None)
 
 
-def note_reply(context: NodeContext, reply: Reply, now: float) -> None:
+def record_reply(context: NodeContext, reply: Reply, now: float) -> None:
     """Ends the spans of a fully encoded reply, and adds it to the slow log if it was slow."""
     if reply.at < len(reply.ops):
         return

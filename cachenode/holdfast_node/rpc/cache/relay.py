@@ -455,10 +455,10 @@ class Relay:
             if refusal := admission.refusal(self._context, tenant, len(result), 1, 0):
                 self._fail(operation, refusal)
                 return
-        self._note_progress(operation)
+        self._record_progress(operation)
         self._finish(operation, origin, result, "")
 
-    def _note_progress(self, operation: Operation) -> None:
+    def _record_progress(self, operation: Operation) -> None:
         if operation.turn is not None:
             now = self._time_of_progress()
             operation.turn.progress.record(now)
@@ -478,7 +478,7 @@ class Relay:
         if operation.is_over or operation.result:
             return
         if exc.reason in VERDICTS:
-            self._note_progress(operation)
+            self._record_progress(operation)
         turn, request = operation.turn, operation.request
         if turn and turn.access not in _READS and operation.of.frame.session and retry.may_pass(exc.reason):
             operation.of.order.refuse_writes(turn, exc.under(Outcome.REFUSED))

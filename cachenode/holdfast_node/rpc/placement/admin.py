@@ -29,9 +29,9 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.nodes import address_taken, removal_refusal, too_old
 from holdfast_node.placement.plan import Shape
 from holdfast_node.placement.plans import as_plan
-from holdfast_node.placement.policies.node_choice import new_namespace, shortage_notes
+from holdfast_node.placement.policies.node_choice import new_namespace, shortage_warnings
 from holdfast_node.placement.policies.planner import propose
-from holdfast_node.placement.policies.replacement import drain_notes
+from holdfast_node.placement.policies.replacement import drain_warnings
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
@@ -297,7 +297,7 @@ class PlacementAdmin:
         )
         notes = []
         if request.draining and request.node in leading.state.nodes:
-            notes = drain_notes(leading.state, leading.loads, leading.now_ms, request.node)
+            notes = drain_warnings(leading.state, leading.loads, leading.now_ms, request.node)
         answer = await self._leader.propose(leading, command, request.dry_run)
         state, explanation = leading.state, ". ".join([answer.explanation, *notes])
         held = state.groups_on(request.node) if request.draining else ()
@@ -370,8 +370,8 @@ class PlacementAdmin:
         message = placement_convert.namespace_message(namespace, (), {})
         message.shards = len(command.shards)
         notes = placement_convert.budget_notes(message, request.namespace.budget_bytes)
-        notes += shortage_notes(leading.state, leading.loads, leading.now_ms, namespace, command.shards)
-        notes += _rights_notes(leading, namespace.name)
+        notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, namespace, command.shards)
+        notes += _permissions_notes(leading, namespace.name)
         if not (request.dry_run or namespace.eviction.evicts):  # a new shard evicts until it has its policy
             remedy = f"run `holdfast namespace set {namespace.name} --noevict`"
             notes += await confirm_settings(leading, namespace.name, self._context.now, remedy)
@@ -420,7 +420,7 @@ class PlacementAdmin:
         notes = placement_convert.excess_notes(answer.namespace, message)
         notes += placement_convert.budget_notes(message, request.budget_bytes)
         if request.HasField("replicas"):
-            notes += shortage_notes(leading.state, leading.loads, leading.now_ms, answer.namespace)
+            notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, answer.namespace)
         if _decides_eviction(command) and not request.dry_run:  # even without a change: it may be a retry
             notes += await confirm_settings(leading, request.name, self._context.now)
         return pb.SetNamespaceResponse(
@@ -527,7 +527,7 @@ def check_not_restoring(leading: Leading, name: str) -> None:
         raise error(Reason.CONDITION_FAILED, message)
 
 
-def _rights_notes(leading: Leading, name: str) -> list[str]:
+def _permissions_notes(leading: Leading, name: str) -> list[str]:
     """Returns a warning if roles still have permissions on an earlier namespace of this name.
 
     Permissions outlive a namespace, so that it can be restored or recreated, but its owner may change.

@@ -82,12 +82,12 @@ class Diary:
                 self.events.end(subject, ran_until_ms, is_known=False)
         if (crashed_ms := files.running_ms(directory.path)) is not None:
             ran_until_ms = max(ran_until_ms, min(crashed_ms, self.now_ms()))
-        self._note_last_end(crashed_ms is not None, ran_until_ms)
+        self._record_last_end(crashed_ms is not None, ran_until_ms)
         self._downtime = self._end_downtime(self.now_ms())
-        self._note_start(version, is_first=not (directory.has_replicas or self.memo.starts))
+        self._record_start(version, is_first=not (directory.has_replicas or self.memo.starts))
         self._writer.write(files.RUNNING, b"")
         self.save()
-        self.note_running()
+        self.record_running()
 
     # ---- time ------------------------------------------------------------------------------------------
 
@@ -140,7 +140,7 @@ class Diary:
         """Waits until the start is on disk, so that a crash counts. It gives up if the disk hangs."""
         await self._writer.wait_for_writes()
 
-    def note_running(self) -> None:
+    def record_running(self) -> None:
         """Records that the process is still running, which gives a lower bound for the time of a crash."""
         self._writer.date(self.now_ms())
 
@@ -159,28 +159,28 @@ class Diary:
         """
         now_ms, name = self.now_ms(), f"node {self.node}"
         if not error or isinstance(error, asyncio.CancelledError | KeyboardInterrupt):
-            self._note_end(kinds.STOPPED, f"{name} was stopped", now_ms)
+            self._record_end(kinds.STOPPED, f"{name} was stopped", now_ms)
         else:
             what = "could not start" if self.memo.phase == _STARTING else "ended by itself"
             why = one_line(redact(str(error) or type(error).__name__))  # a path may not be UTF-8
-            self._note_end(kinds.CRASHED, f"{name} {what}: {why}", now_ms)
+            self._record_end(kinds.CRASHED, f"{name} {what}: {why}", now_ms)
         self.memo.phase = _ENDED
         self._writer.write(files.RUNNING, None)
         self.save()
         self._writer.close()
 
-    def _note_last_end(self, has_crashed: bool, at_ms: int) -> None:
+    def _record_last_end(self, has_crashed: bool, at_ms: int) -> None:
         name, phase, at_ms = f"node {self.node}", self.memo.phase, at_ms or self.now_ms()
         if has_crashed:
             what = "ended before it was ready" if phase == _STARTING else "crashed or was killed"
             self._end_downtime(at_ms)  # an earlier downtime, if the last process could write nothing
-            self._note_end(kinds.CRASHED, f"{name} {what}", at_ms)
+            self._record_end(kinds.CRASHED, f"{name} {what}", at_ms)
         elif phase not in ("", _ENDED):
-            self._note_end(
+            self._record_end(
                 kinds.STOPPED, f"{name} ended at or after this time, and could not record how", at_ms
             )
 
-    def _note_end(self, kind: str, text: str, at_ms: int) -> None:
+    def _record_end(self, kind: str, text: str, at_ms: int) -> None:
         """Begins a downtime event, which lasts until the next start and is then extended by `serving`."""
         severity = WARNING if kind == kinds.CRASHED else NOTICE
         self.events.begin(Event(time_ms=at_ms, kind=kind, severity=severity, text=text, node=self.node))
@@ -195,7 +195,7 @@ class Diary:
             self.events.end(subject, at_ms)
         return ended
 
-    def _note_start(self, version: str, *, is_first: bool) -> None:
+    def _record_start(self, version: str, *, is_first: bool) -> None:
         memo, now_ms, name = self.memo, self.now_ms(), f"node {self.node}"
         self._uncorrected += [(event, "last_ms") for event in self._downtime]
         text = f"{name} started" + (" for the first time" if is_first else "")

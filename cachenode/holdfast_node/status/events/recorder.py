@@ -99,15 +99,15 @@ class Recorder:
         diary, nodes, now = self._diary, self._nodes(), self._now()
         diary.set_clock(self._core.driver.wall_offsets_ms(), len(nodes))
         now_ms, changes = diary.now_ms(), self._events.changes
-        diary.note_running()
-        self._note_pause(now_ms)
-        self._note_nodes(nodes, now, now_ms)
+        diary.record_running()
+        self._record_pause(now_ms)
+        self._record_nodes(nodes, now, now_ms)
         is_urgent = changes != self._events.changes
         if self._core.epoch:
-            self._note_cluster([node.id for node in nodes], now_ms)
-        self._note_elections(now, now_ms)
-        self._note_plans(now_ms)
-        self._note_addresses(nodes)
+            self._record_cluster([node.id for node in nodes], now_ms)
+        self._record_elections(now, now_ms)
+        self._record_plans(now_ms)
+        self._record_addresses(nodes)
         self._sample(now, now_ms)
         if is_urgent or now >= self._saved_at + SAVE_S:
             diary.save()
@@ -115,7 +115,7 @@ class Recorder:
 
     # ---- nodes -----------------------------------------------------------------------------------------
 
-    def _note_pause(self, now_ms: int) -> None:
+    def _record_pause(self, now_ms: int) -> None:
         """Detects a frozen process or a sleeping machine, and discards what the pause made unreliable."""
         before, self._ticked = self._ticked, (self._diary.clock.elapsed(), now_ms)
         if before is None or (gap_s := self._ticked[0] - before[0]) < PAUSED_S:
@@ -126,7 +126,7 @@ class Recorder:
             for subject in list(self._events.ongoing):
                 self._events.end(subject, before[1], is_known=False)
 
-    def _note_nodes(self, nodes: Sequence[NodeView], now: float, now_ms: int) -> None:
+    def _record_nodes(self, nodes: Sequence[NodeView], now: float, now_ms: int) -> None:
         others = {node.id: node for node in nodes if node.id != self._core.node}
         for number in self._listed_at.keys() - others.keys():
             self._events.end(subject_of(_lost(number, now_ms)), now_ms, is_known=False)
@@ -148,7 +148,7 @@ class Recorder:
                     event.time_ms = now_ms
                     self._events.add(event)
 
-    def _note_addresses(self, nodes: Sequence[NodeView]) -> None:
+    def _record_addresses(self, nodes: Sequence[NodeView]) -> None:
         """Stores each event's node address in it, so that it still names the host after a removal."""
         self._addresses |= {node.id: node.address for node in nodes}
         if self._addressed_changes != self._events.changes:
@@ -156,21 +156,21 @@ class Recorder:
             for event in self._events.events:
                 event.address = event.address or self._addresses.get(event.node, "")
 
-    def _note_cluster(self, members: list[int], now_ms: int) -> None:
+    def _record_cluster(self, members: list[int], now_ms: int) -> None:
         memo, level = self._diary.memo, self._core.level
 
-        def note(kind: str, text: str, node: int = 0, topic: str = "") -> None:
+        def record(kind: str, text: str, node: int = 0, topic: str = "") -> None:
             self._events.add(
                 Event(time_ms=now_ms, kind=kind, topic=topic, severity=NOTICE, text=text, node=node)
             )
 
         if memo.members is not None and members != memo.members:
             for node in sorted({*members} - {*memo.members}):
-                note(kinds.JOINED, f"node {node} joined the cluster", node)
+                record(kinds.JOINED, f"node {node} joined the cluster", node)
             for node in sorted({*memo.members} - {*members}):
-                note(kinds.REMOVED, f"node {node} was removed from the cluster", node)
+                record(kinds.REMOVED, f"node {node} was removed from the cluster", node)
         if memo.level is not None and level > memo.level:
-            note(
+            record(
                 kinds.UPGRADE,
                 f"the upgrade was finalized: the feature level is {level}",
                 topic=f"level {level}",
@@ -179,7 +179,7 @@ class Recorder:
 
     # ---- shards ----------------------------------------------------------------------------------------
 
-    def _note_elections(self, now: float, now_ms: int) -> None:
+    def _record_elections(self, now: float, now_ms: int) -> None:
         """Records changes of leader, except for a group's first election."""
         groups = self._core.driver.groups
         changes = len(groups), sum(map(attrgetter("leader_changes"), groups.values()))
@@ -206,7 +206,7 @@ class Recorder:
                 event.text, event.group = f"node {leader} became the leader of {name}", numbers[0]
             self._events.add(event, several)
 
-    def _note_plans(self, now_ms: int) -> None:
+    def _record_plans(self, now_ms: int) -> None:
         """Records newly ended plans with their own times, on each node that has a placement replica."""
         memo, placement = self._diary.memo, self._core.placement
         ended = placement.state.ended if placement is not None else {}
@@ -272,11 +272,11 @@ class Recorder:
         self.finding_counts = Counter(problem.kind for problem in gathered.problems)
         unanswered = {*gathered.picture.overview.unanswered}
         homes = {space.name: space.home for space in gathered.namespaces}
-        note_findings(self._events, gathered.problems, unanswered, seen_ms, self._diary.now_ms(), homes)
+        record_findings(self._events, gathered.problems, unanswered, seen_ms, self._diary.now_ms(), homes)
         return max(LOOK_S_MIN, LOOK_FACTOR * gathered.refresh_ms / 1000)
 
 
-def note_findings(
+def record_findings(
     events: EventList,
     problems: list[Problem],
     unanswered: set[int],

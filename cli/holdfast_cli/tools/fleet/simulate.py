@@ -138,7 +138,7 @@ def simulate_devices(
     """
     if broker is not None:
         _check_broker(broker, plan["devices"])
-    options.note_cluster()
+    options.announce_cluster()
     try:
         stats, wrong = run(simulate(options, namespace, fleet.Plan(**plan), duration, broker))
     except InterruptedCommandError:

@@ -35,15 +35,20 @@ def unfinished_upgrade(field: str) -> HoldfastError:
 
 def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
     """Returns the `DeviceConnection` fields that have a value. `run` is the result of `run_in`."""
-    noted = record.connection
+    connection = record.connection
     fields: dict[str, Any] = {"state": UNKNOWN, "rejected": False}
-    if run and noted.run == run:
-        fields["state"], fields["since_ms"] = CONNECTED if noted.connected else DISCONNECTED, noted.since_ms
-    if noted.rejection:
+    if run and connection.run == run:
+        fields["state"], fields["since_ms"] = (
+            CONNECTED if connection.connected else DISCONNECTED,
+            connection.since_ms,
+        )
+    if connection.rejection:
         # A bridge that has restarted does not know which devices it has rejected before.
-        was_heard = record.HasField("heard_ms") and record.created_ms + record.heard_ms > noted.rejection_ms
-        fields["rejected"] = not (noted.accepted_since or was_heard)
-        fields["rejection"], fields["rejection_ms"] = noted.rejection, noted.rejection_ms
+        was_heard = (
+            record.HasField("heard_ms") and record.created_ms + record.heard_ms > connection.rejection_ms
+        )
+        fields["rejected"] = not (connection.accepted_since or was_heard)
+        fields["rejection"], fields["rejection_ms"] = connection.rejection, connection.rejection_ms
     return fields
 
 
@@ -52,13 +57,16 @@ def apply(record: DeviceRecord, note: pb.DeviceConnectionNote, now_ms: int, home
 
     A retried or late note changes nothing.
     """
-    noted, run = record.connection, note.run ^ home
-    if noted.run == run and note.number <= noted.number:
+    connection, run = record.connection, note.run ^ home
+    if connection.run == run and note.number <= connection.number:
         return False
     if note.HasField("connected"):
-        noted.run, noted.number, noted.connected = run, note.number, note.connected
-        noted.since_ms = max(1, now_ms - note.since_ago_ms)
+        connection.run, connection.number, connection.connected = run, note.number, note.connected
+        connection.since_ms = max(1, now_ms - note.since_ago_ms)
     if note.rejection:
-        noted.rejection, noted.accepted_since = note.rejection[:REJECTION_CHARS_MAX], note.accepted_since
-        noted.rejection_ms = max(1, now_ms - note.rejection_ago_ms)
+        connection.rejection, connection.accepted_since = (
+            note.rejection[:REJECTION_CHARS_MAX],
+            note.accepted_since,
+        )
+        connection.rejection_ms = max(1, now_ms - note.rejection_ago_ms)
     return note.HasField("connected") or bool(note.rejection)

@@ -283,13 +283,13 @@ class Document(StoredDocument):
         self.record.is_partial = False
         self.record.ClearField("unsent_revisions")
 
-    def note_unsent(self) -> None:
+    def record_unsent(self) -> None:
         """Records that this write changes `desired` only to take back values that the device never got."""
         if self.record.is_partial:
             self.record.unsent_revisions.append(self._revisions["desired"])
             del self.record.unsent_revisions[:-UNSENT_MAX]
 
-    def note_intents(self, erased: Iterable[str], *, is_initial: bool = False) -> None:
+    def record_intents(self, erased: Iterable[str], *, is_initial: bool = False) -> None:
         """Records for write-behind which paths this write erases. Call it after applying the patches.
 
         Set `is_initial` if the write requires that there are no settings yet.
@@ -298,7 +298,7 @@ class Document(StoredDocument):
             self.record.ClearField("intents")  # they would have gaps
         elif is_initial:
             self.record.intents.initial_revision = 0
-        elif intents.note(self.record.intents, list(erased), has_changed=self._has_changed):
+        elif intents.record(self.record.intents, list(erased), has_changed=self._has_changed):
             self.must_be_stored = True
 
     def set_row_version(self, version: int) -> None:

@@ -39,7 +39,7 @@ def erased(
         yield from (patches.pointer(at) for at, value in patches.fields(dict(given)).items() if value is None)
 
 
-def note(intents: DeviceRecord.Intents, paths: Sequence[str], *, has_changed: bool) -> bool:
+def record(intents: DeviceRecord.Intents, paths: Sequence[str], *, has_changed: bool) -> bool:
     """Records erased paths, and returns whether it did. It skips a write that only repeats others."""
     known = {each.path: each.revision for each in intents.erasures}
     if not paths or (not has_changed and known.keys() >= set(paths)):

@@ -307,9 +307,9 @@ def may_have_missed(mark: Mark) -> bool:
 
 def may_be_queued(record: DeviceRecord, path: Path) -> bool:
     """Returns whether a rollout's value for this field may be queued at a broker for a sleeping device."""
-    noted = record.connection
+    connection = record.connection
     for mark in filter(may_have_missed, record.marks[:]):
-        is_awake = noted.connected and noted.run == mark.trial.run and not noted.was_brief
+        is_awake = connection.connected and connection.run == mark.trial.run and not connection.was_brief
         if not is_awake and any(overlap(path, each) for each in paths_of(mark)):
             return True
     return False
@@ -320,14 +320,14 @@ def is_down(mark: Mark) -> bool:
     return mark.trial.away and mark.trial.grave
 
 
-def note_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
+def record_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
     """Records that the device gets its settings. Returns whether that requires a write.
 
     If a bridge pushes the settings without a request, `unasked_by` is the run of that bridge.
     """
     record, waiting = document.record, unfetched(document.record)
     age_ms = document.now_ms - record.created_ms
-    has_received = unasked_by is None and _note_receipt(record, age_ms)
+    has_received = unasked_by is None and _record_receipt(record, age_ms)
     for mark in waiting:
         mark.fetched_ms = age_ms
         if unasked_by is not None and mark.HasField("trial"):
@@ -335,7 +335,7 @@ def note_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
     return bool(waiting) or has_received
 
 
-def _note_receipt(record: DeviceRecord, age_ms: int) -> bool:
+def _record_receipt(record: DeviceRecord, age_ms: int) -> bool:
     """Starts the deadline for values that the device may have missed. Returns whether there were any."""
     missed = [mark.trial for mark in record.marks[:] if may_have_missed(mark)]
     for trial in missed:
@@ -343,7 +343,7 @@ def _note_receipt(record: DeviceRecord, age_ms: int) -> bool:
     return bool(missed)
 
 
-def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_current: bool = False) -> bool:
+def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_current: bool = False) -> bool:
     """Records a sync, or a report that has been applied. Returns whether that requires a write.
 
     `reported` is the report's patch. `is_current` means that the device reports having applied all of
@@ -351,7 +351,7 @@ def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_curr
     """
     record = document.record
     age_ms = document.now_ms - record.created_ms
-    must_write = _note_receipt(record, age_ms)
+    must_write = _record_receipt(record, age_ms)
     for mark in record.marks[:]:
         if f",{Holder.UNCONFIRMED:d}]" in mark.fields:  # most contacts can skip the parsing
             must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"), age_ms)
@@ -363,7 +363,7 @@ def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_curr
         is_listening = mark.listen_ms and age_ms < since_ms + mark.listen_ms
         if mark.HasField("fetched_ms") and (not mark.answered or is_listening):
             mark.answered = must_write = True
-    return (is_sync and note_fetch(document)) or must_write
+    return (is_sync and record_fetch(document)) or must_write
 
 
 def _is_reported(record: DeviceRecord, mark: Mark) -> bool:

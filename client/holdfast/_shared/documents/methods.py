@@ -61,7 +61,7 @@ async def _look(store: Store, device: str, *, is_fetch: bool, is_unasked: bool =
         document = await read_document(store, device)
         if store.age_ms:
             break
-        has_fetched = is_fetch and document.record.marks and marks.note_fetch(document, unasked_by=run)
+        has_fetched = is_fetch and document.record.marks and marks.record_fetch(document, unasked_by=run)
         if not has_fetched and not document.has_leapt:
             return document
         try:
@@ -77,7 +77,7 @@ async def _look(store: Store, device: str, *, is_fetch: bool, is_unasked: bool =
     return document
 
 
-async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
+async def _record_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
     if not request.HasField("connection"):
         raise invalid("desired", "is required, unless reported or labels is given")
     if not store.has_connections:
@@ -91,7 +91,7 @@ async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb
         record, note, home = document.record, request.connection, store.home.number
         has_changed = connections.apply(record, note, document.now_ms, home)
         for event in note.events[:EVENTS_MAX] if store.has_trials else ():
-            has_changed |= bool(event.kind) and signs.note_event(
+            has_changed |= bool(event.kind) and signs.record_event(
                 record, event, document.now_ms, note.run ^ home
             )
         return has_changed
@@ -111,7 +111,7 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
         if not store.has_rows:
             raise unfinished_upgrade("row", 7)
     elif request.HasField("connection") or not (request.desired or request.reported or request.labels):
-        return await _note_connection(store, request)
+        return await _record_connection(store, request)
     if not store.home.seals and (field := new_field(request)):
         raise unfinished_upgrade(field)
     write = Update(request)
@@ -143,7 +143,7 @@ class _Sync(writing.Write):
         if self._report is None:
             return False
         has_changed = document.patch("reported", self._report, replace=self.request.replace)
-        document.note_intents(intents.erased({"reported": self._report}, self.request.replace))
+        document.record_intents(intents.erased({"reported": self._report}, self.request.replace))
         return has_changed
 
 
@@ -165,7 +165,7 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
 async def _complete(store: Store, request: pb.DevicesImportRequest, document: Document) -> bool:
     """Records that a partial document has all settings. Returns False if another write came first."""
     document.make_known()
-    document.note_intents(["/desired"] if request.overwrite else [])
+    document.record_intents(["/desired"] if request.overwrite else [])
     return request.dry_run or bool(await write_document(store, document))
 
 
@@ -200,7 +200,7 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
         elif (last := await deleted_version(store, request.device)) != request.document.version:
             document.count_from(last + 1)  # with the same version, the deleted document comes back
         imported.apply(document)
-        document.note_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)
+        document.record_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)
         if request.request_id:
             document.record.receipts.append(receipt)
         if request.dry_run or await write_document(store, document):
@@ -288,7 +288,7 @@ async def _delete_uncached(store: Store, request: pb.DevicesDeleteRequest) -> pb
             is_done = await _remove(store, document)
         else:  # a patch has come between, and counts as the later write
             document.make_known()
-            document.note_intents(f"/{name}" for name in SECTIONS)
+            document.record_intents(f"/{name}" for name in SECTIONS)
             is_done = bool(await write_document(store, document))
     return pb.DevicesDeleteResponse()
 

@@ -50,31 +50,31 @@ def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
     return paths
 
 
-def note_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> bool:
+def record_event(record: DeviceRecord, event: Event, now_ms: int, run: int) -> bool:
     """Records a connection event seen by the bridge's `run`. Returns whether the record changed."""
     before = record.SerializeToString()
     at_ms = now_ms - record.created_ms - event.ago_ms
     for mark in record.marks[:]:
         was_sent = mark.HasField("fetched_ms") or mark.restored
         if mark.HasField("trial") and was_sent and at_ms >= marks.sent_ms(mark):
-            _note_in(record, mark, event, at_ms, run)
+            _record_in_trial(record, mark, event, at_ms, run)
     if event.kind != Event.KIND_CAME:
         record.connection.was_brief = event.brief
     return record.SerializeToString() != before
 
 
-def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: int) -> None:
+def _record_in_trial(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: int) -> None:
     trial = mark.trial
     confirmations = Confirmations(record)
-    noted = record.connection
+    connection = record.connection
     if is_unwatched(mark, run, at_ms):
         trial.calm_ms = max(trial.calm_ms, at_ms)
     is_confirmed = not confirmations.unconfirmed(mark)
     has_soaked = at_ms - event.unnoticed_ms >= soak_start(confirmations, mark) + trial.soak_ms
     if is_confirmed and has_soaked and not trial.away and not marks.may_have_missed(mark):
         return
-    is_habit = event.brief and noted.was_brief
-    stays_connected = not event.brief or (noted.HasField("was_brief") and not noted.was_brief)
+    is_habit = event.brief and connection.was_brief
+    stays_connected = not event.brief or (connection.HasField("was_brief") and not connection.was_brief)
     if event.kind == Event.KIND_CAME:
         is_sign = trial.restarts
         if marks.may_have_missed(mark):  # it is sent the values again; a goodbye excuses it only twice
@@ -96,7 +96,7 @@ def _note_in(record: DeviceRecord, mark: Mark, event: Event, at_ms: int, run: in
         trial.signs_ms.append(at_ms)
 
 
-def note_return(record: DeviceRecord, now_ms: int) -> bool:
+def record_return(record: DeviceRecord, now_ms: int) -> bool:
     """Records a device's return in case the bridge missed it, and returns whether it was away."""
     away = [mark.trial for mark in record.marks[:] if mark.trial.away]
     for trial in away:

@@ -64,7 +64,7 @@ class Update(writing.Write):
             document.set_row_version(row.version)
         else:
             erased = intents.erased(self._patches, self._replace, self._paths)
-            document.note_intents(erased, is_initial=is_initial)
+            document.record_intents(erased, is_initial=is_initial)
         # A deleted row has none of the required settings.
         if self.rules and (row is None or document.values("desired")):
             schema.check(self.rules, document.values("desired"))

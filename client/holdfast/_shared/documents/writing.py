@@ -121,10 +121,12 @@ def _hear(document: Document, request: Any) -> bool:
         return False
     if document.record.marks:
         is_current = is_sync and request.since.removesuffix(MIXED) == document.point("desired")
-        has_returned = is_sync and signs.note_return(document.record, document.now_ms)
+        has_returned = is_sync and signs.record_return(document.record, document.now_ms)
         return (
             has_returned
             | document.hear()
-            | marks.note_contact(document, is_sync=is_sync, reported=request.reported, is_current=is_current)
+            | marks.record_contact(
+                document, is_sync=is_sync, reported=request.reported, is_current=is_current
+            )
         )
     return document.hear()

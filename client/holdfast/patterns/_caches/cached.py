@@ -261,7 +261,7 @@ class Cached(Generic[K, V]):
     def _caller(self) -> Caller:
         transactions.observe()
         caller = caller_of(self._client, blocks=self._blocks)
-        caller.cluster.invalidations.note_bound(self._settings.bound_ms)
+        caller.cluster.invalidations.record_bound(self._settings.bound_ms)
         return caller
 
     def _reading_caller(self) -> Caller | None:

@@ -3,7 +3,7 @@
 Invariant: from the start of an invalidation until the cluster has confirmed it, `covers` is true for its
 keys. Readers of this client then bypass them.
 
-Any thread may call `covers`, `note_bound` and `bound_of`. Everything else belongs to the client's event loop.
+Any thread may call `covers`, `record_bound` and `bound_of`. Everything else belongs to the client's event loop.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class Invalidations:
         """Returns whether a failed invalidation in the key's shard, or of a range, is being retried."""
         return self._shards.group_of(key) in self._queues or _RANGES in self._queues
 
-    def note_bound(self, bound_ms: int | None) -> None:
+    def record_bound(self, bound_ms: int | None) -> None:
         """Records a cache's staleness bound, so that the client remembers its own writes for that long."""
         if bound_ms and bound_ms > self._longest_bound_ms:
             self._longest_bound_ms = bound_ms

@@ -31,31 +31,31 @@ class Recall:
 
     Attributes:
         reads_from: Until this index is applied, the state may lack entries that it had before the restart.
-        noted: The latest index that has been recorded.
-        notes_to: The highest index that may be recorded for now.
+        recorded_index: The latest index that has been recorded.
+        record_up_to: The highest index that may be recorded for now.
     """
 
     __slots__ = (
         "_clock",
+        "_committed_indexes",
         "_complete_at",
         "_complete_ms",
         "_group",
-        "_notes",
-        "_notes_from",
-        "noted",
-        "notes_to",
+        "_record_from",
         "reads_from",
+        "record_up_to",
+        "recorded_index",
     )  # fmt: skip
 
     def __init__(self, group: int, notes: CommittedIndexes, clock: Clock) -> None:
         """Starts as for a new replica, which may be read. Call `committed` for a reopened replica."""
         self.reads_from = 0
         self._group = group
-        self._notes = notes
+        self._committed_indexes = notes
         self._clock = clock
-        self.noted = 0
-        self.notes_to = math.inf
-        self._notes_from = 0  # the first index that may be recorded
+        self.recorded_index = 0
+        self.record_up_to = math.inf
+        self._record_from = 0  # the first index that may be recorded
         # The state has everything that was acknowledged by then: monotonic seconds, and wall clock in ms.
         self._complete_at: float | None = None
         self._complete_ms = 0
@@ -68,7 +68,7 @@ class Recall:
             known: An index up to which another source shows the log to be committed.
             alone: Whether the group has no other member, so that every durable entry is committed.
         """
-        last, note = journal.last_index, self._notes.get(self._group)
+        last, note = journal.last_index, self._committed_indexes.get(self._group)
         if note is not None and (
             note.index <= journal.base_index or journal.term_at(note.index) == note.term
         ):
@@ -82,7 +82,7 @@ class Recall:
             self.reads_from = last
         if alone:
             known = self.reads_from = last
-        self._notes_from = self.reads_from
+        self._record_from = self.reads_from
         return min(known, last)
 
     @property
@@ -93,14 +93,14 @@ class Recall:
     def applied(self, journal: Journal, applied_index: int) -> None:
         """Records the last entry that is both applied and durable. This is called for every write."""
         index = min(journal.durable_index, applied_index)
-        if index > self.noted and index >= self._notes_from:
-            self._note(journal, index)
+        if index > self.recorded_index and index >= self._record_from:
+            self._record(journal, index)
 
-    def _note(self, journal: Journal, index: int) -> None:
+    def _record(self, journal: Journal, index: int) -> None:
         term = journal.term_at(index)
-        if term is not None and index <= self.notes_to:
-            self.noted = index
-            self._notes.record(self._group, index, term, self._complete_ms)
+        if term is not None and index <= self.record_up_to:
+            self.recorded_index = index
+            self._committed_indexes.record(self._group, index, term, self._complete_ms)
 
     def proven(self, age_ms: int, journal: Journal, applied_index: int) -> None:
         """Records a majority's proof that the state has all writes acknowledged over `age_ms` ago."""
@@ -109,9 +109,9 @@ class Recall:
         self.reads_from = 0
         self._complete_at = self._clock.monotonic() - age_ms / 1000
         self._complete_ms = self._clock.wall_ms() - age_ms
-        self._notes_from = applied_index  # an earlier entry does not cover this state
+        self._record_from = applied_index  # an earlier entry does not cover this state
         if journal.durable_index >= applied_index:
-            self._note(journal, applied_index)
+            self._record(journal, applied_index)
 
     def age_ms(self) -> int | None:
         """Returns the state's age, counted from the last proof, or None if it is unknown."""

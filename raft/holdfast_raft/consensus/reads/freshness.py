@@ -77,10 +77,10 @@ class Freshness:
         """Returns whether the state may lack entries from before the restart, and so must not be read."""
         if self._group.engine.applied_index >= self.recall.reads_from:
             return False
-        self.note_age()  # a leader may just have proven that nothing is missing
+        self.record_age()  # a leader may just have proven that nothing is missing
         return self._group.applied_index < self.recall.reads_from
 
-    def note_age(self) -> None:
+    def record_age(self) -> None:
         """Stores the proven age, if there is one, for the next process. This is called once a second."""
         proven = self.staleness_ms()
         if proven is not None:

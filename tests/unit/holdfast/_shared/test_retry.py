@@ -269,7 +269,7 @@ def test_a_redirect_that_was_followed_does_not_explain_a_later_deadline():
     """The leader was found, and it is slow."""
     attempts = attempts_of(is_write=False)
     attempts.failed(error(Reason.NOT_LEADER, "ask b", leader="b"), 0.0, 0.0, has_hint=True)
-    attempts.note(error(Reason.DEADLINE, "late"))
+    attempts.record(error(Reason.DEADLINE, "late"))
     assert Reason.DEADLINE is attempts.error().reason
 
 

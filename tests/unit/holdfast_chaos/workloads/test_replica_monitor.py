@@ -40,9 +40,9 @@ def test_a_leader_is_noted_once_per_term(tmp_path: Path) -> None:
     """And again in a later term, or if another node claims the same one."""
     desk = Desk(tmp_path)
     monitor = observer(desk, ())
-    monitor._note_leaders((replica(1, 5, leads=True), replica(2, 5)))
-    monitor._note_leaders((replica(1, 6, leads=True),))
-    monitor._note_leaders((replica(1, 7, leads=True, term=2), replica(3, 7, leads=True, term=2)))
+    monitor._record_leaders((replica(1, 5, leads=True), replica(2, 5)))
+    monitor._record_leaders((replica(1, 6, leads=True),))
+    monitor._record_leaders((replica(1, 7, leads=True, term=2), replica(3, 7, leads=True, term=2)))
 
     told = [(event.node, event.value["term"]) for event in desk.events()]
     assert told == [(1, 1), (1, 2), (3, 2)]
@@ -65,7 +65,7 @@ def test_only_a_release_is_excused_for_a_replica_that_it_removes(tmp_path: Path)
     cluster: Any = SimpleNamespace(admin=Eyes(others[1:]), nodes=nodes)
     desk = Desk(tmp_path)
     monitor = ReplicaMonitor(cluster, desk.recorder)
-    monitor._note_digests(asyncio.run(monitor._trusted((removed, *others))), final=False)
+    monitor._record_digests(asyncio.run(monitor._trusted((removed, *others))), final=False)
     assert [(event.node, event.group) for event in desk.events()] == [(2, 2), (1, 3)]
 
 
@@ -99,7 +99,7 @@ def test_problems_are_noted_after_some_time(tmp_path: Path, monkeypatch) -> None
         desk = Desk(tmp_path / name)
         admin = SimpleNamespace(open_plans=lambda: answer(plans), orphaned_replicas=lambda: answer(left))
         cluster: Any = SimpleNamespace(endpoints="here:1", admin=admin)
-        asyncio.run(ReplicaMonitor(cluster, desk.recorder).note_health())
+        asyncio.run(ReplicaMonitor(cluster, desk.recorder).record_health())
         return [event.value["text"] for event in desk.events()]
 
     ill = (1, '[{"complaints": ["no leader"]}, {"complaints": []}]\nskew was not checked')

@@ -11,7 +11,7 @@ from holdfast.types import WatchPoint
 from holdfast_chaos.checkers.watch_notes import changes_of, watches_of
 from holdfast_chaos.record_check import check_record
 from holdfast_chaos.verdict import Verdict
-from holdfast_chaos.workloads.watchers import Watcher, note_changes
+from holdfast_chaos.workloads.watchers import Watcher, record_changes
 
 from tests.unit.holdfast_chaos.runs import Desk
 
@@ -35,7 +35,7 @@ def test_watches_and_the_reference_agree(tmp_path: Path, monkeypatch) -> None:
         for task in beside:
             task.cancel()
         await asyncio.gather(*beside, return_exceptions=True)
-        assert await note_changes(
+        assert await record_changes(
             desk.client, (WatchPoint(2, 0, b"w/", b"w0"),), marking(desk), desk.recorder
         )
 
@@ -59,10 +59,10 @@ def test_a_stuck_watch_is_no_reference(tmp_path: Path, monkeypatch) -> None:
     async def act() -> None:
         await desk.client.put("w/0.1", "v")
         beginning = (WatchPoint(2, 0, b"w/", b"w0"),)
-        assert await note_changes(desk.client, beginning, marking(desk), desk.recorder) == 2
+        assert await record_changes(desk.client, beginning, marking(desk), desk.recorder) == 2
         for more in ({2: 1000}, {3: 0}):
             with pytest.raises(TimeoutError, match=r"is stuck at .* before"):
-                await note_changes(desk.client, beginning, marking(desk, more), desk.recorder)
+                await record_changes(desk.client, beginning, marking(desk, more), desk.recorder)
 
     asyncio.run(act())
     assert len(changes_of(desk.events())) == 2
@@ -79,7 +79,7 @@ def test_the_reference_follows_a_reshape(tmp_path: Path, monkeypatch) -> None:
         return first.pop() if first else now
 
     async def act() -> None:
-        assert await note_changes(desk.client, (WatchPoint(2, 0, b"w/", b"w0"),), mark, desk.recorder)
+        assert await record_changes(desk.client, (WatchPoint(2, 0, b"w/", b"w0"),), mark, desk.recorder)
 
     asyncio.run(act())
     assert len(changes_of(desk.events())) == 2

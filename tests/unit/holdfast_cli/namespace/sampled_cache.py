@@ -42,7 +42,7 @@ class SampledCache(MiniatureCache):
         results = [OpResult(many=ManyResults(revisions, values, [0] * len(keys)))]
         sample = self.samples[self.reads // STEP % len(self.samples)]
         sample.count(self.now_ms, hits, len(keys) - hits)
-        sample.note_reads(self.group, self, self.now_ms, ops, results, len(keys))
+        sample.record_reads(self.group, self, self.now_ms, ops, results, len(keys))
         missing = list(dict.fromkeys(key for key, found in zip(keys, revisions, strict=True) if not found))
         self.hits, self.reads = self.hits + len(keys) - len(missing), self.reads + len(keys)
         return missing
@@ -56,12 +56,12 @@ class SampledCache(MiniatureCache):
         op = Op(1, PUT_MANY, b"", many=Columns(keys, values=values, ttls=[ttl_ms] * len(keys)))
         self.revision += len(keys)
         result = OpResult(many=ManyResults([1] * len(keys)))
-        self.samples[0].note_writes(self.group, self, self.now_ms, [op], [result])
+        self.samples[0].record_writes(self.group, self, self.now_ms, [op], [result])
 
     def delete(self, key: bytes) -> None:
         self.remove(key)
         self.revision += 1
-        self.samples[0].note_writes(self.group, self, self.now_ms, [Op(1, DELETE, key)], [OpResult()])
+        self.samples[0].record_writes(self.group, self, self.now_ms, [Op(1, DELETE, key)], [OpResult()])
 
     def predict(self) -> Prediction:
         return predict([sample_message(sample) for sample in self.samples], self.policy)

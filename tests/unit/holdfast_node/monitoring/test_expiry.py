@@ -22,7 +22,7 @@ def test_the_warning_begins_after_an_automatic_renewal_was_due(lifetime_days, ch
 
 def test_a_daily_client_is_remembered_between_its_runs_and_then_forgotten():
     clients = ExpiringClients()
-    clients.note_expiring("backup", 5 * DAY_S, now=0)
+    clients.record_expiring("backup", 5 * DAY_S, now=0)
 
     assert clients.problems(DAY_S) == [
         "the certificate of client 'backup', or its CA, expires at 1970-01-06 00:00 UTC"
@@ -33,10 +33,10 @@ def test_a_daily_client_is_remembered_between_its_runs_and_then_forgotten():
 @pytest.mark.parametrize("is_still_used", [False, True])
 def test_a_renewal_ends_the_warning_unless_the_old_certificate_is_still_used(is_still_used):
     clients = ExpiringClients()
-    clients.note_expiring("shop", DAY_S, now=0)
-    clients.note_renewed("shop")
+    clients.record_expiring("shop", DAY_S, now=0)
+    clients.record_renewed("shop")
     if is_still_used:
-        clients.note_expiring("shop", DAY_S, now=4)
+        clients.record_expiring("shop", DAY_S, now=4)
 
     assert bool(clients.problems(60)) == is_still_used
 
@@ -44,7 +44,7 @@ def test_a_renewal_ends_the_warning_unless_the_old_certificate_is_still_used(is_
 def test_a_large_fleet_takes_bounded_memory_and_one_sentence():
     clients = ExpiringClients()
     for number in range(2 * CLIENTS_MAX):
-        clients.note_expiring(f"lamp-{number}", DAY_S + number, now=0)
+        clients.record_expiring(f"lamp-{number}", DAY_S + number, now=0)
 
     (text,) = clients.problems(0)
     assert "'lamp-0'" in text

@@ -21,7 +21,7 @@ MINUTE_MS = 60_000
 def read(sample: ReadSample, now_ms: int, times: int) -> None:
     for _ in range(times):
         sample.count(now_ms, 0, 1)
-        sample.note_reads(2, FULL, now_ms, [Op(1, GET, b"key")], [OpResult()], 1)
+        sample.record_reads(2, FULL, now_ms, [Op(1, GET, b"key")], [OpResult()], 1)
 
 
 def test_operations_are_recorded_without_keys_and_values() -> None:
@@ -34,9 +34,9 @@ def test_operations_are_recorded_without_keys_and_values() -> None:
     txn = Op(3, TXN, b"", txn=Transaction((), (put,), (delete,)))
     results = [OpResult(), OpResult(Reason.OUT_OF_SPACE), OpResult(txn=TxnOutcome(False, (OpResult(),)))]
 
-    sample.note_writes(2, FULL, 5, [put, put, txn], results)
+    sample.record_writes(2, FULL, 5, [put, put, txn], results)
     sample.count(7, 1, 1)
-    sample.note_reads(2, FULL, 7, [Op(4, GET, b"secret")] * 2, [OpResult(value=b"v"), OpResult()], 2)
+    sample.record_reads(2, FULL, 7, [Op(4, GET, b"secret")] * 2, [OpResult(value=b"v"), OpResult()], 2)
 
     (chunk,) = sample.chunks
     assert list(EVENT.iter_unpack(chunk.events)) == [

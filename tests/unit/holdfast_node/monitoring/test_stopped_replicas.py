@@ -35,7 +35,7 @@ def test_a_stopped_replica_ends_the_node_once_in_an_hour(tmp_path, caplog):
     assert ends(watch(tmp_path, *groups))
 
 
-def test_a_node_that_cannot_note_its_restart_stays(tmp_path):
+def test_a_node_that_cannot_record_its_restart_keeps_running(tmp_path):
     """It would restart for ever."""
     assert not ends(watch(tmp_path / "missing", group(3, "poison")))
 

@@ -10,7 +10,7 @@ def test_only_a_long_start_reports_its_progress(caplog):
     progress = StartProgress(iter([0, 1, 2, 3]).__next__)
 
     for done in (1, 2, 3):
-        progress.note("log", done, 4)
+        progress.report("log", done, 4)
 
     assert caplog.messages == ["node.loading part=log percent=50"]
     assert "has read 50 % of its log" in progress.text

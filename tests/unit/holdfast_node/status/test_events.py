@@ -20,7 +20,7 @@ from holdfast_node.status.events import files, samples, service
 from holdfast_node.status.events.diary import Diary
 from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, EVENTS_MAX, ONGOING, Event, EventList
 from holdfast_node.status.events.merging import merged
-from holdfast_node.status.events.recorder import Recorder, note_findings
+from holdfast_node.status.events.recorder import Recorder, record_findings
 from holdfast_node.status.events.samples import STEP_MS, STEPS, Ring
 
 HOUR = 3600
@@ -44,7 +44,7 @@ def test_floods_push_out_no_crash():
     events = EventList([event(kinds.CRASHED, 1, 2)])
     for second in range(10, HOUR, 15):
         events.add(event(kinds.ELECTION, second, count=1000))
-        note_findings(events, [Problem("clock", "off", 2)] * (second % 2), set(), 0, 1000 * second)
+        record_findings(events, [Problem("clock", "off", 2)] * (second % 2), set(), 0, 1000 * second)
     assert len(events.events) == 7
     assert sum(each.count for each in events.events if each.kind == kinds.ELECTION) == 240_000
 
@@ -57,7 +57,7 @@ def test_a_finding_of_a_thousand_shards_is_one_event_for_each_namespace():
     """Beyond 20 namespaces the rest are one event, which names none of them."""
     events = EventList()
     found = [Problem("no-leader", f"of n{n % 50}", group=n, namespace=f"n{n % 50}") for n in range(1000)]
-    note_findings(events, found, set(), 0, 5000)
+    record_findings(events, found, set(), 0, 5000)
 
     assert [each.text for each in events.events[19:]] == [
         "of n19 (and 19 more like it)",
@@ -78,8 +78,8 @@ def test_a_finding_of_a_thousand_shards_is_one_event_for_each_namespace():
 def test_a_finding_ends_only_if_it_was_checked(problem, later, unanswered, state):
     """Otherwise it is known to have lasted until the look before."""
     events = EventList()
-    note_findings(events, [problem], set(), 0, 1000)
-    note_findings(events, later, unanswered, 2000, 3000)
+    record_findings(events, [problem], set(), 0, 1000)
+    record_findings(events, later, unanswered, 2000, 3000)
 
     assert [(each.state, each.last_ms) for each in events.events] == [
         (state, 3000 if state == ENDED else 2000)
@@ -90,10 +90,10 @@ def test_a_finding_ends_only_if_it_was_checked(problem, later, unanswered, state
 def test_a_finding_continues_after_a_gap_unless_it_was_seen_to_be_gone(was_absent, count):
     """In the gap its node did not answer."""
     events, found = EventList(), [Problem("disk-low", "", 2)]
-    note_findings(events, found, set(), 0, 1000)
-    note_findings(events, [], {2}, 1000, 2000)
-    note_findings(events, [], set() if was_absent else {2}, 2000, 3000)
-    note_findings(events, found, set(), 3000, 4000)
+    record_findings(events, found, set(), 0, 1000)
+    record_findings(events, [], {2}, 1000, 2000)
+    record_findings(events, [], set() if was_absent else {2}, 2000, 3000)
+    record_findings(events, found, set(), 3000, 4000)
 
     assert (len(events.events), events.events[-1].state) == (count, ONGOING)
 
@@ -360,7 +360,7 @@ def test_a_node_that_was_frozen_does_not_prolong_what_it_saw_before(tmp_path):
         recorder = recorder_of(diary, is_up)
         tick_after(recorder, 1)
         is_up[1] = False
-        note_findings(diary.events, [Problem("disk-low", "", 2)], set(), 0, diary.now_ms())
+        record_findings(diary.events, [Problem("disk-low", "", 2)], set(), 0, diary.now_ms())
         tick_after(recorder, 1, 1, 300)
         is_up[1] = True
         tick_after(recorder, 1)
@@ -425,7 +425,7 @@ def test_a_tenant_sees_no_finding_of_a_former_namespace_of_its_name(may_monitor,
     handlers, diary = service_of({"a": 8})
     for home, text in ((7, "old"), (8, "new")):
         problems = [Problem("no-leader", text, namespace="a")]
-        note_findings(diary.events, problems, set(), 0, 1000 * home, {"a": home})
+        record_findings(diary.events, problems, set(), 0, 1000 * home, {"a": home})
     answer = asyncio.run(handlers["ListEvents"](pb.ListEventsRequest(), call_of(may_monitor=may_monitor)))
 
     assert [each.text for each in answer.events] == texts

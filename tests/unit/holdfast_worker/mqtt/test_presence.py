@@ -33,7 +33,7 @@ class Bridge(presence.Presence):
 
     async def see(self, *names, is_connected=True):
         for name in names:
-            self.note_connection(name, CAME if is_connected else LEFT)
+            self.record_connection(name, CAME if is_connected else LEFT)
         await self.step()
 
     async def shown(self, name="lamp"):
@@ -74,7 +74,7 @@ async def test_a_note_changes_nothing_else_and_creates_no_document(bridge, caplo
     """The log names a rejected device that has none."""
     before = await bridge.client.devices.get("lamp")
     for name in ("lamp", "stranger"):
-        bridge.note_request(name, "400 no state")
+        bridge.record_request(name, "400 no state")
     await bridge.see("lamp", "stranger")
     after = await bridge.client.devices.get("lamp")
     assert (after.connection.state, after.connection.rejection) == ("connected", "400 no state")
@@ -89,12 +89,12 @@ async def test_devices_are_found_and_counted_by_connection(bridge, **_):
     await bridge.see("new")
     for name in ("new", "new/light"):
         await bridge.client.devices.sync(name)
-        bridge.note_request(name, "")
-    bridge.note_request("lamp", "400 no state")
+        bridge.record_request(name, "")
+    bridge.record_request("lamp", "400 no state")
     await bridge.step()
     assert await bridge.found("connection/state=connected") == ["new", "new/light"]
     assert await bridge.found("connection/rejected=true") == ["lamp"]
-    bridge.note_request("lamp", "")
+    bridge.record_request("lamp", "")
     await bridge.see("new", is_connected=False)
     counts = await bridge.client.devices.count(by="connection/state")
     assert counts.groups == [("disconnected", 2), ("unknown", 1)]
@@ -107,7 +107,7 @@ async def test_accepted_requests_cost_no_write(bridge, clock, **_):
     """Also not when the device may be written again."""
     await bridge.see("lamp")
     revision, clock[0] = await bridge.revision(), 9000
-    bridge.note_request("lamp", "")
+    bridge.record_request("lamp", "")
     await bridge.step()
     assert await bridge.revision() == revision
 
@@ -117,7 +117,7 @@ async def test_a_restless_device_gets_few_writes_but_never_stays_connected(bridg
     """Its latest rejection is noted in the end."""
     revisions = set()
     for number in range(100):
-        bridge.note_request("lamp", f"409 the version is {number}")
+        bridge.record_request("lamp", f"409 the version is {number}")
         for is_connected in (True, False):
             await bridge.see("lamp", is_connected=is_connected)
             revisions.add(await bridge.revision())
@@ -165,7 +165,7 @@ async def test_a_crowd_takes_limited_memory_and_writes(bridge, monkeypatch, **_)
     """Devices beyond the limit are not followed."""
     monkeypatch.setattr(presence, "DEVICES_MAX", 80)
     for number in range(200):
-        bridge.note_connection(str(number), CAME)
+        bridge.record_connection(str(number), CAME)
     assert [len(bridge._due()) for _ in range(3)] == [presence.BATCH, 80 - presence.BATCH, 0]
 
 

@@ -55,7 +55,7 @@ class Claim:
         self.state = msgspec.convert(run.state, State)
         self._comparison: Comparison | None = None
         self._copied_ms = 0  # the time of the latest page of a copy
-        self._noted_fence: bool | None = None  # None until a round has ended
+        self._recorded_fence: bool | None = None  # None until a round has ended
         self._lacks: set[bytes] = set()
         # inherited from the previous claim, until a round has ended
         self._lacked: tuple[bytes, ...] | None = ()
@@ -297,12 +297,12 @@ class Claim:
         self._publish(is_fenced=is_fenced)
         return refusals
 
-    def note_stored(self, keys: Iterable[bytes]) -> None:
+    def record_stored(self, keys: Iterable[bytes]) -> None:
         """Records that these keys are stored, and are no longer set aside."""
         if self._lacks:
             self._lacks.difference_update(keys)
 
-    def note_round(self, complete_ms: int) -> bool:
+    def record_round(self, complete_ms: int) -> bool:
         """Records that all ranges have finished a round.
 
         Returns whether the notes and the state must be written now.
@@ -314,8 +314,8 @@ class Claim:
             state.is_copying = state.compares = False
             self._comparison = None
         self._publish(complete_ms=complete_ms)
-        before, self._noted_fence = self._noted_fence, self._table.position_row.notes.is_fenced
-        return has_ended or before != self._noted_fence
+        before, self._recorded_fence = self._recorded_fence, self._table.position_row.notes.is_fenced
+        return has_ended or before != self._recorded_fence
 
     def _publish(self, **notes: object) -> None:
         row = self._table.position_row

@@ -122,7 +122,7 @@ class Comparison:
             elif verdict == "delete" or (_is_queued(change) and current is Current.ROW):
                 self.older[change.key] = change.revision
             if verdict == "delete":
-                await self._note_deletion(change)
+                await self._record_deletion(change)
 
     def _verdict(self, change: Change, current: Current, likeness: Likeness) -> Verdict:
         if likeness == "same":
@@ -185,7 +185,7 @@ class Comparison:
         is_expendable = change.ttl_ms > 0 or likeness == "missing" or change.value is None
         return is_expendable or has_columns(decoded(change.value, Any), paths)
 
-    async def _note_deletion(self, change: Change) -> None:
+    async def _record_deletion(self, change: Change) -> None:
         if not _is_queued(change):
             self._deletions[change.key] = change.revision
         elif change.value is not None and not self._mapping.devices:

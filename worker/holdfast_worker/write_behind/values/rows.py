@@ -200,7 +200,7 @@ class Rows:
         ]
         if defaults and self._mapping.accepts is None:
             _, column, _ = self._targets[defaults[0].at - len(self._keys)]
-            self._note("unloaded-defaults", column)
+            self._record_risk("unloaded-defaults", column)
         return [] if self._mapping.allows("unloaded-defaults") else defaults
 
     def _check_is_empty(self, value: bytes) -> None:
@@ -245,7 +245,7 @@ class Rows:
                 return convert(marked if is_bytes else marked.text, column, mapping)
             value = value.removeprefix(AS_TEXT)
         if mapping.accepts is None and value[:1] == b'"' == value[-1:] and kind in _TAKE_TEXT:
-            self._note("json-strings", column)
+            self._record_risk("json-strings", column)
         if kind == "bytes":
             return value
         if kind == "django json":
@@ -261,7 +261,7 @@ class Rows:
                 content = _parsed(value)
         return None if content is None else convert(content, column, mapping)
 
-    def _note(self, name: str, column: Column) -> None:
+    def _record_risk(self, name: str, column: Column) -> None:
         """Reports a risk that only a value can show, and that most jobs never meet."""
         if (risk := _risk(name, column)) not in self.unsafe:
             self.unsafe.append(risk)

@@ -10,8 +10,8 @@ from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import Namespace, PlannerRule
 from holdfast_node.placement.node_messages import MemoryReport
 from holdfast_node.placement.plan import Phase, Shape
-from holdfast_node.placement.policies.node_choice import new_namespace, shortage_notes
-from holdfast_node.placement.policies.replacement import drain_notes
+from holdfast_node.placement.policies.node_choice import new_namespace, shortage_warnings
+from holdfast_node.placement.policies.replacement import drain_warnings
 from holdfast_node.placement.policies.reported_loads import NodeLoad
 
 from tests.placement_world import move, on_hosts, refusal
@@ -58,12 +58,12 @@ def test_a_replica_waits_for_its_host_or_for_a_fourth():
 def test_a_host_counts_until_all_its_nodes_are_drained():
     """The operator is told both times."""
     world = without_host_c()
-    (note,) = drain_notes(world.state, world.loads, world.now_ms, 3)
+    (note,) = drain_warnings(world.state, world.loads, world.now_ms, 3)
     assert "shard 2 must wait, because one host would get the majority" in note
     world.state.apply(c.SetNode(3, draining=True))
     assert layout(world) == ["abc"]
 
-    (note,) = drain_notes(world.state, world.loads, world.now_ms, 6)
+    (note,) = drain_warnings(world.state, world.loads, world.now_ms, 6)
     assert "only two hosts remain" in note
     world.state.apply(c.SetNode(6, draining=True))
     assert layout(world) in (["aab"], ["abb"])
@@ -71,7 +71,7 @@ def test_a_host_counts_until_all_its_nodes_are_drained():
 
 def test_a_replica_moves_within_its_host():
     world = on_hosts("abcabc", (1, 2, 3))
-    assert drain_notes(world.state, world.loads, world.now_ms, 3) == []
+    assert drain_warnings(world.state, world.loads, world.now_ms, 3) == []
     world.state.apply(c.SetNode(3, draining=True))
 
     assert layout(world) == ["abc"]
@@ -105,7 +105,7 @@ def test_a_new_namespace_has_a_replica_on_the_host_that_is_down():
     world, space = without_host_c(), Namespace("new")
     (part,) = new_namespace(world.state, world.loads, world.now_ms, space).shards
     assert hosts_of(world, part.replicas) == "abc"
-    assert shortage_notes(world.state, world.loads, world.now_ms, space, [part]) == []
+    assert shortage_warnings(world.state, world.loads, world.now_ms, space, [part]) == []
 
 
 def test_a_new_namespace_is_refused_if_the_third_host_has_no_disk_space():
@@ -126,10 +126,10 @@ def test_a_shard_keeps_one_replica_until_the_third_host_is_back():
 
 def test_the_note_on_more_replicas_counts_those_that_exist():
     world = without_host_c()
-    assert shortage_notes(world.state, world.loads, world.now_ms, Namespace("default")) == []
+    assert shortage_warnings(world.state, world.loads, world.now_ms, Namespace("default")) == []
 
     world = on_hosts("abcaaa", (1, 2, 3))
-    (note,) = shortage_notes(world.state, world.loads, world.now_ms, Namespace("default", replicas=5))
+    (note,) = shortage_warnings(world.state, world.loads, world.now_ms, Namespace("default", replicas=5))
     assert "only 3 of 5 replicas" in note
 
 
