@@ -214,7 +214,7 @@ def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
     expect(page.get_by_text("Needs attention")).to_have_count(1)
 
 
-def test_narrow_rights_give_clear_pages(page, rights_cluster):
+def test_pages_explain_missing_permissions(page, rights_cluster):
     """A user who may read some keys of one namespace is told what is missing, and no call is refused."""
     rights_cluster.run("namespace create shop")
     token = rights_cluster.user("clerk", "read -n shop --prefix cart/")

@@ -63,7 +63,7 @@ def test_an_expired_login_keeps_the_input_for_its_user_only(page, rights_cluster
         expect(value).to_have_count(0)
 
 
-def test_narrow_rights_give_clear_pages(page, rights_cluster):
+def test_pages_explain_missing_permissions(page, rights_cluster):
     """A reader of two prefixes searches both, is offered no change, and is told what is closed."""
     cluster = rights_cluster
     cluster.run("namespace create towns --hashed --noevict --replicas 1")

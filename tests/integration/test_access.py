@@ -187,7 +187,7 @@ def test_the_socket_in_the_data_directory_needs_no_token(cluster, monkeypatch):
         assert cluster.run("user show admin --endpoints unix:admin.sock", 0, {"HOLDFAST_TOKEN": ""})
 
 
-def test_the_right_consume_reads_consumers_and_nothing_else(cluster):
+def test_the_consume_permission_only_allows_reading_consumers(cluster):
     """Neither keys, nor the queue of a job, even with its receipt."""
     cluster.run("namespace create fed")
     owner = cluster.connect(cluster.user("feeder", "admin -n fed"), namespace="fed")

@@ -154,6 +154,12 @@ PUT_QUEUE_BUGS = (
         "a frame of puts is permitted if its first key is",
         "Rights",
         "a frame has a permitted key and a forbidden one",
-        (Edit("holdfast_node.requests.executor", "rights.permit_all(ops,", "rights.permit_all(ops[:1],"),),
+        (
+            Edit(
+                "holdfast_node.requests.executor",
+                "permissions.permit_all(ops,",
+                "permissions.permit_all(ops[:1],",
+            ),
+        ),
     ),
 )

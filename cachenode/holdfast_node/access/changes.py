@@ -31,7 +31,7 @@ ROWS_MAX: Final = 20_000
 A fleet needs no row per device, because one user and one signing key cover all its devices.
 """
 TABLE_BYTES_MAX: Final = 3 << 20
-RIGHTS_MAX: Final = 100
+PERMISSIONS_MAX: Final = 100
 ROLES_MAX: Final = 32
 DESCRIPTION_BYTES_MAX: Final = 128
 CERTIFICATE_BYTES_MAX: Final = 16 << 10
@@ -193,20 +193,20 @@ class Change:
 
     def set_role(self, request: pb.SetRoleRequest) -> dict[str, Any]:
         _check_own_role(request.name)
-        rights = list(self._edited(ROLE, request, pb.Role()).rights)
+        permissions = list(self._edited(ROLE, request, pb.Role()).rights)
         for right in request.revoke:
-            if right not in rights:
+            if right not in permissions:
                 raise _refused(
                     "the role has no such permission: write it exactly as `holdfast role show"
                     f" {request.name}` prints it"
                 )
-            rights.remove(right)
+            permissions.remove(right)
         for right in request.grant:
             self._check_right(right)
-            rights += [right] if right not in rights else []
-            if len(rights) > RIGHTS_MAX:
-                raise _invalid("grant", f"a role has at most {RIGHTS_MAX} permissions")
-        role = pb.Role(name=request.name, rights=rights)
+            permissions += [right] if right not in permissions else []
+            if len(permissions) > PERMISSIONS_MAX:
+                raise _invalid("grant", f"a role has at most {PERMISSIONS_MAX} permissions")
+        role = pb.Role(name=request.name, rights=permissions)
         self._put(ROLE, role.name, role)
         return {"role": role}
 
@@ -251,7 +251,7 @@ class Change:
         if name_error := device_name_error(name):
             raise _invalid("user", name_error)
         user = self._table.user_of_device(name)
-        if user is None or not self._table.device_rights_of(user):
+        if user is None or not self._table.device_permissions_of(user):
             raise _invalid(
                 "user",
                 f"{name[:80]!r} is not a user, and cannot be one. If it is a device, give a user with the"
@@ -263,7 +263,7 @@ class Change:
         user = self._table.user_named(request.user)
         if user is None:
             raise _invalid("user", f"{request.user[:80]!r} is not a user; `holdfast user list` shows all")
-        if not self._table.device_rights_of(user):
+        if not self._table.device_permissions_of(user):
             raise _invalid(
                 "user",
                 f"{request.user} lacks the device permission: grant it to one of its roles, with `holdfast"

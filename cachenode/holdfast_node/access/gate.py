@@ -263,7 +263,7 @@ class Gate:
             return Identity(name, Grants(name, ()))
         user = self.table.user_of(name)
         if user is not None:
-            return Identity(name, Grants(name, self.table.rights_of(user)))
+            return Identity(name, Grants(name, self.table.permissions_of(user)))
         if name == ANONYMOUS:
             message = (
                 "the cluster needs an API token: set HOLDFAST_TOKEN, or send `authorization: Bearer TOKEN`"
@@ -282,8 +282,8 @@ class Gate:
             message = f"the credential of device {device!r} belongs to no user: ask an administrator"
             return Identity(name, None, message, device="" if name == ANONYMOUS else device)
         name = user.name if name == ANONYMOUS else name
-        if rights := self.table.device_rights_of(user):
-            return Identity(name, Grants(device, rights), device=device)
+        if permissions := self.table.device_permissions_of(user):
+            return Identity(name, Grants(device, permissions), device=device)
         message = f"user {name} of device {device!r} lacks the device permission: ask an administrator"
         return Identity(name, None, message, device=device)
 

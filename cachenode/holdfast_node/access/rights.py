@@ -30,7 +30,7 @@ from holdfast_node.access.table import (
 from holdfast_node.cache.op import GET, INCREMENT, PUT, Op
 
 
-class KeyRights(NamedTuple):
+class KeyPermissions(NamedTuple):
     """The prefixes that a caller may read and write in one namespace."""
 
     read: tuple[bytes, ...] = ()
@@ -105,39 +105,43 @@ class Grants:
         device: The device whose document the DEVICE permission gives access to.
     """
 
-    __slots__ = ("_by_namespace", "device", "is_admin", "may_monitor", "rights")
+    __slots__ = ("_by_namespace", "device", "is_admin", "may_monitor", "permissions")
 
-    def __init__(self, name: str, rights: Iterable[pb.Right]) -> None:
-        self.rights = [(r.permission, r.namespace, r.prefix.replace(CALLER, name.encode())) for r in rights]
+    def __init__(self, name: str, permissions: Iterable[pb.Right]) -> None:
+        self.permissions = [
+            (r.permission, r.namespace, r.prefix.replace(CALLER, name.encode())) for r in permissions
+        ]
         self.device = name
-        self.is_admin = (ADMIN, ALL, b"") in self.rights
-        self.may_monitor = self.is_admin or (MONITOR, ALL, b"") in self.rights
+        self.is_admin = (ADMIN, ALL, b"") in self.permissions
+        self.may_monitor = self.is_admin or (MONITOR, ALL, b"") in self.permissions
         self._by_namespace = {
-            namespace: KeyRights(self._prefixes(READ, namespace), self._prefixes(WRITE, namespace))
-            for namespace in {ALL, *(namespace for _, namespace, _ in self.rights)}
+            namespace: KeyPermissions(self._prefixes(READ, namespace), self._prefixes(WRITE, namespace))
+            for namespace in {ALL, *(namespace for _, namespace, _ in self.permissions)}
         }
         self._by_namespace[JOBS_NAMESPACE] = self._to_jobs()
 
-    def _to_jobs(self) -> KeyRights:
+    def _to_jobs(self) -> KeyPermissions:
         if self.is_admin:
-            return KeyRights((b"",), (b"",))
-        administered = sorted({where for kind, where, _ in self.rights if kind == ADMIN} - {JOBS_NAMESPACE})
+            return KeyPermissions((b"",), (b"",))
+        administered = sorted(
+            {where for kind, where, _ in self.permissions if kind == ADMIN} - {JOBS_NAMESPACE}
+        )
         own = [f"{part}{where}/" for where in administered for part in PARTS] + [WORKERS] * bool(administered)
         prefixes = tuple(map(str.encode, own))
-        return KeyRights(self._prefixes(READ, JOBS_NAMESPACE) + prefixes, prefixes)
+        return KeyPermissions(self._prefixes(READ, JOBS_NAMESPACE) + prefixes, prefixes)
 
     def _prefixes(self, wanted: int, namespace: str) -> tuple[bytes, ...]:
         return tuple(
             prefix
-            for permission, where, prefix in self.rights
+            for permission, where, prefix in self.permissions
             if permission in (wanted, ADMIN) and where in (namespace, ALL)
         )
 
-    def to_keys(self, namespace: str) -> KeyRights:
+    def to_keys(self, namespace: str) -> KeyPermissions:
         return self._by_namespace.get(namespace) or self._by_namespace[ALL]
 
     def administers(self, namespace: str) -> bool:
-        return self.is_admin or (namespace != JOBS_NAMESPACE and (ADMIN, namespace, b"") in self.rights)
+        return self.is_admin or (namespace != JOBS_NAMESPACE and (ADMIN, namespace, b"") in self.permissions)
 
     def consumes(self, namespace: str) -> bool:
         return self.administers(namespace) or self._has(CONSUME, namespace)
@@ -145,13 +149,17 @@ class Grants:
     @property
     def is_device(self) -> bool:
         """Whether the caller has the device permission in any namespace."""
-        return any(permission == DEVICE for permission, _, _ in self.rights)
+        return any(permission == DEVICE for permission, _, _ in self.permissions)
 
     def is_device_in(self, namespace: str) -> bool:
         return self._has(DEVICE, namespace)
 
     def _has(self, permission: int, namespace: str) -> bool:
-        is_granted = (permission, namespace, b"") in self.rights or (permission, ALL, b"") in self.rights
+        is_granted = (permission, namespace, b"") in self.permissions or (
+            permission,
+            ALL,
+            b"",
+        ) in self.permissions
         return is_granted and namespace != JOBS_NAMESPACE
 
     def may_count(self, namespace: str) -> bool:

@@ -34,7 +34,7 @@ BUILT_IN_ROLES: Final = {
     name: pb.Role(name=name, rights=[pb.Right(permission=each, namespace=ALL) for each in permissions])
     for name, permissions in {"admin": [ADMIN], "backup": [READ, MONITOR], "monitor": [MONITOR]}.items()
 }
-FIRST_RIGHTS: Final = {
+FIRST_PERMISSIONS: Final = {
     ENABLED: b"1",
     USER + "admin": pb.User(name="admin", roles=["admin"]).SerializeToString(),
 }
@@ -51,7 +51,7 @@ Rows = Mapping[str, bytes]
 def awaiting_restore(*, founder_only: bool) -> Rows:
     """Returns the rows that keep a new cluster closed until a backup is restored.
 
-    `founder_only` means that the cluster has `FIRST_RIGHTS` until then.
+    `founder_only` means that the cluster has `FIRST_PERMISSIONS` until then.
     """
     return {RESTORE: backup_pb2.Restore(whole_cluster=True, founder_only=founder_only).SerializeToString()}
 
@@ -128,11 +128,11 @@ class AccessTable(NamedTuple):
         user: pb.User | None = self.get(USER, user_name)
         return user
 
-    def rights_of(self, user: pb.User) -> list[pb.Right]:
+    def permissions_of(self, user: pb.User) -> list[pb.Right]:
         """Returns the permissions of all the user's roles."""
         roles = (self.get(ROLE, name) for name in user.roles)
         return [right for role in roles if role is not None for right in role.rights]
 
-    def device_rights_of(self, user: pb.User) -> list[pb.Right]:
+    def device_permissions_of(self, user: pb.User) -> list[pb.Right]:
         """Returns the user's device permissions, which are all that a device's credential gets."""
-        return [right for right in self.rights_of(user) if right.permission == DEVICE]
+        return [right for right in self.permissions_of(user) if right.permission == DEVICE]

@@ -303,7 +303,7 @@ class CatalogCalls:
             command = SetPlanning(paused, (), convert.requested_limits(catalog.planning))
             await self._writer.leader.propose(leading, command, dry_run=False)
         # This order lets `admin` retry after an interruption, and commits revocations before any user.
-        last = {key: change.rows.pop(key) for key in t.FIRST_RIGHTS if key in change.rows}
+        last = {key: change.rows.pop(key) for key in t.FIRST_PERMISSIONS if key in change.rows}
         rows, size = {}, 0
         for key, row in sorted(change.rows.items()):
             rows[key], size = row, size + len(key) + len(row)

@@ -140,7 +140,7 @@ class Config:
     wal_total_bytes_max: int
     nodes: tuple[NodeEntry, ...]
     namespaces: tuple[NamespaceConfig, ...]
-    founds_with_rights: bool = False  # not a setting; process/waiting.py decides it
+    bootstraps_with_access_control: bool = False  # not a setting; process/waiting.py decides it
     spread_over: tuple[str, ...] = ()  # not a setting; see `first_map.addresses_to_spread_over`
 
     @property

@@ -40,7 +40,7 @@ class CachedKey:
     def is_writable(self) -> bool:
         if not self._context.gate.enabled:
             return True
-        return self.key.startswith(self.call.caller.rights_to(self.namespace).write)
+        return self.key.startswith(self.call.caller.permissions_to(self.namespace).write)
 
     @property
     def has_write_behind(self) -> bool:

@@ -61,8 +61,8 @@ class NodeCondition(NamedTuple):
             connected.
         disk_shortage: A message about missing disk space, or empty if there is enough.
         warnings: Problems that do not prevent serving.
-        knows_rights: Whether the node has a copy of the access table. Without one it serves no calls.
-        doubts_rights: Whether calls wait until the placement leader has confirmed that copy.
+        knows_permissions: Whether the node has a copy of the access table. Without one it serves no calls.
+        doubts_permissions: Whether calls wait until the placement leader has confirmed that copy.
         disk_fault: Why the disk is unusable, or empty if it works.
     """
 
@@ -73,8 +73,8 @@ class NodeCondition(NamedTuple):
     in_cluster: bool = True
     disk_shortage: str = ""
     warnings: tuple[str, ...] = ()
-    knows_rights: bool = True
-    doubts_rights: bool = False
+    knows_permissions: bool = True
+    doubts_permissions: bool = False
     disk_fault: str = ""
 
 
@@ -104,7 +104,9 @@ def assess(condition: NodeCondition) -> Health:
             ready = False
             problems.append(f"shard/{replica.group} has stopped: {replica.stopped}")
         elif replica.is_placement and not replica.has_quorum:
-            ready &= condition.knows_rights and any(not other.is_placement for other in condition.replicas)
+            ready &= condition.knows_permissions and any(
+                not other.is_placement for other in condition.replicas
+            )
             problems.append("the placement group has no leader confirmed by a majority")
         elif not replica.has_quorum:
             ready = False
@@ -112,7 +114,7 @@ def assess(condition: NodeCondition) -> Health:
         elif replica.catching_up:
             ready = False
             problems.append(f"shard/{replica.group} is still applying its log")
-    if condition.doubts_rights:
+    if condition.doubts_permissions:
         ready = False
         problems.append("calls wait until the placement leader has confirmed this node's permissions")
     if not condition.replicas and not condition.in_cluster:

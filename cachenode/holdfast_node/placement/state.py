@@ -16,7 +16,7 @@ from typing import Any
 from holdfast.errors import Reason
 from holdfast.token import FIRST_INCARNATION
 
-from holdfast_node.access.table import FIRST_RIGHTS, awaiting_restore
+from holdfast_node.access.table import FIRST_PERMISSIONS, awaiting_restore
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.placement import group_handover, namespaces, nodes, plans
 from holdfast_node.placement.cluster import REPLICAS_USUAL, Refusal, ids
@@ -139,7 +139,7 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
     content.next_node = max(content.nodes) + 1
     content.next_group = max((content.next_group - 1, *content.shards)) + 1
     if c.has_rights:
-        content.access = content.access.changed(FIRST_RIGHTS)
+        content.access = content.access.changed(FIRST_PERMISSIONS)
     if c.awaits_restore:
         content.access = content.access.changed(awaiting_restore(founder_only=c.has_rights))
         # The counters start above anything that the lost cluster's clients have seen, because some clients do

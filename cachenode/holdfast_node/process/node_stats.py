@@ -127,7 +127,7 @@ class NodeStats:
         self.starvation = Starvation(driver.clock.monotonic, system.process_cpu)
         self.closing = False
         self._logged: list[str] = []
-        self._had_rights = gate.enabled
+        self._had_permissions = gate.enabled
         gate.listeners.add(self._log_openings)
         self._log_openings()
 
@@ -144,11 +144,11 @@ class NodeStats:
 
     def _log_openings(self) -> None:
         """Logs a warning when access control is disabled, or when a new exposure begins."""
-        if self._had_rights and not self._gate.enabled:
+        if self._had_permissions and not self._gate.enabled:
             log.warning(
                 "access.off: access control was disabled; every client that can connect may do everything"
             )
-        before, self._logged, self._had_rights = self._logged, self._openings(), self._gate.enabled
+        before, self._logged, self._had_permissions = self._logged, self._openings(), self._gate.enabled
         for text in self._logged:
             if text not in before:
                 log.warning("node.%s", text)
@@ -329,8 +329,8 @@ class NodeStats:
                 *self._memory_warnings(),
                 *(() if driver.disk_capacity.is_full else self._disk_shortages()),
             ),
-            knows_rights=self._gate.is_known.is_set(),
-            doubts_rights=self._gate.awaits_leader,
+            knows_permissions=self._gate.is_known.is_set(),
+            doubts_permissions=self._gate.awaits_leader,
             disk_fault=driver.disk.fault,
         )
 

@@ -266,11 +266,11 @@ async def _open_directory(
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
             level=joined.news.level if joined is not None else config.initial_level,
-            founding=Founding(config.restore, config.founds_with_rights, config.spread_over),
+            founding=Founding(config.restore, config.bootstraps_with_access_control, config.spread_over),
         )
     )
     restore = config.restore or directory.founding.for_restore
-    config = replace(config, restore=restore, founds_with_rights=directory.founding.with_rights)
+    config = replace(config, restore=restore, bootstraps_with_access_control=directory.founding.with_rights)
 
     @stack.push
     def undo_refused_start(_kind: object, error: BaseException | None, _trace: object) -> None:

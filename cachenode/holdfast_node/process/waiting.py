@@ -31,7 +31,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.access.gate import LOCAL, Gate
 from holdfast_node.config import Config, ConfigError, first_map, split_address
 from holdfast_node.config.node_config import NodeEntry
-from holdfast_node.feature_levels import ACCESS_LEVEL, FIRST_RIGHTS_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, FIRST_PERMISSIONS_LEVEL
 from holdfast_node.monitoring import health
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
@@ -106,13 +106,13 @@ def _as_founder(config: Config) -> Config:
     return replace(config, node=own.id, nodes=(own,))
 
 
-def _check_can_protect(config: Config, *, has_rights: bool, restore: bool) -> None:
+def _check_can_protect(config: Config, *, has_permissions: bool, restore: bool) -> None:
     """Raises HoldfastError if the cluster would start open to all, or closed even to its own hosts."""
-    level = FIRST_RIGHTS_LEVEL if has_rights else ACCESS_LEVEL if restore else 0
+    level = FIRST_PERMISSIONS_LEVEL if has_permissions else ACCESS_LEVEL if restore else 0
     if config.initial_level < level:
         message = f"{config.advertise} has initial_level = {config.initial_level}, and this needs {level}"
         raise error(Reason.INVALID, f"{message}: remove that setting")
-    if has_rights and config.tls is not None and not config.tls.require_client_cert:
+    if has_permissions and config.tls is not None and not config.tls.require_client_cert:
         until = (
             "the restore has ended"
             if restore
@@ -296,8 +296,8 @@ class _Waiting:
                 raise error(
                     Reason.INVALID, f"{message}: to give up its data, run `holdfast node reset` on it"
                 )
-        has_rights = config.tls_mode == "require"
-        _check_can_protect(config, has_rights=has_rights, restore=request.restore)
+        has_permissions = config.tls_mode == "require"
+        _check_can_protect(config, has_permissions=has_permissions, restore=request.restore)
         if not request.dry_run:
             if self._tls is not None and (caller.claim.name not in (FOUNDER, LOCAL) or caller.claim.device):
                 message = (
@@ -315,7 +315,9 @@ class _Waiting:
         if not request.dry_run:
             log.info("node.founding cluster=%s restore=%s", config.cluster_id, request.restore)
             founder = replace(_as_founder(config), init=True)
-            self._founded.set_result(replace(founder, restore=request.restore, founds_with_rights=has_rights))
+            self._founded.set_result(
+                replace(founder, restore=request.restore, bootstraps_with_access_control=has_permissions)
+            )
         return self._own
 
     async def _check_empty(self, seed: str, restore: bool) -> None:

@@ -228,8 +228,8 @@ class ChangesService:
         namespace = await self._enter(request)
         request.key, request.key_text = _key_of(request, "key_text"), ""
         if self._context.gate.is_active:
-            rights = call.caller.enter(namespace)
-            if not request.key.startswith(rights.read + rights.write):
+            permissions = call.caller.enter(namespace)
+            if not request.key.startswith(permissions.read + permissions.write):
                 fields = {"act": "Changes/Wait", "namespace": namespace, "keys": [request.key[:1024]]}
                 raise call.caller.denied(f"read or write this key of namespace {namespace}", fields)
         place = self._place(namespace, "key", request.key)

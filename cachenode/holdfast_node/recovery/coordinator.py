@@ -31,7 +31,7 @@ from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.controller import metadata_of
 from holdfast_node.placement.nodes import NODE_ID_MAX
-from holdfast_node.recovery.new_cluster import active_level, new_cluster, newest_rights
+from holdfast_node.recovery.new_cluster import active_level, new_cluster, newest_permissions
 from holdfast_node.recovery.outcome import Outcome, Surveys, decide, given_up, known_by
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.v1 import recovery_pb2 as pb
@@ -244,7 +244,7 @@ def _check(outcome: Outcome, me: int) -> None:
                 f"node {node} needs {needed >> 20} MiB of disk space for the new snapshots, and has"
                 f" {survey.free_bytes >> 20} MiB: free some"
             )
-    if newest_rights(outcome) is None and active_level(outcome) >= ACCESS_LEVEL:
+    if newest_permissions(outcome) is None and active_level(outcome) >= ACCESS_LEVEL:
         raise _refusal("no survivor has the users and roles: save the keys, and restore a backup")
 
 

@@ -47,7 +47,7 @@ class NewCluster(NamedTuple):
     revision: int
 
 
-def newest_rights(outcome: Outcome) -> AccessTable | None:
+def newest_permissions(outcome: Outcome) -> AccessTable | None:
     """Returns the newest access table that any survivor has, or None if none has a copy."""
     tables = [
         AccessTable(s.access_version, dict(s.access)) for s in outcome.surveys.values() if s.access_version
@@ -76,11 +76,11 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
     state.planning, state.ended = old.planning, old.ended
     state.placement = StoredShard(first, PLACEMENT_NAMESPACE, b"", b"", (coordinator,), first, first)
 
-    rights = newest_rights(outcome) or AccessTable()
+    permissions = newest_permissions(outcome) or AccessTable()
     finished_attempt = pb.RecoveryAttempt(finished=True)
     finished_attempt.MergeFrom(attempt)
     state.access = AccessTable(
-        rights.version + JUMP, {**rights.rows, RECOVERED: finished_attempt.SerializeToString()}
+        permissions.version + JUMP, {**permissions.rows, RECOVERED: finished_attempt.SerializeToString()}
     )
 
     shards = [(entry, entry.group, tuple(r.node for r in entry.replicas)) for entry in outcome.kept]

@@ -16,7 +16,7 @@ from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.recovery.coordinator import Coordinator, Surveyed
-from holdfast_node.recovery.new_cluster import active_level, newest_rights
+from holdfast_node.recovery.new_cluster import active_level, newest_permissions
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.methods import Handler, Method, methods_of
@@ -78,7 +78,7 @@ class RecoveryService:
 def _plan_message(surveyed: Surveyed) -> pb.RecoveryPlan:
     outcome, requested_ms, addresses = surveyed
     survivors = {node: Replica(node, survey.node.address) for node, survey in sorted(outcome.surveys.items())}
-    rights = newest_rights(outcome)
+    permissions = newest_permissions(outcome)
     plan = pb.RecoveryPlan(
         id=outcome.plan_id(),
         lost=[replica_message(Replica(node, addresses.get(node, ""))) for node in sorted(outcome.lost)],
@@ -87,8 +87,8 @@ def _plan_message(surveyed: Surveyed) -> pb.RecoveryPlan:
     if not plan.id:
         return plan
     plan.shards_kept, plan.placement_lost = len(outcome.kept), outcome.is_placement_lost
-    if rights is not None:
-        plan.access_version, plan.access_enabled = rights.version, rights.enabled
+    if permissions is not None:
+        plan.access_version, plan.access_enabled = permissions.version, permissions.enabled
     plan.finalizes_upgrade, plan.unfinished = active_level(outcome) < RECOVERY_LEVEL, bool(outcome.unfinished)
     for entry, source, has_majority in outcome.rebuilt:
         shard = entry._replace(group=0, epoch=0, replicas=(), leader=0)

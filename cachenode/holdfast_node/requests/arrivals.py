@@ -105,9 +105,9 @@ class Arrivals:
         context = self._context
         if context.gate.is_active and requests:
             namespace = requests[0].spec.namespace
-            rights = requests[0].call.caller.usable(namespace)
+            permissions = requests[0].call.caller.usable(namespace)
             ops = [request.op for request in requests]
-            if not (any(rights) and rights.permit_all(ops, context.key_offset(namespace))):
+            if not (any(permissions) and permissions.permit_all(ops, context.key_offset(namespace))):
                 for request in requests:
                     if denial := context.denial(request.call.caller, namespace, request.op):
                         self._refuse(request, denial)

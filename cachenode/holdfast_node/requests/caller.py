@@ -27,7 +27,7 @@ from holdfast.v1.placement_pb2 import JoinClusterRequest
 
 from holdfast_node.access.gate import ANONYMOUS, JOINING, LOCAL, NODE, Claim, Gate
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, covers
-from holdfast_node.access.rights import EVERYTHING, Grants, KeyRights, keys_of
+from holdfast_node.access.rights import EVERYTHING, Grants, KeyPermissions, keys_of
 from holdfast_node.cache.op import DELETE, KIND_NAMES, PUT, QUEUE_KINDS, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
@@ -300,21 +300,21 @@ class Caller:
             self._gate.audit.record_refusal({**self._who(), **fields, "result": reason.name})
         return error(reason, message)
 
-    def enter(self, namespace: str) -> KeyRights:
+    def enter(self, namespace: str) -> KeyPermissions:
         """Returns the caller's permissions in a namespace.
 
         Raises if it has none, or if the namespace is closed to it.
         """
         grants = self.grants("use keys")
-        rights = (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
-        if not any(rights):
+        permissions = (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
+        if not any(permissions):
             raise self.denied(
                 f"use namespace {namespace[:80]!r}", {"act": "use keys", "namespace": namespace[:80]}
             )
         closed = self._gate.closed(namespace, self.claim.name)
         if closed is not None:
             raise closed
-        return rights
+        return permissions
 
     def check(self, namespace: str, op: Op, skip: int) -> None:
         """Raises unless the caller may perform the operation.
@@ -323,9 +323,9 @@ class Caller:
         """
         if self._clearance is not None and self._clearance.version != self._gate.table.version:
             self._clearance.check()
-        rights = self.enter(namespace)
-        if not rights.permit_all((op,), skip):
-            lacking = rights.lacking(op, skip)
+        permissions = self.enter(namespace)
+        if not permissions.permit_all((op,), skip):
+            lacking = permissions.lacking(op, skip)
             what = "this key" if op.key else "all of these keys"
             raise self.denied(f"{lacking} {what} of namespace {namespace}", _described(namespace, op, skip))
 
@@ -334,10 +334,10 @@ class Caller:
         grants = self._gate.identify(self.claim).grants
         return grants is not None and not grants.to_keys(namespace).permit_all((op,), skip)
 
-    def rights_to(self, namespace: str) -> KeyRights:
+    def permissions_to(self, namespace: str) -> KeyPermissions:
         """Returns the prefixes that the caller may read and write. Nothing is audited."""
         grants = self._gate.identify(self.claim).grants
-        return KeyRights() if grants is None else grants.to_keys(namespace)
+        return KeyPermissions() if grants is None else grants.to_keys(namespace)
 
     def is_device_in(self, namespace: str) -> bool:
         """Returns whether the caller has the `device` permission in the namespace. Nothing is audited."""
@@ -349,9 +349,9 @@ class Caller:
 
         Nothing is audited.
         """
-        return any(self.rights_to(namespace)) or self.is_device_in(namespace)
+        return any(self.permissions_to(namespace)) or self.is_device_in(namespace)
 
-    def usable(self, namespace: str) -> KeyRights:
+    def usable(self, namespace: str) -> KeyPermissions:
         """Returns the prefixes that the caller may read and write now, or none if `check` must decide.
 
         Nothing is audited.
@@ -360,10 +360,10 @@ class Caller:
         try:
             grants = gate.identify(self.claim).grants
         except HoldfastError:  # The caller's secret belongs to no known node.
-            return KeyRights()
+            return KeyPermissions()
         is_outdated = self._clearance is not None and self._clearance.version != gate.table.version
         if grants is None or is_outdated or gate.closed(namespace, self.claim.name):
-            return KeyRights()
+            return KeyPermissions()
         return (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
 
     def visible(self, shards: ShardMap) -> ShardMap:

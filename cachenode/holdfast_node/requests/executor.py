@@ -119,10 +119,10 @@ class Executor:
             raise stopped
         if batch.access_table is None:
             batch.access_table = context.gate.table
-        rights = batch.caller.enter(namespace) if context.gate.is_active else None
+        permissions = batch.caller.enter(namespace) if context.gate.is_active else None
         if batch.units != context.routing.hashed_by(namespace):
             raise error(Reason.WRONG_SHARD, "the namespace was created again")
-        are_permitted = rights is None or rights.permit_all(ops, context.key_offset(namespace))
+        are_permitted = permissions is None or permissions.permit_all(ops, context.key_offset(namespace))
         if are_permitted and DecodeError not in map(type, ops):
             return data, cast("Sequence[Op]", ops)
         accepted_data, accepted_ops = [], []

@@ -61,7 +61,7 @@ class Handlers:
         self._gate = context.gate
         self._methods = {method.path.encode(): method for method in methods}
         self._names = {method.path: method.path.removeprefix(OURS) for method in self._methods.values()}
-        self._may_have_rights = config.tls is not None
+        self._may_have_permissions = config.tls is not None
         self._audits_always = config.audit.always
         self._open = {"health": config.open_health, "reflection": config.open_reflection}
         self._is_formed = False
@@ -150,7 +150,7 @@ class Handlers:
             raise method.refusal(convert.parsed(method.request, data), call, exc) from None
         self._start_quick(method, data, call)
 
-    def _needs_sure_rights(self, method: Method, call: Call) -> bool:
+    def _needs_sure_permissions(self, method: Method, call: Call) -> bool:
         """Returns whether the call must wait while the access table is in doubt.
 
         Probes, the local administrator and the nodes themselves do not wait, because they must be able to
@@ -168,7 +168,7 @@ class Handlers:
         try:
             if call.needs_majority:
                 self._check_majority()
-            if self._gate.is_in_doubt() and self._needs_sure_rights(method, call):
+            if self._gate.is_in_doubt() and self._needs_sure_permissions(method, call):
                 await self._gate.settled()
             if call.is_forwarded and self._gate.revoked and call.caller.is_node:
                 call.caller.check_forwarder()
@@ -219,7 +219,7 @@ class Handlers:
         if name in rights.DATA:
             return await method.serve(request, call)
         if name == method.path:  # health or reflection
-            if self._may_have_rights and not self._open[name.split(".")[1]]:
+            if self._may_have_permissions and not self._open[name.split(".")[1]]:
                 await context.formed()
                 caller.grants(name)
             return await method.serve(request, call)
@@ -227,7 +227,7 @@ class Handlers:
             call.caller = caller = caller.joining(request if name == "Placement/JoinCluster" else None)
         # Without a placement group, only a recovery can bring the permissions to a node that lacks them.
         is_trusted = caller.name == LOCAL or (name == "Recovery/StepRecovery" and caller.is_node)
-        if self._may_have_rights and not is_trusted:
+        if self._may_have_permissions and not is_trusted:
             await context.formed()
         rights.authorize(caller, name, request)
         call.clearance = caller.passed(partial(rights.authorize, caller, name, request))

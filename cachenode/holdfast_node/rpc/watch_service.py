@@ -190,7 +190,7 @@ class WatchStream:
         """Reads requests and sends batches until both sides are done."""
         writer = asyncio.create_task(self._write(), name="holdfast-watch-writer")
         writer.add_done_callback(lambda _: self._sent.set())
-        self._context.gate.listeners.add(self._check_rights)
+        self._context.gate.listeners.add(self._check_permissions)
         try:
             while True:
                 data = await self._stream.read()
@@ -203,7 +203,7 @@ class WatchStream:
             while self._watches or self._queue or self._is_sending:
                 await self._one_sent(writer)
         finally:
-            self._context.gate.listeners.discard(self._check_rights)
+            self._context.gate.listeners.discard(self._check_permissions)
             writer.cancel()
             for watch in list(self._watches.values()):
                 self._forget(watch)
@@ -323,7 +323,7 @@ class WatchStream:
         message = f"the point is from {other}; begin with a snapshot (or_snapshot)"
         raise error(Reason.COMPACTED, message, oldest_revision=shard.state.oldest_revision)
 
-    def _check_rights(self) -> None:
+    def _check_permissions(self) -> None:
         """Cancels the watches that the caller may no longer have. Their unsent events are dropped."""
         for watch in list(self._watches.values()) if self._context.gate.is_active else ():
             entry = watch.shard.entry

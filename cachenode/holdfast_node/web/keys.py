@@ -218,7 +218,7 @@ class _Key:
 
     def _may_read(self) -> bool:
         """Returns whether the caller may read the key. If not, only the revision in an ETag is compared."""
-        return self._key.key.startswith(self._exchange.caller.rights_to(self._key.namespace).read)
+        return self._key.key.startswith(self._exchange.caller.permissions_to(self._key.namespace).read)
 
     async def _put(self) -> pb.Put:
         headers = self._request.headers

@@ -72,14 +72,14 @@ class Site:
             exchange.refuse(*forbidden(OFF))
         elif not files.is_console(request):
             if self._mode == "auto" and exchange.gives_stream:
-                self._end_with_rights(exchange)
+                self._end_with_permissions(exchange)
             self._api.serve(exchange)
         elif response := self._files.response(request):
             exchange.respond(response)
         else:
             exchange.refuse(404, error(Reason.INVALID, "no such file: the console is at /"))
 
-    def _end_with_rights(self, stream: Exchange) -> None:
+    def _end_with_permissions(self, stream: Exchange) -> None:
         """Arranges for a stream to end if access control is turned off.
 
         Without access control, the stream could do everything, and no revocation would end it.

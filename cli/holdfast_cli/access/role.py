@@ -68,7 +68,7 @@ def _right_options(function: Function) -> Function:
     return click.argument("name")(function)
 
 
-def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) -> list[pb.Right]:
+def _permissions(permissions: tuple[str, ...], namespace: str, prefix: str | None) -> list[pb.Right]:
     if prefix is not None and (
         not prefix or prefix.endswith("*")
     ):  # an empty prefix may come from an unset shell variable
@@ -90,7 +90,9 @@ def create(options: Options, name: str, permissions: tuple[str, ...], where: str
     if bool(permissions) != (where is not None):
         raise click.UsageError("permissions and -n go together, as in: read write -n default")
     with sendable():
-        request = pb.SetRoleRequest(name=name, create=True, grant=_rights(permissions, where or "", None))
+        request = pb.SetRoleRequest(
+            name=name, create=True, grant=_permissions(permissions, where or "", None)
+        )
     done = f"role {name} is created" + ("" if permissions else "; `holdfast role grant` gives it permissions")
     change(options, lambda admin: admin.set_role(request), done)
 
@@ -123,7 +125,7 @@ def grant(options: Options, name: str, permissions: tuple[str, ...], where: str,
              name, and read its settings.
     """  # noqa: D301 click keeps the line breaks after \b
     with sendable():
-        request = pb.SetRoleRequest(name=name, grant=_rights(permissions, where, prefix))
+        request = pb.SetRoleRequest(name=name, grant=_permissions(permissions, where, prefix))
     change(options, lambda admin: admin.set_role(request), f"role {name} is changed")
 
 
@@ -131,7 +133,7 @@ def grant(options: Options, name: str, permissions: tuple[str, ...], where: str,
 def revoke(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
     """Revokes permissions from a role. Specify them exactly as they were granted."""
     with sendable():
-        request = pb.SetRoleRequest(name=name, revoke=_rights(permissions, where, prefix))
+        request = pb.SetRoleRequest(name=name, revoke=_permissions(permissions, where, prefix))
     change(options, lambda admin: admin.set_role(request), f"role {name} is changed")
 
 

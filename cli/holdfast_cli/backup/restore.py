@@ -106,7 +106,7 @@ async def restore(
     names, notes = await jobs.choose(connect, names, known)
     manifest = manifest._replace(images=tuple(each for each in manifest.images if each.namespace in names))
     users = rights.brings_users(saved, known, requested=users, is_all=is_all)
-    has_rights, more = rights.afterwards(saved, known, users=users)
+    has_permissions, more = rights.afterwards(saved, known, users=users)
     notes += more
     work = _Work(folder, manifest, names, rights.namespace_settings(saved, known.catalog, names), users)
     if users:
@@ -136,7 +136,7 @@ async def restore(
     return {
         "backup": folder.shown, "namespaces": sorted(names.values()), "keys": keys,
         "whole_cluster": known.restore.whole_cluster, "users": users, "dry_run": dry_run,
-        "rights_enabled": has_rights,
+        "rights_enabled": has_permissions,
         "incarnation": summary.incarnation, "created_ms": summary.created_ms, "user_count": summary.users,
         "access_settings": sorted(each.name for each in work.settings), "notes": notes,
     }  # fmt: skip

@@ -123,9 +123,9 @@ def _newest(copies: list[pb.GetCatalogResponse]) -> pb.GetCatalogResponse:
             shards = shards.overlaid(wire.shard_map(copy.map).shards)
     known.map.CopyFrom(map_message(shards))
     known.first_groups[:] = [shard.group for shard in shards.shards]
-    rights = max(copies, key=lambda copy: (copy.access_version, not copy.catalog.access_enabled))
+    permissions = max(copies, key=lambda copy: (copy.access_version, not copy.catalog.access_enabled))
     known.catalog.access.clear()
-    known.catalog.access.update(rights.catalog.access)
-    known.catalog.access_enabled = rights.catalog.access_enabled
-    known.restore.CopyFrom(rights.restore)
+    known.catalog.access.update(permissions.catalog.access)
+    known.catalog.access_enabled = permissions.catalog.access_enabled
+    known.restore.CopyFrom(permissions.restore)
     return known

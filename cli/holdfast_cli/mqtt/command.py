@@ -15,7 +15,7 @@ $ holdfast mqtt create -n fleet
 # With `holdfast dev`: give the broker's URL, and let the firmware write its own settings
 $ holdfast mqtt create -n fleet --to mqtt://127.0.0.1:1883 --allow desired
 """
-RIGHTS = ("desired", "delete", "named")
+PERMISSIONS = ("desired", "delete", "named")
 
 
 def register(root: click.Group) -> None:
@@ -23,10 +23,10 @@ def register(root: click.Group) -> None:
     verb(group, "create", EXAMPLES)(create)
 
 
-def _rights(_ctx: click.Context, _parameter: click.Parameter, given: tuple[str, ...]) -> list[str]:
+def _permissions(_ctx: click.Context, _parameter: click.Parameter, given: tuple[str, ...]) -> list[str]:
     words = {word.strip() for each in given for word in each.split(",")}
-    if unknown := words - set(RIGHTS):
-        raise click.BadParameter(f"{min(unknown)[:80]!r} is not one of {', '.join(RIGHTS)}")
+    if unknown := words - set(PERMISSIONS):
+        raise click.BadParameter(f"{min(unknown)[:80]!r} is not one of {', '.join(PERMISSIONS)}")
     return sorted(words)
 
 
@@ -37,7 +37,7 @@ def _rights(_ctx: click.Context, _parameter: click.Parameter, given: tuple[str, 
     help="Topics have the form PREFIX/DEVICE/shadow/... If the prefix contains a $, put it in single quotes.",
 )  # fmt: skip
 @click.option(
-    "--allow", metavar="desired,delete,named", multiple=True, callback=_rights,
+    "--allow", metavar="desired,delete,named", multiple=True, callback=_permissions,
     help="Let devices also write `desired`, delete their documents, or use named shadows.",
 )  # fmt: skip
 @click.option("--replace", is_flag=True, help="If the job already exists, update it with these options.")

@@ -107,9 +107,9 @@ class Actions:
                 raise Rejected(500, "Internal service failure") from None
             await asyncio.sleep(PAUSE_S)
 
-    def _require(self, right: str) -> None:
-        if right not in self._settings.allow:
-            raise Rejected(403, "Forbidden", f"this needs a bridge with --allow {right}")
+    def _require(self, permission: str) -> None:
+        if permission not in self._settings.allow:
+            raise Rejected(403, "Forbidden", f"this needs a bridge with --allow {permission}")
 
     # ---- the actions ----
 

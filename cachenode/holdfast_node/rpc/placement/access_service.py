@@ -168,7 +168,7 @@ class AccessService:
             device=caller.device,
             rights=[
                 pb.Right(permission=permission, namespace=namespace, prefix=prefix)
-                for permission, namespace, prefix in caller.grants("Access/WhoAmI").rights
+                for permission, namespace, prefix in caller.grants("Access/WhoAmI").permissions
             ],
         )
 

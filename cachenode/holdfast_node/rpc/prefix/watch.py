@@ -105,7 +105,7 @@ class PrefixWatch:
         self.keys = _keys_of(request)
         if request.partial_snapshots and not request.or_snapshot:
             raise invalid("partial_snapshots", "needs or_snapshot")
-        self._check_rights()
+        self._check_permissions()
         if context.feature_level < PROBES_LEVEL:
             raise invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` explains how")
         self._choose_topic()
@@ -129,10 +129,10 @@ class PrefixWatch:
     async def run(self) -> None:
         """Serves until the call is cancelled or fails."""
         context, loop = self._context, asyncio.get_running_loop()
-        context.gate.listeners.add(self._review_rights)
+        context.gate.listeners.add(self._review_permissions)
         self._feeds.enter(self._beat)
         try:
-            self._check_rights()  # the call may have waited for the limit of its namespace
+            self._check_permissions()  # the call may have waited for the limit of its namespace
             self._resume() if self._request.point else self._begin()
             while not context.closing:
                 if context.gate.is_in_doubt():
@@ -148,7 +148,7 @@ class PrefixWatch:
                     await self._waiter
             raise error(Reason.STOPPED, "the node is shutting down: call another one with the last point")
         finally:
-            context.gate.listeners.discard(self._review_rights)
+            context.gate.listeners.discard(self._review_permissions)
             self._drop()
             self._outbox.close()
             self._end = self._waiter = None  # `_end` refers to this frame
@@ -393,15 +393,15 @@ class PrefixWatch:
         except HoldfastError as exc:
             self._finish(exc)
 
-    def _check_rights(self) -> None:
+    def _check_permissions(self) -> None:
         if self._context.gate.is_active:
             self._caller.check(self._namespace, Op(0, SCAN, b"", range=self.keys), 0)
 
-    def _review_rights(self) -> None:
+    def _review_permissions(self) -> None:
         if self._end is not None and not self._closed:
             return
         try:
-            self._check_rights()
+            self._check_permissions()
         except HoldfastError as refusal:
             self._drop()
             self._finish(refusal)

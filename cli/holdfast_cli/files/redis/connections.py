@@ -18,7 +18,9 @@ from holdfast_cli.files.redis.urls import PASSWORD_VARIABLES, Address
 CONNECT_S: Final = 5
 REPLY_S: Final = 30
 PAUSES_S: Final = (0.0, 0.5, 2.0, 5.0)  # before each attempt to connect again
-_RIGHTS: Final = "the user needs `~* +@read +info +select`, in a cluster also `+cluster|slots +cluster|nodes`"
+_PERMISSIONS: Final = (
+    "the user needs `~* +@read +info +select`, in a cluster also `+cluster|slots +cluster|nodes`"
+)
 _IP_ADDRESS_MISMATCH: Final = 64  # OpenSSL's X509_V_ERR_IP_ADDRESS_MISMATCH
 
 Command = tuple[str | bytes | int, ...]
@@ -71,7 +73,7 @@ class Connection:
     def sure(self, reply: Any) -> Any:
         """Returns the reply, or raises FileError if it is an error."""
         if isinstance(reply, Exception):
-            advice = f": {_RIGHTS}" if isinstance(reply, self._errors.NoPermissionError) else ""
+            advice = f": {_PERMISSIONS}" if isinstance(reply, self._errors.NoPermissionError) else ""
             if "SELECT is not allowed" in str(reply):
                 advice = ": a Redis Cluster has only database 0"
             raise FileError(f"{self.address} answers {self._without_secrets(reply)!r}{advice}")

@@ -101,7 +101,10 @@ class Run:
     async def _secrets(self) -> dict[str, str | None]:
         if not self.shape.secure:
             return {}
-        return {"tls_ca": str(self._ca), "token": await dev_security.enable_rights(self.folder, self.shape)}
+        return {
+            "tls_ca": str(self._ca),
+            "token": await dev_security.enable_permissions(self.folder, self.shape),
+        }
 
     async def _token(self, first: str | None) -> str:
         """Returns a token for the faults and the command, or an empty string if none is needed.

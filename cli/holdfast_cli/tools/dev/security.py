@@ -33,7 +33,7 @@ def make_certificates(folder: Path) -> None:
         authority.issue("node", NODE_NAME, (HOST, "localhost"), VALID_FOR)
 
 
-async def enable_rights(folder: Path, shape: Shape) -> str | None:
+async def enable_permissions(folder: Path, shape: Shape) -> str | None:
     """Turns access control on and returns the administrator's token, or None if it was already on."""
     attempts = ATTEMPTS
     tls = Tls(certs_home(folder) / "ca.crt")

@@ -96,7 +96,7 @@ def test_a_merged_object_names_what_stays_and_how_to_replace_it(console, value):
         ("""set lamp-1 '[{"op":"add","path":"/a","value":1}]'""", "JSON Patch"),
     ],
 )
-def test_a_habit_is_refused_with_the_right_spelling(console, line, advice):
+def test_foreign_syntax_is_refused_with_the_correct_spelling(console, line, advice):
     """Nothing is changed or created."""
     before = device(console, "list -o json").stdout
     refused = device(console, line)

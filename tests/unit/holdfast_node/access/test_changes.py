@@ -6,7 +6,7 @@ import pytest
 from holdfast.errors import ConditionFailedError
 from holdfast.v1 import access_pb2 as pb
 from holdfast_node.access import changes
-from holdfast_node.access.table import FIRST_RIGHTS, REVOKED, TOKEN, AccessTable
+from holdfast_node.access.table import FIRST_PERMISSIONS, REVOKED, TOKEN, AccessTable
 
 NOW_MS = 1000
 
@@ -14,7 +14,10 @@ NOW_MS = 1000
 @pytest.fixture(params=["rows", "bytes"])
 def change_of_full_table(request, monkeypatch):
     def make(**tokens: dict) -> changes.Change:
-        rows = {**FIRST_RIGHTS, REVOKED + "old": pb.Revocation(key="old", revoked_ms=1).SerializeToString()}
+        rows = {
+            **FIRST_PERMISSIONS,
+            REVOKED + "old": pb.Revocation(key="old", revoked_ms=1).SerializeToString(),
+        }
         for name, fields in tokens.items():
             token = pb.ApiToken(id=name, user="admin", description="x" * 100, **fields)
             rows[TOKEN + name] = token.SerializeToString()

@@ -65,7 +65,11 @@ class Cluster:
         )
         if first is None and second is None:
             return None
-        assert (first.rights, second.rights, first.device) == (ONLY_DEVICE, ONLY_DEVICE, second.device)
+        assert (first.permissions, second.permissions, first.device) == (
+            ONLY_DEVICE,
+            ONLY_DEVICE,
+            second.device,
+        )
         return first.device
 
 

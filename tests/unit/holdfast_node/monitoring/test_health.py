@@ -199,5 +199,5 @@ def test_a_node_whose_shards_serve_is_ready_without_the_placement_group() -> Non
     facts = GOOD._replace(replicas=(placement, *GOOD.replicas))
 
     assert assess(facts) == (True, True, ("the placement group has no leader confirmed by a majority",))
-    assert not assess(facts._replace(knows_rights=False)).ready
+    assert not assess(facts._replace(knows_permissions=False)).ready
     assert not assess(facts._replace(replicas=(placement,))).ready
