@@ -42,7 +42,7 @@ class Node(Namespace):
         super().__init__(rng, policy)
         self.routing: Any = self
         self.now = asyncio.get_running_loop().time
-        self.gate = SimpleNamespace(is_active=False, listeners=set(), is_in_doubt=bool)
+        self.authorizer = SimpleNamespace(is_active=False, listeners=set(), is_in_doubt=bool)
         self.unreachable = set()
         self.outboxes = Outboxes()
         self.feeds = feeds.Feeds(self.routing, self.serve)

@@ -89,7 +89,7 @@ def test_after_five_years_the_data_is_right_and_nothing_has_piled_up(monkeypatch
                 await live_through_a_step(years, step)
                 if (step + 1) % STEPS_A_YEAR == 0:
                     sizes.append(table_sizes(veteran) + files_of(cluster))
-            assert len(veteran.gate.table.rows) == ACCESS_ROWS_MAX
+            assert len(veteran.authorizer.table.rows) == ACCESS_ROWS_MAX
             return years.counts + files_of(cluster)
 
     counts = virtual.run(scenario, SEED)

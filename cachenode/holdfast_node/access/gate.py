@@ -2,7 +2,7 @@
 
 Invariants:
 - A node that may be in a cluster with access control, and has no copy, serves nobody until it gets one.
-- While the copy is in doubt, calls and events wait: see `Gate.settled`.
+- While the copy is in doubt, calls and events wait: see `Authorizer.settled`.
 
 node/access_sync.py keeps the copy current. requests/caller.py finds out who is calling.
 """
@@ -103,7 +103,7 @@ class Identity(NamedTuple):
     since: float = -math.inf
 
 
-class Gate:
+class Authorizer:
     """Authenticates callers and looks up their permissions in the local access table.
 
     Attributes:

@@ -118,7 +118,7 @@ class CatalogCalls:
             return await self._writer.leader.at_leader(self._get, request, call)
         context, core = self._context, self._core
         await formed_for(call, context)
-        shards, table = context.routing.live_map(), context.gate.table
+        shards, table = context.routing.live_map(), context.authorizer.table
         catalog = pb.Catalog(
             cluster_id=context.cluster_id,
             incarnation=context.incarnation if context.feature_level else 0,
@@ -126,7 +126,7 @@ class CatalogCalls:
             namespaces=convert.known_namespaces(core.namespaces, shards),
             planning=convert.planning_message(core.placement.state.planning) if core.placement else None,
             access=_saved_rows(table),
-            access_enabled=table.enabled or not context.gate.is_known.is_set(),
+            access_enabled=table.enabled or not context.authorizer.is_known.is_set(),
         )
         return pb.GetCatalogResponse(
             catalog=catalog,

@@ -86,7 +86,9 @@ class BackupService:
                 await caught_up(shard)
             if shard.group.stopped:  # its state may be half applied, or emptied
                 raise stopped(shard.group)
-            if closed := self._context.gate.closed(shard.entry.namespace, call.caller.name, for_backup=True):
+            if closed := self._context.authorizer.closed(
+                shard.entry.namespace, call.caller.name, for_backup=True
+            ):
                 raise closed
             await self._send_with_memory_guard(shard, request, call, is_stale)
 
@@ -124,7 +126,7 @@ class BackupService:
         began = system.thread_cpu()
         for places, records in image.records():
             if not call.caller.is_local:
-                await self._context.gate.settled()
+                await self._context.authorizer.settled()
             authorize(call.caller, "Backup/ReadShard", request)  # access may have been revoked
             response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
             await asyncio.sleep(
@@ -180,14 +182,17 @@ class BackupService:
             raise from_raft(outcome, shard.entry)
         if not outcome.result:
             raise error(Reason.WRONG_SHARD, f"shard {request.group} has ended")
-        guard, restore = self._context.range_guards.get(shard.entry.namespace), self._context.gate.restore
+        guard, restore = (
+            self._context.range_guards.get(shard.entry.namespace),
+            self._context.authorizer.restore,
+        )
         if guard and not keys.places and restore and shard.entry.namespace not in restore.staged:
             guard(shard, shard.entry.range)  # this was the last count before all its keys are replaced
         return pb.WriteRecordsResponse(keys=outcome.result[0][0].number)
 
     def _check_write(self, shard: Shard, request: pb.WriteRecordsRequest, keys: RestoredKeys) -> None:
         entry, state = shard.entry, shard.state
-        restore = own_restore(self._context.gate.table, request.id)
+        restore = own_restore(self._context.authorizer.table, request.id)
         if entry.namespace not in (restore.staged if request.revision else restore.namespaces):
             raise messages.invalid("group", f"is of namespace {entry.namespace}, which is not being restored")
         try:

@@ -134,7 +134,7 @@ class DevicesService:
         context = self._context
         namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
         checks.check_request(request)
-        is_device = context.gate.is_active and authorize(caller, namespace, method, request)
+        is_device = context.authorizer.is_active and authorize(caller, namespace, method, request)
         if context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
         self._check_namespace(
@@ -177,7 +177,7 @@ class DevicesService:
         The permissions are checked again if they change during the call.
         """
         check = partial(authorize, call.caller, request.namespace, method, request)
-        is_device = self._context.gate.is_active and check()
+        is_device = self._context.authorizer.is_active and check()
         call.clearance = call.caller.passed(check)
         return is_device
 
@@ -185,7 +185,7 @@ class DevicesService:
         await self._context.formed()
         self._check(call.caller, "SetSchema", request)
         self._clear(call, "SetSchema", request)
-        is_recorded = self._context.gate.enabled
+        is_recorded = self._context.authorizer.enabled
         with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
             response = await methods.set_schema(self.store(request.namespace, call), request)
         await asyncio.sleep(1.1 * schemas.VALID_S)
@@ -375,14 +375,14 @@ class DevicesService:
             if refusals:
                 raise refusals[0]
             response = await self._missed(call, request, is_first=is_first)
-            await self._context.gate.settled()
+            await self._context.authorizer.settled()
             self._check(caller, "Watch", request)
             if is_first or response.point != request.since:
                 request.since, is_first, data = response.point, False, response.SerializeToString()
                 del response  # A slow client must hold only the memory that is accounted for.
                 await outbox.send(data)
 
-        self._context.gate.listeners.add(check_again)
+        self._context.authorizer.listeners.add(check_again)
         self._context.traffic.watches += 1
         try:
             while True:
@@ -399,11 +399,11 @@ class DevicesService:
                 await asyncio.sleep(REOPEN_S * random.uniform(0.5, 1.5))
         finally:
             self._context.traffic.watches -= 1
-            self._context.gate.listeners.discard(check_again)
+            self._context.authorizer.listeners.discard(check_again)
 
     async def _changes(self, call: Call, request: Any, *, is_device: bool) -> pb.DevicesWatchResponse:
-        store, gate = self.store(request.namespace, call), self._context.gate
-        observes = gate.is_active and only_observes(call.caller, request.namespace, request.device)
+        store, authorizer = self.store(request.namespace, call), self._context.authorizer
+        observes = authorizer.is_active and only_observes(call.caller, request.namespace, request.device)
         if request.with_token:
             store.follow(request.device.encode())
         response = await methods.missed(store, request, for_device=not observes)

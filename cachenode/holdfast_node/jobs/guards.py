@@ -112,7 +112,7 @@ class JobGuards:
         try:
             return await self._entries(name, call, with_remains=True)
         except HoldfastError as exc:
-            if not self._context.gate.enabled:
+            if not self._context.authorizer.enabled:
                 return []
             risk = f"the administrators of {name} could read those of an earlier one"
             raise _unreadable(risk, exc) from None
@@ -151,7 +151,7 @@ class JobGuards:
 
         StageNamespace checks again, with `check_range`.
         """
-        is_open = not _closes_jobs(self._context.gate.restore)
+        is_open = not _closes_jobs(self._context.authorizer.restore)
         if JOBS_NAMESPACE in request.namespaces and is_open and not call.is_forwarded:
             check_deletion(JOBS_NAMESPACE, await self._entries(JOBS_NAMESPACE, call))
         return await proceed(request, call)
@@ -161,7 +161,7 @@ class JobGuards:
 
         Nobody else can take the name during the restore.
         """
-        restore, space = self._context.gate.restore, request.namespace
+        restore, space = self._context.authorizer.restore, request.namespace
         is_valid = restore is not None and restore.id == request.id and space.name in restore.namespaces
         if is_valid and not _closes_jobs(restore) and not call.is_forwarded:
             listed = await self._list_namespaces(pb.ListNamespacesRequest(), call)

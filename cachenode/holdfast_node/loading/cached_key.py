@@ -38,7 +38,7 @@ class CachedKey:
 
     @property
     def is_writable(self) -> bool:
-        if not self._context.gate.enabled:
+        if not self._context.authorizer.enabled:
             return True
         return self.key.startswith(self.call.caller.permissions_to(self.namespace).write)
 

@@ -147,7 +147,7 @@ class LoadingService:
 
     async def _fill(self, request: pb.FillRequest, call: Call) -> pb.FillResponse:
         context, key = self._context, await self._key_of(request.key, call)
-        if context.gate.is_active:
+        if context.authorizer.is_active:
             check = partial(call.caller.check, key.namespace, Op(0, PUT, key.key), 0)
             check()
             call.caller = call.caller.cleared(key.namespace, call.caller.passed(check))  # to read the marker

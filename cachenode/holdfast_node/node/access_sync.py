@@ -22,7 +22,7 @@ from functools import partial
 from holdfast._shared import system
 from holdfast_raft.errors import RaftError
 
-from holdfast_node.access.gate import STALE_S, Gate
+from holdfast_node.access.gate import STALE_S, Authorizer
 from holdfast_node.access.table import AccessTable
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.data_directory import DataDirectory
@@ -75,10 +75,12 @@ def store_table(directory: DataDirectory, table: AccessTable) -> None:
 class AccessSync:
     """Keeps this node's copy of the access table current, and answers other nodes' polls."""
 
-    def __init__(self, core: NodeCore, gate: Gate, directory: DataDirectory, *, has_tls: bool) -> None:
+    def __init__(
+        self, core: NodeCore, authorizer: Authorizer, directory: DataDirectory, *, has_tls: bool
+    ) -> None:
         """Attaches to the node's core. Without TLS, there are no permissions or certificates to doubt."""
         self._core = core
-        self._gate = gate
+        self._authorizer = authorizer
         self._directory = directory
         self._stored = self._version if directory.saved_access() is not None else 0
         self._polls: dict[int, AccessPoll] = {}  # each node's latest poll
@@ -94,18 +96,18 @@ class AccessSync:
 
     @property
     def _version(self) -> int:
-        return self._gate.table.version if self._gate.is_known.is_set() else 0
+        return self._authorizer.table.version if self._authorizer.is_known.is_set() else 0
 
     async def run(self) -> None:
         """Polls until it is cancelled."""
         was_stale, quiet_until = False, system.monotonic() + STALE_S
         while True:
             self._poll()
-            pause_s = DOUBTING_POLL_S if self._gate.awaits_leader else POLL_S
+            pause_s = DOUBTING_POLL_S if self._authorizer.awaits_leader else POLL_S
             await asyncio.sleep(pause_s)
             self._review_doubt(pause_s)
-            self._gate.tick()
-            if self._gate.is_stale != was_stale and system.monotonic() > quiet_until:
+            self._authorizer.tick()
+            if self._authorizer.is_stale != was_stale and system.monotonic() > quiet_until:
                 was_stale = not was_stale
                 if was_stale:
                     log.warning(
@@ -118,7 +120,7 @@ class AccessSync:
 
     @property
     def _is_unheard(self) -> bool:
-        return self._gate.awaits_leader or system.monotonic() - self._gate.heard_at > SPREAD_S
+        return self._authorizer.awaits_leader or system.monotonic() - self._authorizer.heard_at > SPREAD_S
 
     @property
     def _can_miss(self) -> bool:
@@ -129,15 +131,15 @@ class AccessSync:
         return self._has_tls and self._directory.stored_level >= ACCESS_LEVEL and bool(self._version)
 
     def _doubt(self) -> None:
-        if self._can_miss and not self._gate.awaits_leader:
+        if self._can_miss and not self._authorizer.awaits_leader:
             self._doubted_at, self._doubt_left_s, self._has_given_up = system.monotonic(), DOUBT_S, False
-            self._gate.trust_until(-math.inf)
+            self._authorizer.trust_until(-math.inf)
 
     def _trust(self) -> None:
         """Trusts the copy until the next poll is so late that a change may have been missed."""
         can_miss = self._can_miss and not self._has_given_up
         self._doubted_at = math.inf
-        self._gate.trust_until(system.monotonic() + SPREAD_S if can_miss else math.inf)
+        self._authorizer.trust_until(system.monotonic() + SPREAD_S if can_miss else math.inf)
 
     def _review_doubt(self, interval_s: float) -> None:
         """Starts, ends or times out the doubt in the copy after a polling interval.
@@ -145,8 +147,8 @@ class AccessSync:
         The timeout counts polls rather than elapsed time, because a pause of this process proves nothing
         about the placement group.
         """
-        gate = self._gate
-        if gate.awaits_leader:
+        authorizer = self._authorizer
+        if authorizer.awaits_leader:
             self._doubt_left_s -= interval_s
             if self._doubt_left_s <= 0:
                 log.warning(
@@ -156,7 +158,7 @@ class AccessSync:
                 )  # fmt: skip
                 self._has_given_up = True
                 self._trust()
-        elif gate.is_in_doubt():
+        elif authorizer.is_in_doubt():
             self._doubt()
         else:
             self._trust()
@@ -174,7 +176,7 @@ class AccessSync:
 
     def _confirmed(self, when: float) -> None:
         """Records that the copy contained every change that was committed at time `when`."""
-        self._gate.heard_at = max(self._gate.heard_at, when)
+        self._authorizer.heard_at = max(self._authorizer.heard_at, when)
         is_recent = system.monotonic() - when <= SPREAD_S  # an older answer may have sat through a pause
         if is_recent and (when >= self._doubted_at or self._has_given_up):
             self._has_given_up = False
@@ -187,7 +189,7 @@ class AccessSync:
         has_failed = False
         while await self._unstored.wait():
             self._unstored.clear()
-            table = self._gate.table
+            table = self._authorizer.table
             try:
                 if table.version != self._stored:
                     await asyncio.to_thread(store_table, self._directory, table)
@@ -210,7 +212,7 @@ class AccessSync:
                 core.send(node, poll)
         elif core.epoch:  # the placement leader reports that there can be no access control yet
             if not self._version:
-                self._gate.use(AccessTable())
+                self._authorizer.use(AccessTable())
             self._trust()
 
     def _receive(self, sender: int, message: AccessPoll | AccessUpdate) -> None:
@@ -219,12 +221,12 @@ class AccessSync:
             self._polled.set()
             self._answer(sender, message)
             return
-        gate = self._gate
+        authorizer = self._authorizer
         if message.base <= self._version <= message.version:
             now, is_new = system.monotonic(), message.version > self._version
             if is_new:
-                before = gate.table if message.base else AccessTable()
-                gate.use(AccessTable(message.version, before.changed(message.rows).rows))
+                before = authorizer.table if message.base else AccessTable()
+                authorizer.use(AccessTable(message.version, before.changed(message.rows).rows))
             # A leader of an earlier release echoes no poll time. A time from before a reboot may lie in the
             # future.
             self._confirmed(min(now, message.asked_us / 1e6 or now) - message.age_ms / 1000)
@@ -272,10 +274,12 @@ class AccessSync:
 
     def _pass_on(self, node: int) -> None:
         """Sends this node's copy to a peer, with the time since it was last confirmed."""
-        poll, table = self._polls[node], self._gate.table
-        has_news = self._version > poll.version > 0 or self._gate.hears_leader  # a first copy must be current
+        poll, table = self._polls[node], self._authorizer.table
+        has_news = (
+            self._version > poll.version > 0 or self._authorizer.hears_leader
+        )  # a first copy must be current
         if node != self._core.node and self._version >= max(poll.version, 1) and has_news:
-            age_ms = math.ceil(1000 * min(system.monotonic() - self._gate.heard_at, _AGE_S_MAX))
+            age_ms = math.ceil(1000 * min(system.monotonic() - self._authorizer.heard_at, _AGE_S_MAX))
             base, rows = (table.version, {}) if poll.version == table.version else (0, table.rows)
             self._core.send(node, AccessUpdate(base, table.version, rows, poll.asked_us, age_ms))
 

@@ -11,7 +11,7 @@ import asyncio
 
 from holdfast_raft.transport.tcp import TcpTransport
 
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.server import Server
 from holdfast_node.node.addresses import AddressBook
@@ -26,7 +26,7 @@ class CallerReview:
         own_proof: bytes,
         *,
         addresses: AddressBook,
-        gate: Gate,
+        authorizer: Authorizer,
         tls: NodeCertificates | None,
         transport: TcpTransport,
         server: Server,
@@ -34,7 +34,7 @@ class CallerReview:
         self._node = node
         self._own_proof = own_proof
         self._addresses = addresses
-        self._gate = gate
+        self._authorizer = authorizer
         self._tls = tls
         self._transport = transport
         self._server = server
@@ -61,7 +61,7 @@ class CallerReview:
     def _update_certificates(self, members: dict[int, str]) -> bool:
         """Returns whether the members or the revoked keys have changed. Without TLS, neither matters."""
         tls = self._tls
-        revoked = self._gate.revoked
+        revoked = self._authorizer.revoked
         if tls is None or (tls.members == members and tls.revoked.keys == revoked.keys):
             return False
         tls.members = members

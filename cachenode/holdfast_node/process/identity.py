@@ -17,7 +17,7 @@ from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
 from holdfast_raft.transport.handshake_codec import Hello
 
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.config import Config, peer_address
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.other_cluster import OtherCluster
@@ -91,9 +91,9 @@ class IdentityRules:
         self.displaced = why
         self._stopping.set()
 
-    def check_tls(self, gate: Gate) -> None:
+    def check_tls(self, authorizer: Authorizer) -> None:
         """Stops this process if access control is on and it takes plaintext: anybody could pose as a node."""
-        if gate.enabled and self._config.tls_mode != "require":
+        if authorizer.enabled and self._config.tls_mode != "require":
             refusal = DirectoryRefusedError(
                 'the cluster has access control enabled, which needs TLS with tls.mode "require" on every'
                 " node: set that mode, or run `holdfast auth disable` while this node still runs with it"

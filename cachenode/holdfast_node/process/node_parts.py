@@ -26,7 +26,7 @@ from holdfast_raft.wal.wal import Wal
 
 from holdfast_node import limits
 from holdfast_node.access.audit import AuditLog
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.access.identity import covers, host_of
 from holdfast_node.backup.service import BackupService
 from holdfast_node.cache.state import State
@@ -165,7 +165,7 @@ class NodeParts:
         saved_metadata, moves = address_book.load_metadata(directory, config)
         self._core = self._make_core(saved_metadata)
         self._core.agent.machine = machine_id(machine.root)
-        self._open_gate()
+        self._open_authorizer()
         self._survivor = self._make_survivor()
         self._follow_moves(moves)
         self._context = self._make_context()
@@ -183,7 +183,7 @@ class NodeParts:
         stack.push_async_callback(self._loading.close)
         self._follow_callers()
         self._follow_namespaces()
-        self._gate.listeners.add(self._cache.tell_stored)
+        self._authorizer.listeners.add(self._cache.tell_stored)
 
     @property
     def displaced(self) -> DirectoryRefusedError | None:
@@ -207,7 +207,7 @@ class NodeParts:
     def _make_survivor(self) -> Survivor:
         return Survivor(
             self._core,
-            self._gate,
+            self._authorizer,
             self._directory,
             self.config,
             lost_changed=self.peers_changed,
@@ -230,7 +230,7 @@ class NodeParts:
     def _make_stats(self) -> NodeStats:
         return NodeStats(
             self.config, installed_version(), self._driver, self._transport, self._core, self._tls,
-            self._gate, self._directory, self._context.tenants, self._diary, self._machine.root, self._server,
+            self._authorizer, self._directory, self._context.tenants, self._diary, self._machine.root, self._server,
         )  # fmt: skip
 
     def _make_context(self) -> NodeContext:
@@ -248,7 +248,7 @@ class NodeParts:
             is_connected=self._hears,
             feature_level=self._directory.active_level,
             incarnation=self._directory.cluster_incarnation,
-            gate=self._gate,
+            authorizer=self._authorizer,
             slow=SlowOperations(self.config.slow_ms),
             tracer=otlp.tracer_of(self.config.cluster_id, self.config.node, self._stack),
         )
@@ -258,33 +258,35 @@ class NodeParts:
         timeout_s = SILENT_TIMEOUTS * driver.timing.timeout_max
         return driver.is_connected(node) and driver.peers.silent_s(node) < timeout_s
 
-    def _open_gate(self) -> None:
+    def _open_authorizer(self) -> None:
         """Loads the permissions, and starts the audit log. Raises DirectoryRefusedError."""
         audit = AuditLog(self.config.audit, self.config.node)
         self._stack.push_async_callback(asyncio.wait, [self._loop.create_task(audit.run())], timeout=AUDIT_S)
         self._stack.callback(audit.close)
-        self._gate = Gate(stored_table(self._directory), audit)
-        self._access_sync = AccessSync(self._core, self._gate, self._directory, has_tls=self._tls is not None)
-        self._gate.listeners.add(partial(self._identity.check_tls, self._gate))
-        self._identity.check_tls(self._gate)
+        self._authorizer = Authorizer(stored_table(self._directory), audit)
+        self._access_sync = AccessSync(
+            self._core, self._authorizer, self._directory, has_tls=self._tls is not None
+        )
+        self._authorizer.listeners.add(partial(self._identity.check_tls, self._authorizer))
+        self._identity.check_tls(self._authorizer)
         if self.displaced is not None:
             raise self.displaced
         if not self.config.open_metrics:
-            self._http.refusal = partial(pages.refusal, self._gate)
+            self._http.refusal = partial(pages.refusal, self._authorizer)
 
     def _follow_callers(self) -> None:
         self._callers = CallerReview(
             self.config.node,
             self._forwarder.proof,
             addresses=self._core.addresses,
-            gate=self._gate,
+            authorizer=self._authorizer,
             tls=self._tls,
             transport=self._transport,
             server=self._server,
         )
         self._context.is_node_proof = self._callers.is_node_proof
-        self._gate.version_of = lambda proof: self._access_sync.version_of(self._callers.node_of(proof))
-        self._gate.listeners.add(self._callers.review_soon)
+        self._authorizer.version_of = lambda proof: self._access_sync.version_of(self._callers.node_of(proof))
+        self._authorizer.listeners.add(self._callers.review_soon)
         self._core.metadata_listeners.add(self._callers.review_soon)
         self._callers.review()
 
@@ -521,7 +523,7 @@ class NodeParts:
         api = Api(main_handlers)
         for part in (gatherer, events, devices, recovery, main_handlers, device_handlers, api, self._server):
             self._stack.push_async_callback(part.close)
-        site = Site(config.web_mode, self._gate, self._is_own_name, api)
+        site = Site(config.web_mode, self._authorizer, self._is_own_name, api)
         self._server.open(main_handlers, device_handlers, partial(self._cache.stream, is_direct=True), site)
         self._server.share_while(lambda: bool(self._driver.groups) or bool(self._driver.peers.reached))
         if config.direct:

@@ -25,7 +25,7 @@ from holdfast_raft.node.nap_cache import NapCache
 from holdfast_raft.status import Role
 from holdfast_raft.transport.handshake_codec import Hello
 
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.access.identity import Certificate
 from holdfast_node.backup.times import BackupTimes
 from holdfast_node.cache.policy import Eviction
@@ -99,7 +99,7 @@ class NodeStats:
         peers: Peers,
         core: NodeCore,
         tls: NodeCertificates | None,
-        gate: Gate,
+        authorizer: Authorizer,
         directory: DataDirectory,
         tenants: Tenants,
         diary: Diary,
@@ -114,7 +114,7 @@ class NodeStats:
         self._tenants, self._diary = tenants, diary
         self.backups = BackupTimes(directory)
         self._tls = tls
-        self._gate = gate
+        self._authorizer = authorizer
         self._is_plain, self._admits_strangers = bool(config.exposed()), config.admits_strangers
         self._config = config
         self._version = version
@@ -127,28 +127,30 @@ class NodeStats:
         self.starvation = Starvation(driver.clock.monotonic, system.process_cpu)
         self.closing = False
         self._logged: list[str] = []
-        self._had_permissions = gate.enabled
-        gate.listeners.add(self._log_openings)
+        self._had_permissions = authorizer.enabled
+        authorizer.listeners.add(self._log_openings)
         self._log_openings()
 
     @property
     def _is_insecure(self) -> bool:
-        return self._is_plain or (self._admits_strangers and self._gate.is_off)
+        return self._is_plain or (self._admits_strangers and self._authorizer.is_off)
 
     def _openings(self) -> list[str]:
         """Returns warnings about what unauthenticated callers can currently do on this node."""
         warnings = [INSECURE if self._is_plain else OPEN] if self._is_insecure else []
         return (
-            [OPEN_METRICS] if self._gate.is_off and not (warnings or self._config.open_metrics) else warnings
+            [OPEN_METRICS]
+            if self._authorizer.is_off and not (warnings or self._config.open_metrics)
+            else warnings
         )
 
     def _log_openings(self) -> None:
         """Logs a warning when access control is disabled, or when a new exposure begins."""
-        if self._had_permissions and not self._gate.enabled:
+        if self._had_permissions and not self._authorizer.enabled:
             log.warning(
                 "access.off: access control was disabled; every client that can connect may do everything"
             )
-        before, self._logged, self._had_permissions = self._logged, self._openings(), self._gate.enabled
+        before, self._logged, self._had_permissions = self._logged, self._openings(), self._authorizer.enabled
         for text in self._logged:
             if text not in before:
                 log.warning("node.%s", text)
@@ -217,7 +219,7 @@ class NodeStats:
         return {
             "insecure": self._openings(),
             "certificate": self._tls.warnings() if self._tls else [],
-            "access": self._gate.warnings(),
+            "access": self._authorizer.warnings(),
             "disk-low": self._disk_warnings(),
         }
 
@@ -278,7 +280,8 @@ class NodeStats:
             clock_offset_ms=offsets.get(node, 0),
             program_level=hello.program_level if hello is not None else None,
             tls=(hello.tls or "off") if hello is not None else "",
-            insecure=hello is not None and (hello.insecure or (hello.admits_strangers and self._gate.is_off)),
+            insecure=hello is not None
+            and (hello.insecure or (hello.admits_strangers and self._authorizer.is_off)),
             keys=certificate.keys if certificate else (),
         )
 
@@ -329,8 +332,8 @@ class NodeStats:
                 *self._memory_warnings(),
                 *(() if driver.disk_capacity.is_full else self._disk_shortages()),
             ),
-            knows_permissions=self._gate.is_known.is_set(),
-            doubts_permissions=self._gate.awaits_leader,
+            knows_permissions=self._authorizer.is_known.is_set(),
+            doubts_permissions=self._authorizer.awaits_leader,
             disk_fault=driver.disk.fault,
         )
 
@@ -368,7 +371,7 @@ class NodeStats:
         core = self._core
         if (group := self._driver.groups.get(core.addresses.placement_group)) is not None:
             return group.has_quorum()
-        return self._gate.hears_leader if core.level >= ACCESS_LEVEL else self._is_in_cluster()
+        return self._authorizer.hears_leader if core.level >= ACCESS_LEVEL else self._is_in_cluster()
 
     async def caught_up(self, progress: StartProgress) -> None:
         """Waits until every replica has applied the entries known to be committed at its start.
@@ -420,7 +423,7 @@ class NodeStats:
             "feature_level": self._core.level,
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),
-            "auth_stale": float(self._gate.is_stale),
+            "auth_stale": float(self._authorizer.is_stale),
             **self._diary.stats(),
         }
         stats["connections"], stats["connections_limit"] = self._server.connection_usage()
@@ -429,8 +432,8 @@ class NodeStats:
         offsets = self._clock_offsets()
         if len(offsets) > 1 or not self._core.addresses.peers_of(self._config.node):
             stats["clock_offset_seconds"] = offsets[self._config.node] / 1000
-        if self._gate.enabled or self._gate.is_off:
-            stats["auth_enabled"] = float(self._gate.enabled)
+        if self._authorizer.enabled or self._authorizer.is_off:
+            stats["auth_enabled"] = float(self._authorizer.enabled)
         if use := memory.nearest_limit(self._root, setting_bytes=self._config.memory_limit_bytes):
             stats["memory_used_bytes"], stats["memory_limit_bytes"] = use
             stats["memory_resident_bytes"] = memory.resident_bytes(self._root)
@@ -445,9 +448,9 @@ class NodeStats:
         if self._tls is not None:
             stats["tls_expiry_timestamp_seconds"] = self._tls.valid_until
             stats["tls_reload_failed"] = float(bool(self._tls.reload_error))
-        if self._gate.audit is not None:
-            stats["audit_failing"] = float(bool(self._gate.audit.write_error))
-            stats["audit_dropped_records"] = self._gate.audit.dropped
+        if self._authorizer.audit is not None:
+            stats["audit_failing"] = float(bool(self._authorizer.audit.write_error))
+            stats["audit_dropped_records"] = self._authorizer.audit.dropped
         return stats
 
     def labelled_stats(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
@@ -458,7 +461,7 @@ class NodeStats:
         if self.recorder is not None:
             for kind, count in self.recorder.finding_counts.items():
                 yield "findings", (kind,), count
-        for of, at_s in self._gate.token_expiries().items() if self._gate.enabled else ():
+        for of, at_s in self._authorizer.token_expiries().items() if self._authorizer.enabled else ():
             yield "token_expiry_timestamp_seconds", (of,), at_s
         yield from self._namespace_stats()
         yield from (("mirror_age_seconds", (name,), age_s) for name, age_s in self.mirror_ages().items())

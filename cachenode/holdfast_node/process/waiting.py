@@ -28,7 +28,7 @@ from holdfast._shared.retry import SILENCE
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.access.gate import LOCAL, Gate
+from holdfast_node.access.gate import LOCAL, Authorizer
 from holdfast_node.config import Config, ConfigError, first_map, split_address
 from holdfast_node.config.node_config import NodeEntry
 from holdfast_node.feature_levels import ACCESS_LEVEL, FIRST_PERMISSIONS_LEVEL
@@ -141,7 +141,7 @@ class _Waiting:
             self._tls.members = dict(enumerate(config.seeds, 1))
         self._new_forwarder = partial(machine.forwarder, self._tls)
         self._channels = self._new_forwarder()
-        self._gate = Gate(None)
+        self._authorizer = Authorizer(None)
         self._reporter = machine.reporter
         self._own = pb.InitClusterResponse(
             cluster_id=config.cluster_id,
@@ -253,7 +253,9 @@ class _Waiting:
 
         There are no tokens yet, and a node may not call on behalf of a user.
         """
-        return Caller(self._gate, credentials._replace(node_secret=None, authorization=None), lambda _: False)
+        return Caller(
+            self._authorizer, credentials._replace(node_secret=None, authorization=None), lambda _: False
+        )
 
     def find(self, path: bytes) -> Method:
         if path == self._method.path.encode():

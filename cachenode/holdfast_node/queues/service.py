@@ -227,7 +227,7 @@ class ChangesService:
     async def _wait(self, request: pb.ChangesWaitRequest, call: Call) -> pb.ChangesWaitResponse:
         namespace = await self._enter(request)
         request.key, request.key_text = _key_of(request, "key_text"), ""
-        if self._context.gate.is_active:
+        if self._context.authorizer.is_active:
             permissions = call.caller.enter(namespace)
             if not request.key.startswith(permissions.read + permissions.write):
                 fields = {"act": "Changes/Wait", "namespace": namespace, "keys": [request.key[:1024]]}
@@ -253,7 +253,9 @@ class ChangesService:
         caller, act = call.caller, f"Changes/{method}"
 
         def check() -> None:
-            if not self._context.gate.is_active or (grants := caller.grants(act)).administers(namespace):
+            if not self._context.authorizer.is_active or (grants := caller.grants(act)).administers(
+                namespace
+            ):
                 return
             if (kind := job_kind_of(consumer)) or not grants.consumes(namespace):
                 right = "admin" if kind else "consume"

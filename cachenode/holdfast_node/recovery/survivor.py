@@ -28,7 +28,7 @@ from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.reads.leases import PROMISE_S
 from holdfast_raft.node.driver import Driver
 
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.access.table import RECOVERED
 from holdfast_node.cache.encoding.commands import (
     SEAL,
@@ -107,7 +107,7 @@ class Survivor:
     def __init__(
         self,
         core: NodeCore,
-        gate: Gate,
+        authorizer: Authorizer,
         directory: DataDirectory,
         config: Config,
         *,
@@ -123,7 +123,7 @@ class Survivor:
         self.node = core.node
         self._core = core
         self._driver = core.driver
-        self._gate = gate
+        self._authorizer = authorizer
         self._directory = directory
         self._itself = Node(
             self.node,
@@ -148,7 +148,7 @@ class Survivor:
 
         The result is empty if there was none.
         """
-        published = pb.RecoveryAttempt.FromString(self._gate.table.rows.get(RECOVERED, b""))
+        published = pb.RecoveryAttempt.FromString(self._authorizer.table.rows.get(RECOVERED, b""))
         return published if published.incarnation > self._attempt.incarnation else self._attempt
 
     def give_up(self, incarnation: int) -> GivenUpError:
@@ -171,15 +171,15 @@ class Survivor:
 
     def survey(self) -> pb.RecoverySurvey:
         """Describes everything that this node knows and holds."""
-        core, gate, now = self._core, self._gate, self._driver.clock.monotonic()
+        core, authorizer, now = self._core, self._authorizer, self._driver.clock.monotonic()
         response = pb.RecoverySurvey(
             cluster_id=self._directory.identity.cluster_id,
             cluster_incarnation=self._directory.cluster_incarnation,
             node=write(PlacementNode, self._itself),
             connected=[node.id for node in core.addresses.nodes() if self._driver.is_connected(node.id)],
             metadata=node_messages.encode(core.metadata),
-            access_version=gate.table.version if gate.is_known.is_set() else 0,
-            access=gate.table.rows,
+            access_version=authorizer.table.version if authorizer.is_known.is_set() else 0,
+            access=authorizer.table.rows,
             replicas=[describe_replica(each, self._driver) for each in core.local_replicas.replicas.values()],
             attempt=self.latest(),
             strangers=self._strangers,
@@ -258,8 +258,10 @@ class Survivor:
         await asyncio.sleep(PROMISE_S)  # a lost leader that still runs may have a lease from a closed replica
 
     def _store(self, attempt: pb.RecoveryAttempt) -> None:
-        if self._directory.saved_access() is None and self._gate.is_known.is_set():
-            store_table(self._directory, self._gate.table)  # at the new level, a missing file means unknown
+        if self._directory.saved_access() is None and self._authorizer.is_known.is_set():
+            store_table(
+                self._directory, self._authorizer.table
+            )  # at the new level, a missing file means unknown
         self._directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
         self._attempt = attempt
 

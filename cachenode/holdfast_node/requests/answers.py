@@ -80,7 +80,7 @@ class Response(Generic[R]):
 
     def __init__(self, context: NodeContext) -> None:
         self.taken_at = context.now()
-        self.access_table = None if context.gate.awaits_leader else context.gate.table
+        self.access_table = None if context.authorizer.awaits_leader else context.authorizer.table
         self.chunks: list[Chunk] = []
         self.relayed: list[R] = []
         self.size_bytes = 0
@@ -273,11 +273,11 @@ class Answers(Generic[R]):
             self.drop(reply)
 
     def _is_still_permitted(self, reply: Reply) -> bool:
-        gate, caller, namespace = self._context.gate, reply.batch.caller, reply.batch.namespace
-        if not (gate.is_active or gate.awaits_leader) or caller.is_local:
+        authorizer, caller, namespace = self._context.authorizer, reply.batch.caller, reply.batch.namespace
+        if not (authorizer.is_active or authorizer.awaits_leader) or caller.is_local:
             return True
         # A cleared batch has many callers. The next attempt checks each of them, and each operation.
-        if gate.awaits_leader or caller.is_cleared:
+        if authorizer.awaits_leader or caller.is_cleared:
             return False
         return bool(caller.usable(namespace).permit_all(reply.ops, self._context.key_offset(namespace)))
 

@@ -103,7 +103,7 @@ class Arrivals:
     def permitted(self, requests: list[Request]) -> list[Request]:
         """Refuses the forbidden requests of a cohort. Returns the others."""
         context = self._context
-        if context.gate.is_active and requests:
+        if context.authorizer.is_active and requests:
             namespace = requests[0].spec.namespace
             permissions = requests[0].call.caller.usable(namespace)
             ops = [request.op for request in requests]

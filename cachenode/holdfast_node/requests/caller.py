@@ -25,7 +25,7 @@ from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 from holdfast.v1.placement_pb2 import JoinClusterRequest
 
-from holdfast_node.access.gate import ANONYMOUS, JOINING, LOCAL, NODE, Claim, Gate
+from holdfast_node.access.gate import ANONYMOUS, JOINING, LOCAL, NODE, Authorizer, Claim
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, covers
 from holdfast_node.access.rights import EVERYTHING, Grants, KeyPermissions, keys_of
 from holdfast_node.cache.op import DELETE, KIND_NAMES, PUT, QUEUE_KINDS, Op
@@ -85,9 +85,11 @@ class Caller:
 
     _clearance: Clearance | None = None
 
-    def __init__(self, gate: Gate, credentials: Credentials, is_proof: Callable[[bytes], bool]) -> None:
+    def __init__(
+        self, authorizer: Authorizer, credentials: Credentials, is_proof: Callable[[bytes], bool]
+    ) -> None:
         """Creates a caller. `is_proof` tells whether a member has sent a given hash in its hello."""
-        self._gate = gate
+        self._authorizer = authorizer
         self._credentials = credentials
         self._is_proof = is_proof
         self._is_cleared = self._is_node = False
@@ -102,7 +104,7 @@ class Caller:
         if self._is_node or secret is None:
             return self._is_node
         self._is_node = self._is_proof(proof_of(secret)) or self._connected_as() == NODE
-        if self._gate.enabled and not self._is_node:
+        if self._authorizer.enabled and not self._is_node:
             raise error(Reason.STOPPED, "the calling node is not connected to this one")
         return self._is_node
 
@@ -146,7 +148,7 @@ class Caller:
         if holder.name == NODE:
             return self
         as_node = Credentials(certificate=certificate, holder=Holder(NODE), peer=self._credentials.peer)
-        return Caller(self._gate, as_node, self._is_proof)
+        return Caller(self._authorizer, as_node, self._is_proof)
 
     def of_frame(self, forwarded_for: str, evidence: str) -> Caller:
         """Returns the caller of one frame of this stream.
@@ -155,7 +157,7 @@ class Caller:
         """
         if not self.is_node:
             return self
-        other = Caller(self._gate, self._credentials, self._is_proof)
+        other = Caller(self._authorizer, self._credentials, self._is_proof)
         other.claim = _forwarded(forwarded_for.removesuffix(_CLEARED), evidence)
         other._is_cleared = forwarded_for.endswith(_CLEARED) and forwarded_for.count(":") == 2
         other._evidence = evidence
@@ -168,15 +170,17 @@ class Caller:
         This node cannot repeat the checks of a service, nor the check of the certificate if the forwarding
         node runs release 0.3.0 or earlier.
         """
-        gate, version = self._gate, self._evidence.partition(" ")[0]
+        authorizer, version = self._authorizer, self._evidence.partition(" ")[0]
         if self._is_cleared:
-            needed = gate.needed_version
+            needed = authorizer.needed_version
         else:
-            needed = 0 if version or self.claim.name in (NODE, LOCAL) else gate.revoked_version
+            needed = 0 if version or self.claim.name in (NODE, LOCAL) else authorizer.revoked_version
         if not needed:
             return
         is_told = version.isdecimal() and len(version) <= _VERSION_DIGITS_MAX
-        used = int(version) if is_told else gate.version_of(proof_of(self._credentials.node_secret or ""))
+        used = (
+            int(version) if is_told else authorizer.version_of(proof_of(self._credentials.node_secret or ""))
+        )
         if used is not None and used < needed:
             message = (
                 f"the forwarding node has version {used} of the permissions, not {needed}: try another node"
@@ -185,7 +189,7 @@ class Caller:
 
     def passed(self, check: Callable[[], object]) -> Clearance:
         """Returns the `Call.clearance` for a check that the caller has just passed."""
-        return Clearance(self._gate.table.version, check)
+        return Clearance(self._authorizer.table.version, check)
 
     def cleared(self, namespace: str, clearance: Clearance | None) -> Caller:
         """Returns this caller with permission on all keys, for a service that has made its own checks.
@@ -194,8 +198,8 @@ class Caller:
         can share a batch. A call can wait for a long time, so `check` repeats the service's checks if the
         permissions have changed.
         """
-        other = Caller(self._gate, self._credentials, self._is_proof)
-        settings = self._gate.settings_of(namespace)
+        other = Caller(self._authorizer, self._credentials, self._is_proof)
+        settings = self._authorizer.settings_of(namespace)
         is_named = settings.keep_authors or settings.audit_writes or self.claim.name == LOCAL
         other.claim = self.claim if is_named else Claim(NODE)
         other._is_cleared, other._clearance = True, clearance
@@ -208,12 +212,12 @@ class Caller:
 
     @property
     def name(self) -> str:
-        return self._gate.identify(self.claim).name
+        return self._authorizer.identify(self.claim).name
 
     @property
     def device(self) -> str:
         """The device that the caller's credential names, or '' if it names none."""
-        return self._gate.identify(self.claim).device
+        return self._authorizer.identify(self.claim).device
 
     def forwarded(self) -> str:
         """Returns the caller's identity for a forwarded call: `vouched`, a space, and `evidence`."""
@@ -221,7 +225,7 @@ class Caller:
 
     def evidence(self) -> str:
         """Returns this node's version of the permissions, followed by the keys of the certificate."""
-        return f"{self._gate.table.version} {self.claim.keys}".rstrip()
+        return f"{self._authorizer.table.version} {self.claim.keys}".rstrip()
 
     def vouched(self) -> str:
         """Returns the caller's identity as this node has verified it.
@@ -232,7 +236,7 @@ class Caller:
         claim = self.claim
         if claim is _NOBODY:
             return ANONYMOUS
-        identity = self._gate.identify(claim)
+        identity = self._authorizer.identify(claim)
         name = f"{claim.name}/{quote(identity.device, safe='')}" if identity.device else identity.name
         return ANONYMOUS if name == ANONYMOUS else f"{name}:{claim.token_id}{_CLEARED * self._is_cleared}"
 
@@ -248,7 +252,7 @@ class Caller:
         The callers must have the same `batch_key`.
         """
         is_same_peer = self._credentials.peer == other._credentials.peer
-        return is_same_peer or not self._gate.settings_of(namespace).audit_writes
+        return is_same_peer or not self._authorizer.settings_of(namespace).audit_writes
 
     # ---- checks ----
 
@@ -257,7 +261,7 @@ class Caller:
 
         `act` names the requested action for the audit log.
         """
-        identity = self._gate.identify(self.claim)
+        identity = self._authorizer.identify(self.claim)
         if identity.grants is None:
             if identity.is_shut_out:
                 if self._credentials.holder.is_shut_out:
@@ -267,11 +271,11 @@ class Caller:
             is_by_certificate = not (self.claim.token_id or self.is_node)
             if is_by_certificate and identity.name == ANONYMOUS and self._credentials.holder.error_message:
                 raise self.refused_certificate({"act": act})
-            if self._gate.awaits_restore and self._gate.restore.founder_only:
+            if self._authorizer.awaits_restore and self._authorizer.restore.founder_only:
                 # The restore may still bring the caller's user.
                 raise self._refused(Reason.STOPPED, _BEFORE_RESTORE, {"act": act})
             raise self._refused(Reason.UNAUTHENTICATED, identity.error_message, {"act": act})
-        if identity.name == JOINING and self._gate.enabled and act not in _BEFORE_JOINING:
+        if identity.name == JOINING and self._authorizer.enabled and act not in _BEFORE_JOINING:
             raise self.refused_certificate({"act": act})
         return identity.grants
 
@@ -296,8 +300,8 @@ class Caller:
         return self._refused(Reason.UNAUTHENTICATED, message, fields)
 
     def _refused(self, reason: Reason, message: str, fields: dict[str, Any]) -> HoldfastError:
-        if self._gate.audit is not None:
-            self._gate.audit.record_refusal({**self._who(), **fields, "result": reason.name})
+        if self._authorizer.audit is not None:
+            self._authorizer.audit.record_refusal({**self._who(), **fields, "result": reason.name})
         return error(reason, message)
 
     def enter(self, namespace: str) -> KeyPermissions:
@@ -311,7 +315,7 @@ class Caller:
             raise self.denied(
                 f"use namespace {namespace[:80]!r}", {"act": "use keys", "namespace": namespace[:80]}
             )
-        closed = self._gate.closed(namespace, self.claim.name)
+        closed = self._authorizer.closed(namespace, self.claim.name)
         if closed is not None:
             raise closed
         return permissions
@@ -321,7 +325,7 @@ class Caller:
 
         `skip` is the number of bytes in a place that precede its key.
         """
-        if self._clearance is not None and self._clearance.version != self._gate.table.version:
+        if self._clearance is not None and self._clearance.version != self._authorizer.table.version:
             self._clearance.check()
         permissions = self.enter(namespace)
         if not permissions.permit_all((op,), skip):
@@ -331,17 +335,17 @@ class Caller:
 
     def lacks(self, namespace: str, op: Op, skip: int) -> bool:
         """Returns whether a known caller lacks a permission for the operation. Nothing is audited."""
-        grants = self._gate.identify(self.claim).grants
+        grants = self._authorizer.identify(self.claim).grants
         return grants is not None and not grants.to_keys(namespace).permit_all((op,), skip)
 
     def permissions_to(self, namespace: str) -> KeyPermissions:
         """Returns the prefixes that the caller may read and write. Nothing is audited."""
-        grants = self._gate.identify(self.claim).grants
+        grants = self._authorizer.identify(self.claim).grants
         return KeyPermissions() if grants is None else grants.to_keys(namespace)
 
     def is_device_in(self, namespace: str) -> bool:
         """Returns whether the caller has the `device` permission in the namespace. Nothing is audited."""
-        grants = self._gate.identify(self.claim).grants
+        grants = self._authorizer.identify(self.claim).grants
         return grants is not None and grants.is_device_in(namespace)
 
     def may_use(self, namespace: str) -> bool:
@@ -356,19 +360,19 @@ class Caller:
 
         Nothing is audited.
         """
-        gate = self._gate
+        authorizer = self._authorizer
         try:
-            grants = gate.identify(self.claim).grants
+            grants = authorizer.identify(self.claim).grants
         except HoldfastError:  # The caller's secret belongs to no known node.
             return KeyPermissions()
-        is_outdated = self._clearance is not None and self._clearance.version != gate.table.version
-        if grants is None or is_outdated or gate.closed(namespace, self.claim.name):
+        is_outdated = self._clearance is not None and self._clearance.version != authorizer.table.version
+        if grants is None or is_outdated or authorizer.closed(namespace, self.claim.name):
             return KeyPermissions()
         return (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
 
     def visible(self, shards: ShardMap) -> ShardMap:
         """Returns the shard map without the namespaces that the caller must not know about."""
-        if not self._gate.enabled or (grants := self.grants("read the map")).may_monitor:
+        if not self._authorizer.enabled or (grants := self.grants("read the map")).may_monitor:
             return shards
         return ShardMap(shards.epoch, (shard for shard in shards.shards if grants.sees(shard.namespace)))
 
@@ -385,7 +389,7 @@ class Caller:
 
         Call this before the action, because it raises HoldfastError if the audit log is full.
         """
-        audit, who = self._gate.audit, self._who()
+        audit, who = self._authorizer.audit, self._who()
         assert audit is not None, "a node that serves has one"
         if self.name != LOCAL:  # The local administrator must always be able to make repairs.
             audit.check_capacity()
@@ -396,7 +400,7 @@ class Caller:
 
         Raises HoldfastError if the audit log is full.
         """
-        settings = self._gate.settings_of(namespace)
+        settings = self._authorizer.settings_of(namespace)
         author = "/".join(filter(None, (self.name, self.device))) if settings.keep_authors else ""
         if not settings.audit_writes:
             return done, author

@@ -16,7 +16,7 @@ from holdfast.token import FIRST_INCARNATION
 from holdfast.units import HASH_BYTES
 
 from holdfast_node import limits
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.op import Op
 from holdfast_node.listeners import Listeners
@@ -62,7 +62,7 @@ class NodeContext:
         stored: The namespace and prefix of each consumer that stores.
         range_guards: By namespace, a check that raises HoldfastError if a range of a shard must not be
             deleted.
-        gate: Decides who may do what.
+        authorizer: Decides who may do what.
         is_node_proof: Returns whether a member has sent this hash in its hello (see `Caller`).
         direct_address: The address at which clients reach the direct path, or '' if it is off.
         unsent: Accounts for the memory of responses.
@@ -90,7 +90,7 @@ class NodeContext:
     joined_at: str = ""
     stored: tuple[tuple[str, bytes], ...] = ()
     range_guards: dict[str, Callable[[Shard, KeyRange], None]] = field(default_factory=dict)
-    gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
+    authorizer: Authorizer = field(default_factory=lambda: Authorizer(AccessTable()))
     is_node_proof: Callable[[bytes], bool] = lambda _: False
     direct_address: str = ""
     unsent: Unsent = field(default_factory=Unsent)
@@ -154,12 +154,12 @@ class NodeContext:
 
     def caller(self, credentials: Credentials) -> Caller:
         """Returns the caller that has presented these credentials."""
-        return Caller(self.gate, credentials, self.is_node_proof)
+        return Caller(self.authorizer, credentials, self.is_node_proof)
 
     def denial(self, caller: Caller, namespace: str, op: Op) -> HoldfastError | None:
         """Returns the error if the caller has no permission for the operation."""
         try:
-            if self.gate.is_active:
+            if self.authorizer.is_active:
                 caller.check(namespace, op, self.key_offset(namespace))
         except HoldfastError as denial:
             return denial.with_traceback(None)
@@ -190,7 +190,7 @@ class NodeContext:
     @property
     def is_formed(self) -> bool:
         """Whether the node knows the incarnation and the permissions of its cluster."""
-        return bool(self.incarnation) and self.gate.is_known.is_set()
+        return bool(self.incarnation) and self.authorizer.is_known.is_set()
 
     async def formed(self) -> None:
         """Waits until `is_formed` is true. Raises NO_QUORUM if that takes longer than FORMING_S."""
@@ -198,7 +198,7 @@ class NodeContext:
             return
         try:
             async with asyncio.timeout(FORMING_S):
-                await self.gate.is_known.wait()
+                await self.authorizer.is_known.wait()
                 if not self.incarnation:
                     await self._has_formed.wait()
         except TimeoutError:

@@ -118,8 +118,8 @@ class Executor:
         if stopped := admission.stopped(context):
             raise stopped
         if batch.access_table is None:
-            batch.access_table = context.gate.table
-        permissions = batch.caller.enter(namespace) if context.gate.is_active else None
+            batch.access_table = context.authorizer.table
+        permissions = batch.caller.enter(namespace) if context.authorizer.is_active else None
         if batch.units != context.routing.hashed_by(namespace):
             raise error(Reason.WRONG_SHARD, "the namespace was created again")
         are_permitted = permissions is None or permissions.permit_all(ops, context.key_offset(namespace))
@@ -138,7 +138,7 @@ class Executor:
 
     def _range_refusal(self, batch: Batch, op: Op, shard: Shard | HoldfastError) -> HoldfastError | None:
         """Protects change queues, mirrors and guarded ranges from operations that bypass their services."""
-        if op.kind in _OF_SERVICES and self._context.gate.is_active and not batch.caller.is_cleared:
+        if op.kind in _OF_SERVICES and self._context.authorizer.is_active and not batch.caller.is_cleared:
             what = "use a change queue or a mirror this way: call Changes or Mirrors"
             return batch.caller.denied(
                 what, {"act": "use a mirror" if op.kind == MIRROR_STEP else "use a queue"}
@@ -225,7 +225,7 @@ class Executor:
             batch.reply(Settled(batch, shard, ops, outcome, times, applied_index, owed))
 
         done: WriteDone = reply
-        if self._context.gate.is_active:
+        if self._context.authorizer.is_active:
             skip = self._context.key_offset(batch.namespace)
             try:
                 done, author = batch.caller.writing(batch.namespace, ops, skip, done)

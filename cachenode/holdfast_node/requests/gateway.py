@@ -154,7 +154,9 @@ class Gateway:
             if spec.token and request.op.level != Level.SESSION:  # the executor would not look at it
                 messages.token_of(spec.token, context.cluster_id, context.incarnation)
         except HoldfastError as refusal:
-            if context.gate.is_active:  # the refusal could tell a stranger something about the namespace
+            if (
+                context.authorizer.is_active
+            ):  # the refusal could tell a stranger something about the namespace
                 request.call.caller.enter(spec.namespace)
             context.count_refusal(spec.namespace, refusal)
             raise
@@ -309,7 +311,7 @@ class Gateway:
         first = requests[0]
         key = first.cohort.key, first.left_ms(self._context.now()).bit_length(), address, first.units
         batch = (first.spec.run and first.spec.run.batch) or self._open.get(key)
-        may_be_audited = first.is_write and self._context.gate.is_active
+        may_be_audited = first.is_write and self._context.authorizer.is_active
         for request in requests:
             if request.is_over:  # it was refused, or the end of another one has cancelled it
                 continue

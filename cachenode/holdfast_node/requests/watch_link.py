@@ -55,7 +55,7 @@ async def relay(forwarder: Forwarder, context: NodeContext, node: int, stream: S
         with contextlib.suppress(TransportError):
             while (data := await call.read()) is not EOF:
                 if data.startswith(_ACCESS_VERSION_TAG):
-                    await context.gate.reached(pb.WatchResponse.FromString(data).access_version)
+                    await context.authorizer.reached(pb.WatchResponse.FromString(data).access_version)
                 else:
                     await stream.write(data)
     finally:

@@ -58,7 +58,7 @@ class Handlers:
         """
         self._context = context
         self._check_majority = check_majority
-        self._gate = context.gate
+        self._authorizer = context.authorizer
         self._methods = {method.path.encode(): method for method in methods}
         self._names = {method.path: method.path.removeprefix(OURS) for method in self._methods.values()}
         self._may_have_permissions = config.tls is not None
@@ -96,7 +96,11 @@ class Handlers:
                 is_in_doubt = call.is_repeated and method.refusal
                 self._finish(method, call, exc.under(Outcome.UNKNOWN) if is_in_doubt else exc)
                 return
-        if method.is_quick and (self._is_formed or self._check_formed()) and not self._gate.is_in_doubt():
+        if (
+            method.is_quick
+            and (self._is_formed or self._check_formed())
+            and not self._authorizer.is_in_doubt()
+        ):
             self._start_quick(method, data, call)
         elif method.serve is None:
             call.finish(errors.unimplemented(method.path))
@@ -168,9 +172,9 @@ class Handlers:
         try:
             if call.needs_majority:
                 self._check_majority()
-            if self._gate.is_in_doubt() and self._needs_sure_permissions(method, call):
-                await self._gate.settled()
-            if call.is_forwarded and self._gate.revoked and call.caller.is_node:
+            if self._authorizer.is_in_doubt() and self._needs_sure_permissions(method, call):
+                await self._authorizer.settled()
+            if call.is_forwarded and self._authorizer.revoked and call.caller.is_node:
                 call.caller.check_forwarder()
             if method.is_quick:
                 await self._start_when_formed(method, data, call)
@@ -231,7 +235,7 @@ class Handlers:
             await context.formed()
         rights.authorize(caller, name, request)
         call.clearance = caller.passed(partial(rights.authorize, caller, name, request))
-        if not (context.gate.enabled or self._audits_always or name.startswith("Access/")):
+        if not (context.authorizer.enabled or self._audits_always or name.startswith("Access/")):
             return await method.serve(request, call)
         with rights.recorded(caller, name, request):
             return await method.serve(request, call)

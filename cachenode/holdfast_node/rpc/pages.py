@@ -5,17 +5,17 @@ from __future__ import annotations
 from holdfast._shared.http.pages import Page, text
 from holdfast.errors import HoldfastError
 
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.requests.caller import Caller, Credentials
 
 
-def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None:
+def refusal(authorizer: Authorizer, path: str, authorization: str, peer: str) -> Page | None:
     """Returns an error page unless the caller may read the path, which needs the monitor permission."""
     if path in ("/healthz", "/readyz"):
         return None
-    if not gate.is_known.is_set() or gate.is_in_doubt():
+    if not authorizer.is_known.is_set() or authorizer.is_in_doubt():
         return text(503, "this node is waiting for the permissions from the placement group")
-    caller = Caller(gate, Credentials(authorization or None, peer=peer), lambda _: False)
+    caller = Caller(authorizer, Credentials(authorization or None, peer=peer), lambda _: False)
     try:
         if caller.grants(path).may_monitor:
             return None

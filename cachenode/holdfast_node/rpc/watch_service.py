@@ -190,7 +190,7 @@ class WatchStream:
         """Reads requests and sends batches until both sides are done."""
         writer = asyncio.create_task(self._write(), name="holdfast-watch-writer")
         writer.add_done_callback(lambda _: self._sent.set())
-        self._context.gate.listeners.add(self._check_permissions)
+        self._context.authorizer.listeners.add(self._check_permissions)
         try:
             while True:
                 data = await self._stream.read()
@@ -203,7 +203,7 @@ class WatchStream:
             while self._watches or self._queue or self._is_sending:
                 await self._one_sent(writer)
         finally:
-            self._context.gate.listeners.discard(self._check_permissions)
+            self._context.authorizer.listeners.discard(self._check_permissions)
             writer.cancel()
             for watch in list(self._watches.values()):
                 self._forget(watch)
@@ -270,14 +270,14 @@ class WatchStream:
     async def _start(self, number: int, start: pb.WatchStart) -> None:
         self._check_capacity(number)
         routing, namespace = self._context.routing, start.namespace or DEFAULT_NAMESPACE
-        if self._context.gate.is_active:
+        if self._context.authorizer.is_active:
             self._caller.enter(namespace)
         counted_in = self._context.tenants.of(namespace).watches if self._counts else None
         if counted_in is not None:
             await counted_in.wait_for_count()
         places, among = convert.watch_range(start, routing.hashed_by(namespace))
         scan = Op(0, SCAN, b"", range=places, among=among)
-        if self._context.gate.is_active:
+        if self._context.authorizer.is_active:
             self._caller.check(namespace, scan, self._context.key_offset(namespace))
         shard = routing.locate_range(namespace, places)
         if isinstance(shard, HoldfastError):
@@ -325,7 +325,7 @@ class WatchStream:
 
     def _check_permissions(self) -> None:
         """Cancels the watches that the caller may no longer have. Their unsent events are dropped."""
-        for watch in list(self._watches.values()) if self._context.gate.is_active else ():
+        for watch in list(self._watches.values()) if self._context.authorizer.is_active else ():
             entry = watch.shard.entry
             try:
                 self._caller.check(entry.namespace, watch.scan, self._context.key_offset(entry.namespace))
@@ -369,10 +369,14 @@ class WatchStream:
     async def _write_next(self) -> bool:
         """Sends one message. Returns False if there is nothing to send."""
         context = self._context
-        if context.gate.is_in_doubt():
-            await context.gate.settled()
-        if self._caller.has_node_secret and self._queue and self._told_version < context.gate.needed_version:
-            self._told_version = context.gate.needed_version
+        if context.authorizer.is_in_doubt():
+            await context.authorizer.settled()
+        if (
+            self._caller.has_node_secret
+            and self._queue
+            and self._told_version < context.authorizer.needed_version
+        ):
+            self._told_version = context.authorizer.needed_version
             await self._outbox.send(pb.WatchResponse(access_version=self._told_version).SerializeToString())
             return True
         leaving, uncopied = self._leaving()

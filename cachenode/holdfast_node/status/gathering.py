@@ -146,7 +146,7 @@ class Gatherer:
         self._is_led = False
         self._job_problems: list[Problem] = []
         self._jobs_until = -math.inf
-        self._access = upkeep.AccessCheck(context.gate)
+        self._access = upkeep.AccessCheck(context.authorizer)
 
     async def latest(self) -> Gathered:
         """Returns the cluster's status, sharing a query that is running or recent if there is one."""

@@ -15,7 +15,7 @@ from holdfast._shared.text import age_text, count_text, size_text
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.changes import ROWS_MAX, TABLE_BYTES_MAX
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.access.table import REVOKED, TOKEN, AccessTable
 from holdfast_node.config import NODES_MAX, SHARDS_MAX
 from holdfast_node.feature_levels import LEVEL_MAX
@@ -90,13 +90,13 @@ def shard_clock_problems(shards: Iterable[Shard]) -> list[str]:
 class AccessCheck:
     """Checks the access table. It keeps the result for a while, because the table can have many rows."""
 
-    def __init__(self, gate: Gate) -> None:
-        self._gate = gate
+    def __init__(self, authorizer: Authorizer) -> None:
+        self._authorizer = authorizer
         self._checked: tuple[int, int] | None = None
         self._findings: list[Problem] = []
 
     def problems(self, now_ms: int) -> list[Problem]:
-        table = self._gate.table
+        table = self._authorizer.table
         state = table.version, now_ms // ACCESS_CHECK_MS
         if state != self._checked:
             self._checked = state
@@ -104,9 +104,9 @@ class AccessCheck:
         return self._findings
 
     def _token_problems(self, now_s: float) -> Iterator[Problem]:
-        if not self._gate.enabled:
+        if not self._authorizer.enabled:
             return
-        for owners, expires_s in sorted(self._gate.token_expiries().items()):
+        for owners, expires_s in sorted(self._authorizer.token_expiries().items()):
             if expires_s - now_s < WARN_S:
                 yield Problem("token-expiry", f"an API token for {owners} {expiry_text(expires_s, now_s)}")
 

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 
-from holdfast_node.access.gate import Gate
+from holdfast_node.access.gate import Authorizer
 from holdfast_node.requests.caller import Caller
 from holdfast_node.web import files
 from holdfast_node.web.api import Api
@@ -28,20 +28,20 @@ _FRAMES: Final = ("iframe", "frame", "fencedframe", "embed", "object")
 class Site:
     """Serves the requests on the main port that are not gRPC."""
 
-    def __init__(self, mode: str, gate: Gate, is_own: Callable[[str], bool], api: Api) -> None:
+    def __init__(self, mode: str, authorizer: Authorizer, is_own: Callable[[str], bool], api: Api) -> None:
         """Creates the site.
 
         `mode` is the setting web.mode, and `is_own` returns whether a host name belongs to this node.
         """
         self._mode = mode
-        self._gate = gate
+        self._authorizer = authorizer
         self._is_own = is_own
         self._api = api
         self._files = files.Files()
 
     @property
     def is_on(self) -> bool:
-        return self._mode == "on" or (self._mode == "auto" and self._gate.enabled)
+        return self._mode == "on" or (self._mode == "auto" and self._authorizer.enabled)
 
     def objection(self, request: Request, caller: Caller) -> Refusal | None:
         """Checks the head of a request, and returns a refusal if it must not be served."""
@@ -89,8 +89,8 @@ class Site:
             if not self.is_on:
                 stream.refuse(*forbidden(OFF))
 
-        self._gate.listeners.add(review)
-        stream.on_end(lambda: self._gate.listeners.discard(review))
+        self._authorizer.listeners.add(review)
+        stream.on_end(lambda: self._authorizer.listeners.discard(review))
 
     def refusal(self, request: Request, status: int, exc: HoldfastError) -> Response:
         """Builds the response to a request that a limit or a guard has refused."""

@@ -78,7 +78,7 @@ class DeviceRouter:
         context, frame = self._stream.context, self._frame
         # Without the permission for the key, only Devices can decide whether the caller is the device itself.
         readable, writable = (
-            frame.caller.usable(frame.namespace) if context.gate.is_active else ((b"",), (b"",))
+            frame.caller.usable(frame.namespace) if context.authorizer.is_active else ((b"",), (b"",))
         )
         skip = context.key_offset(frame.namespace)
         kept_data, kept_ops, relayed = [], [], []

@@ -180,7 +180,7 @@ class Frame(Batch):
                 is_mixed = known.at(namespace, min(op.many.keys)) is not known.at(
                     namespace, max(op.many.keys)
                 )
-                if is_mixed or (context.gate.enabled and self.caller.lacks(namespace, op, skip)):
+                if is_mixed or (context.authorizer.enabled and self.caller.lacks(namespace, op, skip)):
                     items = data[at : at + 1] = self._split_put_many(data[at])
                     ops[at : at + 1] = decode_each(items, self.units)
 

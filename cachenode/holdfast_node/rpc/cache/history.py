@@ -71,7 +71,7 @@ class HistoryCalls:
             async with self._one_at_a_time:
                 response = await _search(shard, key, place, request.limit or CHANGES_DEFAULT)
             if not call.caller.is_local:
-                await context.gate.settled()
+                await context.authorizer.settled()
             call.caller.check(namespace, Op(0, GET, key), 0)  # it may have waited through a revocation
             return response
         if shard.reason is Reason.WRONG_SHARD and not call.is_forwarded:

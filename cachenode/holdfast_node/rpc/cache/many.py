@@ -85,7 +85,7 @@ class Runner:
     def start(self, items: Items, call: Call, answer: Answer, done: Done) -> None:
         """Starts a call. Raises HoldfastError. `done` is called once, unless the call ends first."""
         context = self.context
-        if context.gate.is_active:
+        if context.authorizer.is_active:
             call.caller.enter(items.namespace)
         size_bytes, timeout_ms = (
             items.size_bytes + items.total * ITEM_BYTES,

@@ -115,7 +115,7 @@ class CacheService:
         context, key = self._context, request.key
         namespace = key.namespace or DEFAULT_NAMESPACE
         entry = context.routing.map.locate(namespace, key.key or key.key_text.encode())
-        if entry is None or (context.gate.enabled and not any(call.caller.permissions_to(namespace))):
+        if entry is None or (context.authorizer.enabled and not any(call.caller.permissions_to(namespace))):
             return pb.GetTimeResponse(stamp_ms=context.wall_ms())
         return pb.GetTimeResponse(stamp_ms=self._gateway.stamp_ms(entry.group))
 

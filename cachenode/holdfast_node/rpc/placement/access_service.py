@@ -151,18 +151,20 @@ class AccessService:
         """
         if not request.namespace:
             return await by_leader(request, call)
-        gate, known = self._context.gate, request.known_version
-        if gate.table.version == known:
+        authorizer, known = self._context.authorizer, request.known_version
+        if authorizer.table.version == known:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(request.wait_ms, WAIT_MS_MAX) / 1000):
-                    await gate.reached(known + 1)
-        version = gate.table.version
-        return pb.ListRevocationsResponse(version=version, keys=() if version == known else gate.revoked.keys)
+                    await authorizer.reached(known + 1)
+        version = authorizer.table.version
+        return pb.ListRevocationsResponse(
+            version=version, keys=() if version == known else authorizer.revoked.keys
+        )
 
     async def _who_am_i(self, _: Any, call: Call) -> Any:
         caller = call.caller
         return pb.WhoAmIResponse(
-            enabled=self._context.gate.enabled,
+            enabled=self._context.authorizer.enabled,
             user="" if caller.name == ANONYMOUS else caller.name,
             token_id=caller.claim.token_id,
             device=caller.device,

@@ -145,7 +145,7 @@ class PlacementService:
         news = asyncio.Event()
         caller = call.caller
         self._core.metadata_listeners.add(news.set)
-        self._context.gate.listeners.add(news.set)
+        self._context.authorizer.listeners.add(news.set)
         try:
             while not self._context.closing:
                 news.clear()
@@ -157,12 +157,12 @@ class PlacementService:
                 await news.wait()
         finally:
             self._core.metadata_listeners.discard(news.set)
-            self._context.gate.listeners.discard(news.set)
+            self._context.authorizer.listeners.discard(news.set)
 
     async def list_nodes(self, request: pb.ListNodesRequest, call: Call) -> pb.ListNodesResponse:
         """Lists all nodes as this node sees them, with the placement group's data if its leader answers."""
         kept = await self.admin.kept_nodes(request, call)
-        warnings = [*self._context.gate.warnings(), *(() if kept else [self.leader.why_no_leader()])]
+        warnings = [*self._context.authorizer.warnings(), *(() if kept else [self.leader.why_no_leader()])]
         return pb.ListNodesResponse(nodes=self.nodes_with(kept), warnings=warnings)
 
     def nodes_with(self, kept: Mapping[int, pb.Node]) -> list[pb.Node]:

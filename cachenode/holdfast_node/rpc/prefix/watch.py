@@ -129,14 +129,14 @@ class PrefixWatch:
     async def run(self) -> None:
         """Serves until the call is cancelled or fails."""
         context, loop = self._context, asyncio.get_running_loop()
-        context.gate.listeners.add(self._review_permissions)
+        context.authorizer.listeners.add(self._review_permissions)
         self._feeds.enter(self._beat)
         try:
             self._check_permissions()  # the call may have waited for the limit of its namespace
             self._resume() if self._request.point else self._begin()
             while not context.closing:
-                if context.gate.is_in_doubt():
-                    await context.gate.settled()
+                if context.authorizer.is_in_doubt():
+                    await context.authorizer.settled()
                 if self._closed:
                     await self._send(*self._closed.pop(0))
                 elif self._end is not None:
@@ -148,7 +148,7 @@ class PrefixWatch:
                     await self._waiter
             raise error(Reason.STOPPED, "the node is shutting down: call another one with the last point")
         finally:
-            context.gate.listeners.discard(self._review_permissions)
+            context.authorizer.listeners.discard(self._review_permissions)
             self._drop()
             self._outbox.close()
             self._end = self._waiter = None  # `_end` refers to this frame
@@ -328,7 +328,11 @@ class PrefixWatch:
         An idle call sends it directly from here, because waking its task would double the cost.
         """
         is_idle = self._waiter is not None and self._has_caught_up and self._rewrite is None
-        if is_idle and not self._context.gate.is_in_doubt() and self._outbox.send_now(self._point_field()):
+        if (
+            is_idle
+            and not self._context.authorizer.is_in_doubt()
+            and self._outbox.send_now(self._point_field())
+        ):
             return
         self._is_due = True
         self._wake()
@@ -394,7 +398,7 @@ class PrefixWatch:
             self._finish(exc)
 
     def _check_permissions(self) -> None:
-        if self._context.gate.is_active:
+        if self._context.authorizer.is_active:
             self._caller.check(self._namespace, Op(0, SCAN, b"", range=self.keys), 0)
 
     def _review_permissions(self) -> None:

@@ -11,7 +11,7 @@ from holdfast.v1 import access_pb2 as pb
 from holdfast_cli.access.signing import Signer
 from holdfast_node.access import table as t
 from holdfast_node.access.changes import Change
-from holdfast_node.access.gate import ANONYMOUS, Gate
+from holdfast_node.access.gate import ANONYMOUS, Authorizer
 from holdfast_node.access.identity import Holder
 from holdfast_node.requests.caller import Caller, Credentials
 
@@ -24,7 +24,7 @@ class Cluster:
     """A table with rights on. The users `lamps` and `lamp-*` are administrators too."""
 
     def __init__(self):
-        self.gate = Gate(t.AccessTable())
+        self.authorizer = Authorizer(t.AccessTable())
         self.admin = self.change("enable", None)["token"]
         right = pb.Right(permission=t.DEVICE, namespace="fleet")
         self.change("set_role", pb.SetRoleRequest(name="lamp", create=True, grant=[right]))
@@ -32,10 +32,10 @@ class Cluster:
             self.change("set_user", pb.SetUserRequest(name=name, create=True, grant=["lamp", "admin"]))
 
     def change(self, method, request, now_s=None):
-        change = Change(self.gate.table, ["fleet"], int(1000 * (now_s or time.time())))
+        change = Change(self.authorizer.table, ["fleet"], int(1000 * (now_s or time.time())))
         answer = getattr(change, method)(request)
         change.finish(by_token=True)
-        self.gate.use(self.gate.table.changed(change.rows))
+        self.authorizer.use(self.authorizer.table.changed(change.rows))
         return answer
 
     def create(self, user="lamps", now_s=None, **fields):
@@ -51,17 +51,17 @@ class Cluster:
     def caller(self, proof):
         is_token = isinstance(proof, str)
         credentials = Credentials(f"Bearer {proof}") if is_token else Credentials(holder=proof)
-        return Caller(self.gate, credentials, lambda _: False)
+        return Caller(self.authorizer, credentials, lambda _: False)
 
     def forwarded(self, proof):
         text = self.caller(proof).vouched()
         assert text.isascii()
-        return Caller(self.gate, Credentials(node_secret="s", acting_for=text), lambda _: True)
+        return Caller(self.authorizer, Credentials(node_secret="s", acting_for=text), lambda _: True)
 
     def reaches(self, proof):
         """The device, on the first node and on the next one. None: it is refused on both."""
         first, second = (
-            self.gate.identify(c.claim).grants for c in (self.caller(proof), self.forwarded(proof))
+            self.authorizer.identify(c.claim).grants for c in (self.caller(proof), self.forwarded(proof))
         )
         if first is None and second is None:
             return None
@@ -132,14 +132,14 @@ def test_one_signed_token_is_revoked_alone_and_all_only_if_asked(cluster):
 
     cluster.revoke(token_id, all_devices=True)
     assert [cluster.reaches(signer.token(name)) for name in ("lamp:a", "lamp:A")] == [None, None]
-    assert len(cluster.gate.revoked) == 1, "the row of the key replaces those of its tokens"
+    assert len(cluster.authorizer.revoked) == 1, "the row of the key replaces those of its tokens"
     with pytest.raises(HoldfastError, match="is revoked"):
         cluster.create(public_key=signer.public_key)
 
 
 def test_a_key_has_one_row_one_user_and_its_latest_expiry(cluster):
     """Another cluster that is given the key accepts the same tokens."""
-    signer, rows = Signer(None), len(cluster.gate.table.rows)
+    signer, rows = Signer(None), len(cluster.authorizer.table.rows)
     key, token = signer.public_key, signer.token("a:1")
     cluster.create(public_key=key, ttl_ms=1000, now_s=1)
     assert cluster.reaches(token) is None
@@ -148,7 +148,7 @@ def test_a_key_has_one_row_one_user_and_its_latest_expiry(cluster):
     (mirror := Cluster()).create(public_key=key)
 
     assert (cluster.reaches(token), mirror.reaches(token)) == ("a:1", "a:1")
-    assert len(cluster.gate.table.rows) == rows + 1
+    assert len(cluster.authorizer.table.rows) == rows + 1
     with pytest.raises(HoldfastError, match="signs the tokens of user lamps"):
         cluster.create("lamp-*", public_key=key)
 
@@ -206,7 +206,7 @@ def test_the_first_expiry_is_that_of_a_lasting_token_that_still_matters():
         ]
 
     def days_left():
-        return round((cluster.gate.token_expiries()["devices"] - now_s) / day_s, 1)
+        return round((cluster.authorizer.token_expiries()["devices"] - now_s) / day_s, 1)
 
     create(0, 1 / 24, device="brief")
     create(100, 90, device="gone")

@@ -13,15 +13,15 @@ class Node:
     def __init__(self, *, has_tls: bool = False) -> None:
         self.members = [1, 2, 3]
         self.hellos = {2: SimpleNamespace(node=2, call_proof=b"two")}
-        self.gate = SimpleNamespace(revoked=SimpleNamespace(keys=set()))
-        self.tls = SimpleNamespace(members={}, revoked=self.gate.revoked) if has_tls else None
+        self.authorizer = SimpleNamespace(revoked=SimpleNamespace(keys=set()))
+        self.tls = SimpleNamespace(members={}, revoked=self.authorizer.revoked) if has_tls else None
         self.peer_checks = 0
         self.reviews: list[set[bytes]] = []  # of the clients' connections: the proofs that have ended
         self.callers = CallerReview(
             1,
             b"own",
             addresses=self,
-            gate=self.gate,
+            authorizer=self.authorizer,
             tls=self.tls,
             transport=SimpleNamespace(last_hello=self.hellos.get, check_certificates=self._check_peers),
             server=SimpleNamespace(review=self.reviews.append),
@@ -67,7 +67,7 @@ def test_a_restart_ends_the_proof_of_the_earlier_process():
 
 def test_a_revoked_key_reaches_the_connections_of_peers_and_clients_once():
     node = Node(has_tls=True)
-    node.gate.revoked = SimpleNamespace(keys={"stolen"})
+    node.authorizer.revoked = SimpleNamespace(keys={"stolen"})
     node.callers.review()
     node.callers.review()
 

@@ -22,7 +22,7 @@ def test_a_read_is_checked_again_after_its_barrier(deleted: str) -> None:
 
     async def main() -> None:
         node = Node(ENTRY, replica := Replica1())
-        gate, call = node.context.gate, node.call()
+        gate, call = node.context.authorizer, node.call()
         user = access_pb2.User(roles=["admin"]).SerializeToString()
         gate.use(AccessTable(2, {ENABLED: b"1", f"{USER}ann": user, f"{USER}bob": user}))
         call.caller.claim = Claim("ann")

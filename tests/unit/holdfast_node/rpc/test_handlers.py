@@ -45,7 +45,7 @@ class AwaitedCall(Call):
 
 def formed_context(traffic: Traffic) -> NodeContext:
     context = NodeContext("test", 1, None, traffic, float, int, str, incarnation=1)
-    context.gate.is_known.set()
+    context.authorizer.is_known.set()
     return context
 
 
@@ -160,7 +160,7 @@ def test_a_quick_method_waits_until_the_cluster_has_formed() -> None:
 
     async def main() -> None:
         context = formed_context(Traffic())
-        context.gate.is_known.clear()
+        context.authorizer.is_known.clear()
         method = Method(
             path="/holdfast.v1.Cache/Put",
             serve=lambda _request, _call, done: done(b"formed" if context.is_formed else b"early"),
@@ -171,7 +171,7 @@ def test_a_quick_method_waits_until_the_cluster_has_formed() -> None:
         )
         call = AwaitedCall(context)
         Handlers(context, CONFIG, [method]).start(method, PUT, call)
-        asyncio.get_running_loop().call_soon(context.gate.is_known.set)
+        asyncio.get_running_loop().call_soon(context.authorizer.is_known.set)
 
         assert await call.outcome == b"formed"
 

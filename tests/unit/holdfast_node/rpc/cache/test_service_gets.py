@@ -247,11 +247,11 @@ async def test_a_namespace_that_is_superseded_meanwhile_promises_nothing(node, m
 @with_node
 async def test_a_permission_that_is_revoked_meanwhile_gives_no_value(node, method):
     table = access_table()
-    node.context.gate.use(table)
+    node.context.authorizer.use(table)
     assert await node.get(method) == Got(b"v")
     waiting = await node.started(method)
     rows = dict(table.rows) | {ROLE + "all": table.rows[ROLE + "writer"]}
-    node.context.gate.use(AccessTable(version=table.version + 1, rows=rows))
+    node.context.authorizer.use(AccessTable(version=table.version + 1, rows=rows))
 
     assert (await node.outcome_of(waiting)).error in (Reason.PERMISSION_DENIED, Reason.STOPPED)
     assert await node.get(method) == Got(error=Reason.PERMISSION_DENIED)
@@ -399,7 +399,7 @@ async def test_a_defect_ends_its_calls_and_costs_no_other_its_answer(node, monke
 @with_node
 async def test_a_forged_node_does_not_stop_the_queue_when_permissions_are_switched_on(node):
     caller = node.context.caller(Credentials(node_secret="forged"))
-    node.context.gate.use(access_table())
+    node.context.authorizer.use(access_table())
 
     assert caller.usable("default").read == ()
 
