@@ -1,6 +1,6 @@
 """Declares and runs commands, and defines their common options and exit codes.
 
-`verb` and `noun` register commands and groups. Each needs examples for its help page, and registering one
+`subcommand` and `noun` register commands and groups. Each needs examples for its help page, and registering one
 without examples fails. As in kubectl, each example starts by saying what it does.
 
 `Options` holds --endpoints, --tls-*, --timeout and --output, which may come before or after the subcommand.
@@ -85,7 +85,7 @@ class ExamplesMixin:
         formatter.write("\nExit codes: 0 ok, 1 error, 2 usage, 3 refused (no effect), 4 outcome unknown\n")
 
 
-class Verb(ExamplesMixin, click.Command):
+class Subcommand(ExamplesMixin, click.Command):
     """A command that does something, such as `shard split`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -107,7 +107,7 @@ class Verb(ExamplesMixin, click.Command):
 class Noun(ExamplesMixin, click.Group):
     """A group of commands about one thing, such as `shard`."""
 
-    command_class = Verb
+    command_class = Subcommand
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists the commands with their whole summaries, which click would cut off at the end of a line."""
@@ -129,14 +129,14 @@ class Noun(ExamplesMixin, click.Group):
         return super().resolve_command(ctx, args)
 
 
-def verb(group: click.Group, name: str, examples: str) -> Callable[[Callable[..., Any]], Verb]:
+def subcommand(group: click.Group, name: str, examples: str) -> Callable[[Callable[..., Any]], Subcommand]:
     """Returns a decorator that registers a function as a subcommand of `group`.
 
     The function receives `Options` as its first argument, and its docstring becomes the help page.
     """
 
-    def register(function: Callable[..., Any]) -> Verb:
-        command = click.command(name, cls=Verb)(click.pass_obj(function))
+    def register(function: Callable[..., Any]) -> Subcommand:
+        command = click.command(name, cls=Subcommand)(click.pass_obj(function))
         command.examples = _check_examples(name, examples)
         group.add_command(command)
         return command

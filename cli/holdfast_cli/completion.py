@@ -8,7 +8,7 @@ from __future__ import annotations
 import click
 from click.shell_completion import get_completion_class
 
-from holdfast_cli.commands import CommandError, Options, verb
+from holdfast_cli.commands import CommandError, Options, subcommand
 
 EXAMPLES = """
 # bash: for this terminal only, or permanently
@@ -45,7 +45,7 @@ INSTALL = {
 
 
 def register(root: click.Group) -> None:
-    verb(root, "completion", EXAMPLES)(completion)
+    subcommand(root, "completion", EXAMPLES)(completion)
 
 
 @click.argument("shell", type=click.Choice(list(INSTALL)))

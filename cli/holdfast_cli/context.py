@@ -11,7 +11,15 @@ from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError
 
 from holdfast_cli import context_file
-from holdfast_cli.commands import Options, complete_context, note, noun, output_option, tls_options, verb
+from holdfast_cli.commands import (
+    Options,
+    complete_context,
+    note,
+    noun,
+    output_option,
+    subcommand,
+    tls_options,
+)
 from holdfast_cli.output import Columns, Fields, print_json, print_result, print_rows, print_table, remark
 from holdfast_cli.parameters import SECONDS
 
@@ -69,12 +77,12 @@ $ holdfast context rename prod eu-prod
 
 def register(root: click.Group) -> None:
     group = noun(root, "context", "Manages contexts: saved connection settings for clusters.", EXAMPLES)
-    verb(group, "add", _ADD)(add)
-    verb(group, "list", _LIST)(list_contexts)
-    verb(group, "use", _USE)(use)
-    verb(group, "show", _SHOW)(show)
-    verb(group, "remove", _REMOVE)(remove)
-    verb(group, "rename", _RENAME)(rename)
+    subcommand(group, "add", _ADD)(add)
+    subcommand(group, "list", _LIST)(list_contexts)
+    subcommand(group, "use", _USE)(use)
+    subcommand(group, "show", _SHOW)(show)
+    subcommand(group, "remove", _REMOVE)(remove)
+    subcommand(group, "rename", _RENAME)(rename)
 
 
 def _new_name(_ctx: click.Context, _parameter: click.Parameter, name: str) -> str:

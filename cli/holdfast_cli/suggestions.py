@@ -38,7 +38,7 @@ _COMMANDS = {
     "--version": "version",
 }
 # Synonyms for subcommands, which apply if the group has that subcommand.
-_VERBS = {
+_SUBCOMMANDS = {
     "list": ("ls", "all", "ps", "get", "status", "show"),
     "show": ("get", "describe", "info", "status", "inspect", "cat", "view"),
     "status": ("list", "ls", "show", "info", "describe", "get", "ps", "nodes", "members"),
@@ -79,12 +79,14 @@ def hint(group: click.Group, ctx: click.Context, typed: str) -> str:
         before, otherwise = "", f"`{root.command_path} --help` lists the commands."
     else:
         before, otherwise = f"{group.name} ", f"`{ctx.command_path}` has: {', '.join(own)}."
-        likely = [before + name for name, others in _VERBS.items() if name in own and word in others]
+        likely = [before + name for name, others in _SUBCOMMANDS.items() if name in own and word in others]
         neighbour = _NEIGHBOURS.get(group.name or "", "")
         if not likely and word in _visible(_visible(root.command, root).get(neighbour), root):
             likely = [f"{neighbour} {word}"]
-    is_verb = any(word in (name, *others) for name, others in _VERBS.items())  # `stop` is not a typo of `top`
-    if not likely and not is_verb:
+    is_subcommand = any(
+        word in (name, *others) for name, others in _SUBCOMMANDS.items()
+    )  # `stop` is not a typo of `top`
+    if not likely and not is_subcommand:
         likely = [before + name for name in own if _is_misspelt(word, name)]
     shown = [f"`{root.command_path} {name}`" for name in dict.fromkeys(likely)][:LIKELY_MAX]
     return f"Did you mean {' or '.join(shown)}?" if shown else otherwise

@@ -8,7 +8,7 @@ import click
 
 from holdfast_cli.access.calls import RIGHT_COLUMNS, change, warn_of_nodes_behind
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, noun, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.lazy import survey
 from holdfast_cli.output import json_fields, print_rows, remark, warn
@@ -30,11 +30,11 @@ $ holdfast auth namespace secrets --refuse-after 1m
 
 def register(root: click.Group) -> None:
     group = noun(root, "auth", "Turns access control on or off, and shows who you are.", _ENABLE)
-    verb(group, "enable", _ENABLE)(enable)
-    verb(group, "disable", "# Let every client do everything\n$ holdfast auth disable")(disable)
-    verb(group, "status", "# Show whether access control is on\n$ holdfast auth status")(status)
-    verb(group, "whoami", "# Show your user and its permissions\n$ holdfast auth whoami")(whoami)
-    verb(group, "namespace", _NAMESPACE)(namespace)
+    subcommand(group, "enable", _ENABLE)(enable)
+    subcommand(group, "disable", "# Let every client do everything\n$ holdfast auth disable")(disable)
+    subcommand(group, "status", "# Show whether access control is on\n$ holdfast auth status")(status)
+    subcommand(group, "whoami", "# Show your user and its permissions\n$ holdfast auth whoami")(whoami)
+    subcommand(group, "namespace", _NAMESPACE)(namespace)
 
 
 @cluster_options

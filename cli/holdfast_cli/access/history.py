@@ -6,7 +6,7 @@ import click
 
 from holdfast_cli.access.calls import bytes_cell
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import Options, cluster_options, namespace_option, verb
+from holdfast_cli.commands import Options, cluster_options, namespace_option, subcommand
 from holdfast_cli.lazy import cache_pb2
 from holdfast_cli.output import Columns, Fields, json_fields, parse_bytes, print_rows, remark, time_text
 
@@ -22,7 +22,7 @@ $ holdfast history device/17/mode
 
 
 def register(root: click.Group) -> None:
-    verb(root, "history", EXAMPLES)(history)
+    subcommand(root, "history", EXAMPLES)(history)
 
 
 @click.argument("key")

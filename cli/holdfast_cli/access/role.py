@@ -6,7 +6,7 @@ import click
 
 from holdfast_cli.access.calls import RIGHT_COLUMNS, change
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import Function, Options, cluster_options, noun, verb
+from holdfast_cli.commands import Function, Options, cluster_options, noun, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import json_fields, parse_bytes, print_rows
 
@@ -34,12 +34,14 @@ $ holdfast role grant sensor device -n fleet
 
 def register(root: click.Group) -> None:
     group = noun(root, "role", "Manages roles and their permissions (RBAC).", _GRANT)
-    verb(group, "create", _CREATE)(create)
-    verb(group, "list", "# List all roles with their permissions\n$ holdfast role list")(list_roles)
-    verb(group, "show", "# Show the permissions of a role\n$ holdfast role show reader")(show)
-    verb(group, "grant", _GRANT)(grant)
-    verb(group, "revoke", "# Revoke a permission\n$ holdfast role revoke reader read -n devices")(revoke)
-    verb(group, "delete", "# Delete a role that no user has\n$ holdfast role delete reader")(delete)
+    subcommand(group, "create", _CREATE)(create)
+    subcommand(group, "list", "# List all roles with their permissions\n$ holdfast role list")(list_roles)
+    subcommand(group, "show", "# Show the permissions of a role\n$ holdfast role show reader")(show)
+    subcommand(group, "grant", _GRANT)(grant)
+    subcommand(group, "revoke", "# Revoke a permission\n$ holdfast role revoke reader read -n devices")(
+        revoke
+    )
+    subcommand(group, "delete", "# Delete a role that no user has\n$ holdfast role delete reader")(delete)
 
 
 def _print(options: Options, name: str) -> None:

@@ -13,7 +13,7 @@ from holdfast_cli.access import signing
 from holdfast_cli.access.calls import change, warn_of_nodes_behind
 from holdfast_cli.access.devices import device_options, names_of, revoke_device
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import (
     Columns,
@@ -71,9 +71,13 @@ _COLUMNS: Columns[Fields] = {
 
 def register(root: click.Group) -> None:
     group = noun(root, "token", "Manages API tokens.", _CREATE)
-    verb(group, "create", _CREATE)(create)
-    verb(group, "list", "# List the tokens of a user\n$ holdfast token list --user billing")(list_tokens)
-    verb(group, "show", "# Show which user a token belongs to\n$ holdfast token show 3f9c2a7b10d4e865")(show)
+    subcommand(group, "create", _CREATE)(create)
+    subcommand(group, "list", "# List the tokens of a user\n$ holdfast token list --user billing")(
+        list_tokens
+    )
+    subcommand(group, "show", "# Show which user a token belongs to\n$ holdfast token show 3f9c2a7b10d4e865")(
+        show
+    )
     for name in ("revoke", "delete"):
         _register_revoke(group, name)
 
@@ -175,7 +179,7 @@ def show(options: Options, token_id: str) -> None:
 
 
 def _register_revoke(group: click.Group, name: str) -> None:
-    @verb(group, name, _REVOKE.format(name=name))
+    @subcommand(group, name, _REVOKE.format(name=name))
     @click.argument("token_id", metavar="[ID]", required=False)
     @click.option(
         "--device", metavar="NAME",

@@ -6,7 +6,7 @@ import click
 
 from holdfast_cli.access.calls import change
 from holdfast_cli.calls import call_admin
-from holdfast_cli.commands import Options, cluster_options, noun, verb
+from holdfast_cli.commands import Options, cluster_options, noun, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import json_fields, print_rows, warn
 
@@ -26,12 +26,12 @@ _COLUMNS = {"USER": "name", "ROLES": "roles"}
 
 def register(root: click.Group) -> None:
     group = noun(root, "user", "Manages users and their roles.", _CREATE)
-    verb(group, "create", _CREATE)(create)
-    verb(group, "list", "# List all users\n$ holdfast user list")(list_users)
-    verb(group, "show", "# Show the roles of a user\n$ holdfast user show billing")(show)
-    verb(group, "grant", "# Assign a role to a user\n$ holdfast user grant billing monitor")(grant)
-    verb(group, "revoke", "# Remove a role from a user\n$ holdfast user revoke billing monitor")(revoke)
-    verb(group, "delete", "# Delete a user and its tokens\n$ holdfast user delete billing")(delete)
+    subcommand(group, "create", _CREATE)(create)
+    subcommand(group, "list", "# List all users\n$ holdfast user list")(list_users)
+    subcommand(group, "show", "# Show the roles of a user\n$ holdfast user show billing")(show)
+    subcommand(group, "grant", "# Assign a role to a user\n$ holdfast user grant billing monitor")(grant)
+    subcommand(group, "revoke", "# Remove a role from a user\n$ holdfast user revoke billing monitor")(revoke)
+    subcommand(group, "delete", "# Delete a user and its tokens\n$ holdfast user delete billing")(delete)
 
 
 @click.argument("name")

@@ -20,7 +20,7 @@ from holdfast_cli.admin.overview import (
 )
 from holdfast_cli.admin.plan_output import plan_fields
 from holdfast_cli.calls import call_admin
-from holdfast_cli.commands import Options, cluster_options, noun, verb
+from holdfast_cli.commands import Options, cluster_options, noun, subcommand
 from holdfast_cli.lazy import admin_failures, asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import Columns, Fields, count_text, print_rows, remark, size_text, warn
@@ -52,14 +52,14 @@ $ holdfast cluster status --endpoints 127.0.0.1:7402
 
 def register(root: click.Group) -> None:
     group = noun(root, "cluster", "Sets up, inspects and checks the cluster.", EXAMPLES)
-    verb(group, "prepare", prepare.EXAMPLES)(prepare.prepare)
-    verb(group, "init", founding.EXAMPLES)(founding.init)
-    verb(group, "status", _STATUS)(status)
-    verb(group, "health", cluster_health.EXAMPLES)(cluster_health.health)
-    verb(group, "check", cluster_check.EXAMPLES)(cluster_check.check)
-    verb(group, "events", cluster_events.EXAMPLES)(cluster_events.events)
-    verb(group, "upgrade", cluster_upgrade.EXAMPLES)(cluster_upgrade.cluster_upgrade)
-    verb(group, "slow", cluster_slow.EXAMPLES)(cluster_slow.slow)
+    subcommand(group, "prepare", prepare.EXAMPLES)(prepare.prepare)
+    subcommand(group, "init", founding.EXAMPLES)(founding.init)
+    subcommand(group, "status", _STATUS)(status)
+    subcommand(group, "health", cluster_health.EXAMPLES)(cluster_health.health)
+    subcommand(group, "check", cluster_check.EXAMPLES)(cluster_check.check)
+    subcommand(group, "events", cluster_events.EXAMPLES)(cluster_events.events)
+    subcommand(group, "upgrade", cluster_upgrade.EXAMPLES)(cluster_upgrade.cluster_upgrade)
+    subcommand(group, "slow", cluster_slow.EXAMPLES)(cluster_slow.slow)
 
 
 @cluster_options

@@ -32,7 +32,7 @@ from holdfast_cli.admin.overview import (
     uptime_text,
 )
 from holdfast_cli.calls import call_admin
-from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, noun, subcommand
 from holdfast_cli.lazy import shard_messages, survey
 from holdfast_cli.output import Columns, Fields, age_text, namespace_text, print_rows, remark, size_text, warn
 from holdfast_cli.parameters import NodeOrHost
@@ -81,14 +81,14 @@ _COLUMNS: Columns[Node] = {
 
 def register(root: click.Group) -> None:
     group = noun(root, "node", "Lists and changes the nodes of the cluster.", EXAMPLES)
-    verb(group, "list", _LIST)(list_nodes)
-    verb(group, "show", _SHOW)(show)
+    subcommand(group, "list", _LIST)(list_nodes)
+    subcommand(group, "show", _SHOW)(show)
     node_settings.register(group)
     node_cordon.register(group)
-    verb(group, "drain", node_drain.EXAMPLES)(node_drain.drain)
-    verb(group, "install", install.EXAMPLES)(install.install)
-    verb(group, "replace", node_replace.EXAMPLES)(node_replace.replace)
-    verb(group, "reset", node_reset.EXAMPLES)(node_reset.reset)
+    subcommand(group, "drain", node_drain.EXAMPLES)(node_drain.drain)
+    subcommand(group, "install", install.EXAMPLES)(install.install)
+    subcommand(group, "replace", node_replace.EXAMPLES)(node_replace.replace)
+    subcommand(group, "reset", node_reset.EXAMPLES)(node_reset.reset)
 
 
 @cluster_options

@@ -24,7 +24,7 @@ from holdfast_cli.commands import (
     cluster_options,
     dry_run_option,
     note,
-    verb,
+    subcommand,
 )
 from holdfast_cli.lazy import admin_cordons, asyncio, cordons, polling, survey
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -63,8 +63,8 @@ RETRY_PAUSE_S: Final = 0.3
 
 
 def register(group: click.Group) -> None:
-    verb(group, "cordon", _CORDON)(cordon)
-    verb(group, "uncordon", _UNCORDON)(uncordon)
+    subcommand(group, "cordon", _CORDON)(cordon)
+    subcommand(group, "uncordon", _UNCORDON)(uncordon)
 
 
 @hosts.node_argument

@@ -15,7 +15,7 @@ from holdfast._shared.hosts import is_named
 from holdfast_cli.admin import hosts
 from holdfast_cli.admin.overview import node_fields
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, subcommand
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import print_change
 from holdfast_cli.parameters import ID, LABEL
@@ -59,9 +59,9 @@ LABELS = click.option(
 
 
 def register(group: click.Group) -> None:
-    verb(group, "add", _ADD)(add)
-    verb(group, "set", _SET)(set_node)
-    verb(group, "remove", _REMOVE)(remove)
+    subcommand(group, "add", _ADD)(add)
+    subcommand(group, "set", _SET)(set_node)
+    subcommand(group, "remove", _REMOVE)(remove)
 
 
 def change_node(options: Options, request: pb.SetNodeRequest, text: str) -> None:

@@ -23,7 +23,7 @@ from holdfast_cli.commands import (
     dry_run_option,
     note,
     noun,
-    verb,
+    subcommand,
 )
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import Columns, age_text, print_rows
@@ -84,10 +84,10 @@ def register(root: click.Group) -> None:
     op = noun(root, "op", "The former name of `holdfast plan list|show|cancel|history`.", _LIST)
     op.hidden = True
     for command in (
-        verb(plan, "list", _LIST)(list_plans),
-        verb(plan, "show", _SHOW)(show),
-        verb(plan, "cancel", _CANCEL)(cancel),
-        verb(plan, "history", _HISTORY)(history),
+        subcommand(plan, "list", _LIST)(list_plans),
+        subcommand(plan, "show", _SHOW)(show),
+        subcommand(plan, "cancel", _CANCEL)(cancel),
+        subcommand(plan, "history", _HISTORY)(history),
     ):
         op.add_command(command)
     planner.register(plan)

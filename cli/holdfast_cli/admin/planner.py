@@ -9,7 +9,7 @@ from holdfast._shared.status.overview import word
 
 from holdfast_cli.admin.plan_output import plan_fields
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, subcommand
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import (
     DRY_RUN,
@@ -67,10 +67,10 @@ _SIZES = {"split_bytes", "merge_bytes", "copy_bytes_per_s"}
 
 
 def register(group: click.Group) -> None:
-    verb(group, "pause", _PAUSE)(pause)
-    verb(group, "resume", _RESUME)(resume)
-    verb(group, "limits", _LIMITS)(limits)
-    verb(group, "explain", _EXPLAIN)(explain)
+    subcommand(group, "pause", _PAUSE)(pause)
+    subcommand(group, "resume", _RESUME)(resume)
+    subcommand(group, "limits", _LIMITS)(limits)
+    subcommand(group, "explain", _EXPLAIN)(explain)
 
 
 def policies_arguments(function: Any) -> Any:

@@ -19,7 +19,7 @@ from holdfast_cli.admin.overview import (
     replica_fields,
     shard_row_fields,
 )
-from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, noun, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, noun, subcommand
 from holdfast_cli.output import (
     Columns,
     Fields,
@@ -82,10 +82,10 @@ _REPLICA_COLUMNS = {
 
 def register(root: click.Group) -> None:
     group = noun(root, "shard", "Lists, splits, merges and moves shards.", EXAMPLES)
-    verb(group, "list", _LIST)(list_shards)
-    verb(group, "show", _SHOW)(show)
-    verb(group, "locate", _LOCATE)(locate)
-    verb(group, "top", shard_top.EXAMPLES)(shard_top.top)
+    subcommand(group, "list", _LIST)(list_shards)
+    subcommand(group, "show", _SHOW)(show)
+    subcommand(group, "locate", _LOCATE)(locate)
+    subcommand(group, "top", shard_top.EXAMPLES)(shard_top.top)
     shard_reshape.register(group)
 
 

@@ -11,7 +11,7 @@ from holdfast_cli.admin.overview import find_group, read_overview
 from holdfast_cli.admin.plan_output import print_plan, report_plan
 from holdfast_cli.admin.waiting import wait_option
 from holdfast_cli.calls import Work, call_admin, sendable
-from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, subcommand
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import parse_bytes, print_result
 from holdfast_cli.parameters import HASH_BOUND, ID, NODE_IDS
@@ -60,10 +60,10 @@ $ holdfast shard transfer-leader 2 --to 3
 
 
 def register(group: click.Group) -> None:
-    verb(group, "split", _SPLIT)(split)
-    verb(group, "merge", _MERGE)(merge)
-    verb(group, "move", _MOVE)(move)
-    verb(group, "transfer-leader", _TRANSFER)(transfer_leader)
+    subcommand(group, "split", _SPLIT)(split)
+    subcommand(group, "merge", _MERGE)(merge)
+    subcommand(group, "move", _MOVE)(move)
+    subcommand(group, "transfer-leader", _TRANSFER)(transfer_leader)
 
 
 def _start(

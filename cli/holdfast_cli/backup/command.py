@@ -18,7 +18,7 @@ from holdfast_cli.commands import (
     note,
     noun,
     output_option,
-    verb,
+    subcommand,
 )
 from holdfast_cli.data.client import open_client
 from holdfast_cli.output import (
@@ -61,10 +61,12 @@ $ holdfast backup restore /var/backups/holdfast -n devices --as devices-old
 
 def register(root: click.Group) -> None:
     group = noun(root, "backup", "Creates, verifies and restores backups.", _CREATE)
-    verb(group, "create", _CREATE)(create_backup)
-    verb(group, "list", "# List all backups\n$ holdfast backup list s3://bucket/holdfast")(list_backups)
-    verb(group, "verify", "# Check the newest backup\n$ holdfast backup verify /var/backups/holdfast")(verify)
-    verb(group, "restore", _RESTORE)(restore_backup)
+    subcommand(group, "create", _CREATE)(create_backup)
+    subcommand(group, "list", "# List all backups\n$ holdfast backup list s3://bucket/holdfast")(list_backups)
+    subcommand(group, "verify", "# Check the newest backup\n$ holdfast backup verify /var/backups/holdfast")(
+        verify
+    )
+    subcommand(group, "restore", _RESTORE)(restore_backup)
 
 
 _key_option = click.option(

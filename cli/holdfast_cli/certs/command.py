@@ -15,7 +15,15 @@ from holdfast_cli.access.calls import change
 from holdfast_cli.access.devices import device_options, key_of, names_of, revoke_device
 from holdfast_cli.calls import call_admin
 from holdfast_cli.certs import authority, brokers, records, revocations, subjects
-from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
+from holdfast_cli.commands import (
+    CommandError,
+    Options,
+    cluster_options,
+    note,
+    noun,
+    output_option,
+    subcommand,
+)
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import (
     Columns,
@@ -117,15 +125,17 @@ _replace_option = click.option("--replace", is_flag=True, help="Replace the file
 
 def register(root: click.Group) -> None:
     group = noun(root, "certs", "Issues and revokes TLS certificates.", EXAMPLES)
-    verb(group, "ca", _CA)(ca)
-    verb(group, "node", _NODE)(node)
-    verb(group, "client", _CLIENT)(client)
-    verb(group, "renew", _RENEW)(renew)
-    verb(group, "show", _SHOW)(show)
-    verb(group, "revoke", _REVOKE)(revoke)
-    verb(group, "revoked", "# List the revoked keys\n$ holdfast certs revoked")(revoked)
-    verb(group, "unrevoke", "# Undo a revocation\n$ holdfast certs unrevoke certs/billing.crt")(unrevoke)
-    verb(group, "crl", _CRL)(crl)
+    subcommand(group, "ca", _CA)(ca)
+    subcommand(group, "node", _NODE)(node)
+    subcommand(group, "client", _CLIENT)(client)
+    subcommand(group, "renew", _RENEW)(renew)
+    subcommand(group, "show", _SHOW)(show)
+    subcommand(group, "revoke", _REVOKE)(revoke)
+    subcommand(group, "revoked", "# List the revoked keys\n$ holdfast certs revoked")(revoked)
+    subcommand(group, "unrevoke", "# Undo a revocation\n$ holdfast certs unrevoke certs/billing.crt")(
+        unrevoke
+    )
+    subcommand(group, "crl", _CRL)(crl)
 
 
 @click.option("--rotate", is_flag=True, help="Sign with a new CA from now on, but keep trusting the old one.")

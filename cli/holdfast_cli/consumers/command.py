@@ -16,7 +16,7 @@ from holdfast_cli.commands import (
     note,
     noun,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.data.client import call_cluster, open_client
 from holdfast_cli.output import (
@@ -74,10 +74,10 @@ UNKNOWN_BACKLOG = (
 
 def register(root: click.Group) -> None:
     group = noun(root, "consumer", "Manages consumers and reads their change queues.", EXAMPLES)
-    verb(group, "create", _CREATE)(create)
-    verb(group, "list", _LIST)(list_consumers)
-    verb(group, "read", _READ)(read)
-    verb(group, "drop", _DROP)(drop)
+    subcommand(group, "create", _CREATE)(create)
+    subcommand(group, "list", _LIST)(list_consumers)
+    subcommand(group, "read", _READ)(read)
+    subcommand(group, "drop", _DROP)(drop)
 
 
 @click.argument("name")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from holdfast.errors import HoldfastError, Reason
 
-from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, dry_run_option, note, verb
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, dry_run_option, note, subcommand
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.data.client import Freshness, call_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, print_previous, warn_if_pattern
@@ -41,7 +41,7 @@ $ holdfast del -n staging --prefix "" --paged --confirm staging
 
 
 def register(root: click.Group) -> None:
-    verb(root, "del", EXAMPLES)(delete)
+    subcommand(root, "del", EXAMPLES)(delete)
 
 
 @click.argument("key", required=False)

@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from holdfast_cli.commands import EXIT_ERROR, Options, note, print_staleness, verb
+from holdfast_cli.commands import EXIT_ERROR, Options, note, print_staleness, subcommand
 from holdfast_cli.data.client import call_cluster, client_options, freshness_options, parse_freshness
 from holdfast_cli.output import (
     bytes_field,
@@ -47,7 +47,7 @@ $ holdfast get device/17/brightness --session ./session
 
 
 def register(root: click.Group) -> None:
-    verb(root, "get", EXAMPLES)(get)
+    subcommand(root, "get", EXAMPLES)(get)
 
 
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from holdfast_cli.commands import EXIT_ERROR, Options, note, verb
+from holdfast_cli.commands import EXIT_ERROR, Options, note, subcommand
 from holdfast_cli.data.client import call_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, TTL, print_previous, value_arguments, value_of
 from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_line
@@ -52,10 +52,10 @@ $ holdfast touch device/17/override --ttl 10m
 
 
 def register(root: click.Group) -> None:
-    verb(root, "put", _PUT)(put)
-    verb(root, "cas", _CAS)(compare_and_set)
-    verb(root, "incr", _INCR)(increment)
-    verb(root, "touch", _TOUCH)(touch)
+    subcommand(root, "put", _PUT)(put)
+    subcommand(root, "cas", _CAS)(compare_and_set)
+    subcommand(root, "incr", _INCR)(increment)
+    subcommand(root, "touch", _TOUCH)(touch)
 
 
 @click.argument("key")

@@ -24,7 +24,7 @@ from holdfast_cli.commands import (
     dry_run_option,
     note,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.data import evictions, loader
 from holdfast_cli.data.client import client_options, open_client
@@ -71,7 +71,7 @@ class _FileOrUrl(click.File):
 
 
 def register(root: click.Group) -> None:
-    verb(root, "load", EXAMPLES)(load)
+    subcommand(root, "load", EXAMPLES)(load)
 
 
 @click.argument("source", metavar="FILE", type=_FileOrUrl("rb"))

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from holdfast_cli.commands import Options, verb
+from holdfast_cli.commands import Options, subcommand
 
 ALPHABET = string.digits + string.ascii_lowercase  # `holdfast dev --shards` spreads such keys evenly
 
@@ -122,7 +122,7 @@ _CONFIGS = {
 
 
 def register(root: click.Group) -> None:
-    verb(root, "sample-settings", EXAMPLES)(sample_settings)
+    subcommand(root, "sample-settings", EXAMPLES)(sample_settings)
 
 
 @click.option(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from holdfast_cli.commands import Options, note, print_staleness, verb
+from holdfast_cli.commands import Options, note, print_staleness, subcommand
 from holdfast_cli.data.client import (
     Freshness,
     call_cluster,
@@ -49,7 +49,7 @@ PAGE_KEYS = 1000
 
 
 def register(root: click.Group) -> None:
-    verb(root, "scan", EXAMPLES)(scan)
+    subcommand(root, "scan", EXAMPLES)(scan)
 
 
 @click.argument("prefix", default="")

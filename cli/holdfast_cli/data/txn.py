@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import click
 from holdfast._shared.text_files import read_text
 
-from holdfast_cli.commands import EXIT_ERROR, Options, dry_run_option, note, verb
+from holdfast_cli.commands import EXIT_ERROR, Options, dry_run_option, note, subcommand
 from holdfast_cli.data import json_document, txn_spec
 from holdfast_cli.data.client import call_cluster, client_options
 from holdfast_cli.output import bytes_field, print_json
@@ -32,7 +32,7 @@ $ holdfast txn swap.json
 
 
 def register(root: click.Group) -> None:
-    verb(root, "txn", EXAMPLES)(txn)
+    subcommand(root, "txn", EXAMPLES)(txn)
 
 
 @click.argument("spec", type=click.File("rb"))

@@ -20,7 +20,7 @@ from holdfast_cli.commands import (
     namespace_option,
     note,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.data.client import open_client
 from holdfast_cli.data.options import warn_if_pattern
@@ -43,7 +43,7 @@ $ holdfast watch device/ --resume ./watch-point
 
 
 def register(root: click.Group) -> None:
-    verb(root, "watch", EXAMPLES)(watch)
+    subcommand(root, "watch", EXAMPLES)(watch)
 
 
 @click.argument("prefix", default="")

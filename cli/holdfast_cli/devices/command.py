@@ -20,7 +20,7 @@ from holdfast_cli.commands import (
     note,
     noun,
     print_staleness,
-    verb,
+    subcommand,
 )
 from holdfast_cli.data.client import call_cluster, wait_option, wait_until_stored
 from holdfast_cli.devices import assignments, changes, finding, habits, showing
@@ -88,7 +88,7 @@ def register(root: click.Group) -> None:
         schema,
     ):
         name = function.__name__.partition("_")[0]
-        verb(group, name, _EXAMPLES[name])(function)
+        subcommand(group, name, _EXAMPLES[name])(function)
     transfer.register(group)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, verb
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, subcommand
 from holdfast_cli.devices import exporting, importing
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.files.devices import headers
@@ -38,8 +38,8 @@ $ holdfast device export oslo.csv --label site=oslo -n fleet
 
 def register(group: click.Group) -> None:
     """Adds the commands to `holdfast device`."""
-    verb(group, "import", IMPORT_EXAMPLES)(import_devices)
-    verb(group, "export", EXPORT_EXAMPLES)(export_devices)
+    subcommand(group, "import", IMPORT_EXAMPLES)(import_devices)
+    subcommand(group, "export", EXPORT_EXAMPLES)(export_devices)
 
 
 def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tuple[str, str], ...]) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.commands import Options, noun, run, verb
+from holdfast_cli.commands import Options, noun, run, subcommand
 from holdfast_cli.jobs import managing
 from holdfast_cli.jobs.options import job_options, job_path
 from holdfast_cli.parameters import SECONDS
@@ -39,11 +39,13 @@ def register(root: click.Group) -> None:
         "Each kind of job is created by its own command. You can write NAME as NAMESPACE/NAME."
     )
     group = noun(root, "job", text, EXAMPLES)
-    verb(group, "list", LIST_EXAMPLES)(list_jobs)
-    verb(group, "show", "# Find out why a job is not making progress\n$ holdfast job show orders")(show)
-    verb(group, "pause", "# Pause a job before you alter its table\n$ holdfast job pause orders")(pause)
-    verb(group, "resume", "# Resume a job in the namespace shop\n$ holdfast job resume shop/orders")(resume)
-    verb(group, "delete", DELETE_EXAMPLES)(delete)
+    subcommand(group, "list", LIST_EXAMPLES)(list_jobs)
+    subcommand(group, "show", "# Find out why a job is not making progress\n$ holdfast job show orders")(show)
+    subcommand(group, "pause", "# Pause a job before you alter its table\n$ holdfast job pause orders")(pause)
+    subcommand(group, "resume", "# Resume a job in the namespace shop\n$ holdfast job resume shop/orders")(
+        resume
+    )
+    subcommand(group, "delete", DELETE_EXAMPLES)(delete)
 
 
 @job_options

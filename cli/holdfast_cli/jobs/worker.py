@@ -10,7 +10,7 @@ import click
 from holdfast._redaction import has_secret
 from holdfast._shared.distribution import install_command
 
-from holdfast_cli.commands import CommandError, Options, endpoints_option, note, run, verb
+from holdfast_cli.commands import CommandError, Options, endpoints_option, note, run, subcommand
 
 EXAMPLES = """
 # Run the jobs that write to a database, which becomes the destination `default`
@@ -23,7 +23,7 @@ MODULES = ("sqlalchemy", "prometheus_client", "h11", "paho")
 
 
 def register(root: click.Group) -> None:
-    verb(root, "worker", EXAMPLES)(worker)
+    subcommand(root, "worker", EXAMPLES)(worker)
 
 
 def _address(_ctx: click.Context, _parameter: click.Parameter, given: str | None) -> tuple[str, int] | None:

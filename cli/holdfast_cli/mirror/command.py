@@ -16,7 +16,7 @@ from holdfast_cli.commands import (
     complete_context,
     noun,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.mirror import managing, status
 from holdfast_cli.output import Columns, Fields, print_rows, remark
@@ -83,11 +83,11 @@ $ holdfast mirror delete shop --context us
 
 def register(root: click.Group) -> None:
     group = noun(root, "mirror", "Mirrors namespaces from a cluster in another region.", EXAMPLES)
-    verb(group, "create", _CREATE)(create_mirrors)
-    verb(group, "status", _STATUS)(show_status)
-    verb(group, "promote", _PROMOTE)(promote_mirrors)
-    verb(group, "reverse", _REVERSE)(reverse_mirrors)
-    verb(group, "delete", _DELETE)(delete_mirrors)
+    subcommand(group, "create", _CREATE)(create_mirrors)
+    subcommand(group, "status", _STATUS)(show_status)
+    subcommand(group, "promote", _PROMOTE)(promote_mirrors)
+    subcommand(group, "reverse", _REVERSE)(reverse_mirrors)
+    subcommand(group, "delete", _DELETE)(delete_mirrors)
 
 
 def _namespaces(*, required: bool = True) -> Callable[[Function], Function]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.commands import Options, cluster_options, namespace_option, noun, run, verb
+from holdfast_cli.commands import Options, cluster_options, namespace_option, noun, run, subcommand
 from holdfast_cli.jobs.options import destination_option
 from holdfast_cli.mqtt import create as creating
 
@@ -20,7 +20,7 @@ PERMISSIONS = ("desired", "delete", "named")
 
 def register(root: click.Group) -> None:
     group = noun(root, "mqtt", "Bridges devices to an MQTT broker, with AWS shadow topics.", EXAMPLES)
-    verb(group, "create", EXAMPLES)(create)
+    subcommand(group, "create", EXAMPLES)(create)
 
 
 def _permissions(_ctx: click.Context, _parameter: click.Parameter, given: tuple[str, ...]) -> list[str]:

@@ -141,8 +141,8 @@ def advice_of(prediction: Prediction, setting: str, size: int, used: float | Non
     present = prediction.ratios[1]
     noticeable = max(POINTS_MIN, MISSES_MIN * (1 - present))
 
-    def change(verb: str, factor: float) -> str:
-        return f"{verb} {_OPTIONS[setting]} to {_size_text(setting, factor * size)}"
+    def change(action: str, factor: float) -> str:
+        return f"{action} {_OPTIONS[setting]} to {_size_text(setting, factor * size)}"
 
     for factor in (2, 4):
         if (gain := prediction.ratios[factor] - present) >= noticeable:

@@ -14,7 +14,7 @@ from holdfast_cli.commands import (
     cluster_options,
     dry_run_option,
     noun,
-    verb,
+    subcommand,
 )
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.consumers.command import consumer_fields, print_consumers
@@ -118,12 +118,12 @@ $ holdfast namespace delete fleet --dry-run
 
 def register(root: click.Group) -> None:
     group = noun(root, "namespace", "Manages namespaces and their policies.", EXAMPLES)
-    verb(group, "list", _LIST)(list_namespaces)
-    verb(group, "create", _CREATE)(create)
-    verb(group, "set", _SET)(set_policy)
-    verb(group, "show", _SHOW)(show)
-    verb(group, "advise", advise.EXAMPLES)(advise.advise)
-    verb(group, "delete", _DELETE)(delete)
+    subcommand(group, "list", _LIST)(list_namespaces)
+    subcommand(group, "create", _CREATE)(create)
+    subcommand(group, "set", _SET)(set_policy)
+    subcommand(group, "show", _SHOW)(show)
+    subcommand(group, "advise", advise.EXAMPLES)(advise.advise)
+    subcommand(group, "delete", _DELETE)(delete)
 
 
 def namespace_fields(namespace: Namespace) -> Fields:
@@ -346,7 +346,7 @@ def create(options: Options, dry_run: bool, **settings: Any) -> None:
 
 def parse_creation(arguments: list[str]) -> CreateNamespaceRequest:
     """Parses the arguments of `holdfast namespace create`, or raises click.UsageError."""
-    command = verb(click.Group(), "create", _CREATE)(create)
+    command = subcommand(click.Group(), "create", _CREATE)(create)
     settings = [each for each in command.params if each.expose_value and each.name != "dry_run"]
     parser = click.Command("create", params=settings, add_help_option=False)
     return _creation_request(**parser.make_context("create", arguments).params)

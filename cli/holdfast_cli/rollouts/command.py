@@ -16,7 +16,7 @@ from holdfast_cli.commands import (
     note,
     noun,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.devices import assignments, habits
 from holdfast_cli.devices.selecting import selection_options
@@ -64,7 +64,7 @@ def register(root: click.Group) -> None:
     """
     group = noun(root, "rollout", text, EXAMPLES)
     for function in (start, status, pause, resume, abort, undo):
-        verb(group, function.__name__, _EXAMPLES[function.__name__])(function)
+        subcommand(group, function.__name__, _EXAMPLES[function.__name__])(function)
 
 
 _wait = click.option(

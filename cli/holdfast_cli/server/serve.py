@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from holdfast_cli.commands import Options, verb
+from holdfast_cli.commands import Options, subcommand
 from holdfast_cli.parameters import CountOrAuto
 from holdfast_cli.server import requirements
 
@@ -21,7 +21,7 @@ $ holdfast serve --join 127.0.0.1:7400 --address 127.0.0.1:7410 --data ./node-4
 
 
 def register(root: click.Group) -> None:
-    verb(root, "serve", EXAMPLES)(serve)
+    subcommand(root, "serve", EXAMPLES)(serve)
 
 
 @click.option(

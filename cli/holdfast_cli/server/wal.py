@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, note, noun, output_option, verb
+from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, note, noun, output_option, subcommand
 from holdfast_cli.output import count_text, print_json, print_json_line
 from holdfast_cli.server import requirements
 
@@ -38,8 +38,8 @@ FOLDER = "wal"
 
 def register(root: click.Group) -> None:
     group = noun(root, "wal", "Reads the write-ahead log (WAL) of a node.", EXAMPLES)
-    verb(group, "dump", _DUMP)(dump)
-    verb(group, "verify", _VERIFY)(verify)
+    subcommand(group, "dump", _DUMP)(dump)
+    subcommand(group, "verify", _VERIFY)(verify)
 
 
 def data_argument(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 from holdfast._shared.distribution import install_command
 
-from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, subcommand
 
 if TYPE_CHECKING:
     from holdfast_cli.shell.interpreter import Interpreter
@@ -28,7 +28,7 @@ $ holdfast shell < commands.txt
 
 
 def register(root: click.Group) -> None:
-    verb(root, "shell", EXAMPLES)(shell)
+    subcommand(root, "shell", EXAMPLES)(shell)
 
 
 @cluster_options

@@ -8,7 +8,15 @@ from typing import Any
 
 import click
 
-from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, namespace_option, note, run, verb
+from holdfast_cli.commands import (
+    EXIT_ERROR,
+    Options,
+    cluster_options,
+    namespace_option,
+    note,
+    run,
+    subcommand,
+)
 from holdfast_cli.data import evictions
 from holdfast_cli.data.client import open_client
 from holdfast_cli.data.state_files import StateFile
@@ -34,7 +42,7 @@ $ holdfast warm --cluster 10.0.0.1:7400 --prefix device/ --rate 5000
 
 
 def register(root: click.Group) -> None:
-    verb(root, "warm", EXAMPLES)(warm)
+    subcommand(root, "warm", EXAMPLES)(warm)
 
 
 @click.option("--database", "url", metavar="URL", help="Read from the database at this SQLAlchemy URL.")

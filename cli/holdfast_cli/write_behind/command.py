@@ -14,7 +14,7 @@ from holdfast_cli.commands import (
     note,
     noun,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.jobs.options import destination_option, job_options, job_path
 from holdfast_cli.output import (
@@ -82,11 +82,11 @@ _take_over_option = click.option(
 
 def register(root: click.Group) -> None:
     group = noun(root, "write-behind", "Stores keys in a database table, in the background.", EXAMPLES)
-    verb(group, "create", CREATE_EXAMPLES)(create)
-    verb(group, "refused", "# List keys and reasons\n$ holdfast write-behind refused users")(refused)
-    verb(group, "retry", "# Retry after widening a column\n$ holdfast write-behind retry users")(retry)
-    verb(group, "discard", "# Give up one write\n$ holdfast write-behind discard users user/7")(discard)
-    verb(group, "resolve", RESOLVE_EXAMPLES)(resolve)
+    subcommand(group, "create", CREATE_EXAMPLES)(create)
+    subcommand(group, "refused", "# List keys and reasons\n$ holdfast write-behind refused users")(refused)
+    subcommand(group, "retry", "# Retry after widening a column\n$ holdfast write-behind retry users")(retry)
+    subcommand(group, "discard", "# Give up one write\n$ holdfast write-behind discard users user/7")(discard)
+    subcommand(group, "resolve", RESOLVE_EXAMPLES)(resolve)
 
 
 @click.argument("name")

@@ -12,7 +12,7 @@ from holdfast_cli.commands import (
     exit_code_of,
     explain,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.parameters import MILLISECONDS, SECONDS
 
@@ -74,12 +74,12 @@ def test_an_interrupted_write_has_an_unknown_outcome():
 
 def test_a_command_needs_an_example():
     with pytest.raises(ValueError, match="no example"):
-        verb(Noun("group"), "thing", "no dollar sign")(lambda: None)
+        subcommand(Noun("group"), "thing", "no dollar sign")(lambda: None)
 
 
 def test_the_help_page_shows_examples_as_written():
     """click does not wrap them."""
     group = Noun("group")
-    command = verb(group, "thing", "# Does it\n$ holdfast thing")(lambda: None)
+    command = subcommand(group, "thing", "# Does it\n$ holdfast thing")(lambda: None)
 
     assert "  # Does it\n  $ holdfast thing\n" in command.get_help(click.Context(command))

@@ -26,7 +26,7 @@ from holdfast_cli.commands import (
     explain,
     note,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.data.client import open_client
 from holdfast_cli.lazy import asyncio
@@ -68,7 +68,7 @@ DELETE_S = 30.0
 
 
 def register(root: click.Group) -> None:
-    verb(root, "bench", EXAMPLES)(bench)
+    subcommand(root, "bench", EXAMPLES)(bench)
 
 
 class Measured(NamedTuple):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from holdfast_cli.commands import WORDS, CommandError, Options, note, output_option, run, verb
+from holdfast_cli.commands import WORDS, CommandError, Options, note, output_option, run, subcommand
 from holdfast_cli.output import count_text, parse_bytes
 from holdfast_cli.server import requirements
 from holdfast_cli.tools.dev import chaos as dev_chaos
@@ -57,7 +57,7 @@ $ holdfast dev --split-at device/5 --split-at user/ --data ./cut
 
 
 def register(root: click.Group) -> None:
-    verb(root, "dev", EXAMPLES)(dev)
+    subcommand(root, "dev", EXAMPLES)(dev)
 
 
 @click.option("--nodes", type=click.IntRange(1, dev_layout.NODES_MAX), help="Number of nodes. Default: 3.")

@@ -20,7 +20,7 @@ from holdfast_cli.commands import (
     cluster_options,
     note,
     run,
-    verb,
+    subcommand,
 )
 from holdfast_cli.data.client import open_client
 from holdfast_cli.devices import assignments
@@ -60,7 +60,7 @@ $ holdfast simulate-devices --mqtt mqtt://127.0.0.1:1883
 
 
 def register(root: click.Group) -> None:
-    verb(root, "simulate-devices", EXAMPLES)(simulate_devices)
+    subcommand(root, "simulate-devices", EXAMPLES)(simulate_devices)
 
 
 def _share(_ctx: click.Context, _parameter: click.Parameter, text: str) -> float:
