@@ -20,7 +20,15 @@ from holdfast_cli.commands import (
     subcommand,
     tls_options,
 )
-from holdfast_cli.output import Columns, Fields, print_json, print_result, print_rows, print_table, remark
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    print_json,
+    print_notes,
+    print_result,
+    print_rows,
+    print_table,
+)
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """
@@ -241,7 +249,7 @@ def remove(options: Options, name: str) -> None:
             del document["current"]
     print_result(options, _fields(context, None), f"context {name} is removed")
     if known.current == name:
-        remark(options, "no context is in use now; to choose one: holdfast context use NAME")
+        print_notes(options, "no context is in use now; to choose one: holdfast context use NAME")
 
 
 @click.argument("name", shell_complete=complete_context)

@@ -206,7 +206,7 @@ def print_rows(
     elif rows or empty is None:
         print_table(list(columns), (_cells(columns, item, row) for item, row in rows))
     else:
-        remark(options, empty)
+        print_notes(options, empty)
 
 
 def _cells(columns: Columns[Item], item: Item, row: Fields) -> list[object]:
@@ -224,7 +224,7 @@ def print_result(options: Options, document: object, *sentences: str | None) -> 
     """Prints a JSON document for a program, or sentences for a person."""
     if options.is_json:
         print_json(document)
-    remark(options, *sentences)
+    print_notes(options, *sentences)
 
 
 def print_line(options: Options, document: object, text: str) -> None:
@@ -243,10 +243,10 @@ def print_change(options: Options, fields: Fields, explanation: str, text: str, 
 
 def warn(options: Options, *warnings: str) -> None:
     """Prints each non-empty warning to stderr, unless the output is JSON."""
-    remark(options, *(f"warning: {text}" for text in warnings if text))
+    print_notes(options, *(f"warning: {text}" for text in warnings if text))
 
 
-def remark(options: Options, *sentences: str | None) -> None:
+def print_notes(options: Options, *sentences: str | None) -> None:
     """Prints each non-empty sentence to stderr, unless the output is JSON.
 
     Use it for information that a program would find in the JSON.

@@ -11,7 +11,7 @@ from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import CommandError, Options, cluster_options, noun, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.lazy import survey
-from holdfast_cli.output import json_fields, print_rows, remark, warn
+from holdfast_cli.output import json_fields, print_notes, print_rows, warn
 from holdfast_cli.parameters import MILLISECONDS
 
 _ENABLE = """
@@ -79,7 +79,9 @@ def status(options: Options) -> None:
     auth namespace`.
     """
     access = json_fields(call_admin(options, lambda admin: admin.get_access(pb.GetAccessRequest())))
-    remark(options, f"access control is {'on' if access['enabled'] else 'off'}, version {access['version']}")
+    print_notes(
+        options, f"access control is {'on' if access['enabled'] else 'off'}, version {access['version']}"
+    )
     warn_of_nodes_behind(options, access)
     if not access["enabled"]:
         _warn_of_open_nodes(options)
@@ -97,7 +99,7 @@ def whoami(options: Options) -> None:
     by = f", with token {identity['token_id']}" if identity["token_id"] else ""
     by += f", only for device {identity['device']!r}" if identity["device"] else ""
     user = f"user {identity['user']}{by}" if identity["user"] else "no user"
-    remark(options, user if identity["enabled"] else f"{user}; access control is off")
+    print_notes(options, user if identity["enabled"] else f"{user}; access control is off")
     print_rows(options, identity["rights"], RIGHT_COLUMNS, document=identity)
 
 

@@ -13,8 +13,8 @@ from holdfast_cli.output import (
     Fields,
     bytes_text,
     json_fields,
+    print_notes,
     print_result,
-    remark,
     time_text,
     warn,
 )
@@ -40,13 +40,13 @@ def change(options: Options, work: Work[Message], done: str) -> Fields:
     print_result(options, fields, done if fields["changed"] else "no change: this was already the case")
     if "secret" in fields and not options.is_json:
         if fields["device"]:
-            remark(
+            print_notes(
                 options,
                 f"it gives access only to the document of device {fields['device']!r}, as user"
                 f" {fields['user']}",
             )
         until = time_text(fields["expires_ms"]) or "never"
-        remark(options, f"token {fields['id']} expires {until}. It is shown only once:")
+        print_notes(options, f"token {fields['id']} expires {until}. It is shown only once:")
         click.echo(fields["secret"])
     warn_of_nodes_behind(options, fields)
     return fields

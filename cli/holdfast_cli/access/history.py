@@ -8,7 +8,7 @@ from holdfast_cli.access.calls import bytes_cell
 from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import Options, cluster_options, namespace_option, subcommand
 from holdfast_cli.lazy import cache_pb2
-from holdfast_cli.output import Columns, Fields, json_fields, parse_bytes, print_rows, remark, time_text
+from holdfast_cli.output import Columns, Fields, json_fields, parse_bytes, print_notes, print_rows, time_text
 
 VALUE_CHARS_MAX = 60
 
@@ -48,11 +48,11 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
     }  # fmt: skip
     print_rows(options, changes, columns, document=response)
     if response["more"]:
-        remark(options, "there are older changes: raise --limit")
+        print_notes(options, "there are older changes: raise --limit")
     elif response["oldest_revision"]:
-        remark(options, f"changes up to revision {response['oldest_revision']} are no longer kept")
+        print_notes(options, f"changes up to revision {response['oldest_revision']} are no longer kept")
     if changes and changes[0]["kind"] in ("put", "deleted", "touched") and not changes[0]["author"]:
-        remark(
+        print_notes(
             options,
             f"to record the user and time of future changes: holdfast auth namespace {namespace} --authors",
         )

@@ -22,8 +22,8 @@ from holdfast_cli.output import (
     json_fields,
     json_line,
     print_line,
+    print_notes,
     print_rows,
-    remark,
     time_text,
 )
 from holdfast_cli.parameters import MILLISECONDS
@@ -157,7 +157,9 @@ def _create_signed(
         secret = signer.token(names[0])
         print_line(options, fields | {"device": names[0], "secret": secret}, secret)
     until = time_text(fields["expires_ms"]) or "never"
-    remark(options, f"signed {count_text(len(names), 'token')}. All with the id {token_id} expire {until}")
+    print_notes(
+        options, f"signed {count_text(len(names), 'token')}. All with the id {token_id} expire {until}"
+    )
     warn_of_nodes_behind(options, fields)
 
 

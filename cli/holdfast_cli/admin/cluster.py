@@ -23,7 +23,7 @@ from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, noun, subcommand
 from holdfast_cli.lazy import admin_failures, asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import Columns, Fields, count_text, print_rows, remark, size_text, warn
+from holdfast_cli.output import Columns, Fields, count_text, print_notes, print_rows, size_text, warn
 from holdfast_cli.setup import founding, prepare
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ def status(options: Options) -> None:
     up = f"{sum(state.startswith('up') for state in states.values())} of {count_text(len(states), 'node')} up"
     if unusable := sum(node.disk in ("full", "fault") for node in overview.nodes):
         up += f" ({unusable} with a full or faulty disk)"
-    remark(options, f"cluster {overview.cluster_id}: {up}, {_shards_text(rows)}, {_content_text(rows)}")
+    print_notes(options, f"cluster {overview.cluster_id}: {up}, {_shards_text(rows)}, {_content_text(rows)}")
     columns: Columns[Node] = {
         "NODE": "id", "ADDRESS": "address", "STATE": ("id", states.get), "SCHEDULING": "standing",
         "LEADERS": lambda node: _leaders(node, rows),
@@ -96,17 +96,17 @@ def status(options: Options) -> None:
     }  # fmt: skip
     print_rows(options, overview.nodes, columns, node_fields, document=document)
     if overview.placement is not None:
-        remark(options, placement_text(overview.placement, overview.replicas))
+        print_notes(options, placement_text(overview.placement, overview.replicas))
     for node in overview.nodes:
         if node.memory_full:
-            remark(
+            print_notes(
                 options,
                 f"the memory of node {node.id} is full: shards on it that never evict refuse writes that"
                 " would make them grow",
             )
     if running:
-        remark(options, f"{count_text(len(running), 'plan')} running; `holdfast plan list` shows them")
-    remark(options, why)
+        print_notes(options, f"{count_text(len(running), 'plan')} running; `holdfast plan list` shows them")
+    print_notes(options, why)
     print_unanswered(options, overview)
 
 

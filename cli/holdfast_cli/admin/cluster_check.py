@@ -28,7 +28,7 @@ from holdfast_cli.admin.cluster_health import further_findings, node_findings
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import Columns, Fields, namespace_text, print_rows, remark, warn
+from holdfast_cli.output import Columns, Fields, namespace_text, print_notes, print_rows, warn
 from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
@@ -156,6 +156,6 @@ def check(ctx: click.Context, options: Options, wait_s: float) -> None:
     document = [*rows, {**whole, "digests": {}, "complaints": general}] if general else rows
     print_rows(options, rows, _COLUMNS, document=document)
     problems = general + [problem for row in rows for problem in row["complaints"]]
-    remark(options, *problems)
+    print_notes(options, *problems)
     if problems:
         ctx.exit(EXIT_ERROR)

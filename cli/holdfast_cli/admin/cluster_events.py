@@ -17,8 +17,8 @@ from holdfast_cli.output import (
     age_text,
     json_fields,
     one_line,
+    print_notes,
     print_rows,
-    remark,
     time_text,
 )
 from holdfast_cli.parameters import MILLISECONDS, NodeOrHost
@@ -130,7 +130,7 @@ def events(
     none = "no such event is known" + " to the nodes that have answered" * bool(missing)
     print_rows(options, rows, columns, document=document, empty=none)
     if answer.has_more:
-        remark(options, "there are earlier events: raise --limit, or filter with --kind or --node")
+        print_notes(options, "there are earlier events: raise --limit, or filter with --kind or --node")
     for each in missing:
         name = f"node {each['node']}" if each["node"] else "a node"
-        remark(options, f"events that only {name} has seen are missing: it {one_line(each['problem'])}")
+        print_notes(options, f"events that only {name} has seen are missing: it {one_line(each['problem'])}")

@@ -9,7 +9,7 @@ import click
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options
 from holdfast_cli.lazy import tracing_pb2
-from holdfast_cli.output import Columns, Fields, age_text, json_fields, one_line, print_rows, remark
+from holdfast_cli.output import Columns, Fields, age_text, json_fields, one_line, print_notes, print_rows
 
 EXAMPLES = """
 # List the latest slow operations on all nodes
@@ -55,5 +55,9 @@ def slow(options: Options, namespace: str | None, limit: int) -> None:
         none += " on the nodes that have answered" * bool(answer.silent_nodes)
     print_rows(options, fields["operations"], _COLUMNS, document=fields, empty=none)
     if answer.operations:
-        remark(options, f"the slowest: {max(answer.operations, key=lambda each: each.duration_us).advice}")
-    remark(options, *(f"node {silent.node} is missing: {silent.problem}" for silent in answer.silent_nodes))
+        print_notes(
+            options, f"the slowest: {max(answer.operations, key=lambda each: each.duration_us).advice}"
+        )
+    print_notes(
+        options, *(f"node {silent.node} is missing: {silent.problem}" for silent in answer.silent_nodes)
+    )

@@ -34,7 +34,16 @@ from holdfast_cli.admin.overview import (
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import CommandError, Options, cluster_options, noun, subcommand
 from holdfast_cli.lazy import shard_messages, survey
-from holdfast_cli.output import Columns, Fields, age_text, namespace_text, print_rows, remark, size_text, warn
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    age_text,
+    namespace_text,
+    print_notes,
+    print_rows,
+    size_text,
+    warn,
+)
 from holdfast_cli.parameters import NodeOrHost
 from holdfast_cli.setup import install
 
@@ -111,7 +120,9 @@ def list_nodes(options: Options) -> None:
     print_rows(options, nodes, _COLUMNS, _listed_fields)
     by_host = hosts.by_host(nodes)
     if 1 < len(by_host) < len(nodes):
-        remark(options, *(f"host {host}: {hosts.ids_text(ids)}" for host, ids in sorted(by_host.items())))
+        print_notes(
+            options, *(f"host {host}: {hosts.ids_text(ids)}" for host, ids in sorted(by_host.items()))
+        )
 
 
 def _listed_fields(node: Node) -> Fields:
@@ -155,7 +166,7 @@ def show(options: Options, node: int | str) -> None:
         raise CommandError(f"no node {node}; the nodes are {', '.join(str(n.id) for n in overview.nodes)}")
     pid, offset_ms = listed_node.pid or "unknown", clock_offset_ms(listed_node, overview.nodes)
     offset = f"clock offset {offset_text(offset_ms) or 'unknown'}"
-    remark(
+    print_notes(
         options,
         f"node {node} at {listed_node.address}: {state_text(listed_node)}, pid {pid}, {offset}",
         _scheduling_text(listed_node),
@@ -176,7 +187,7 @@ def show(options: Options, node: int | str) -> None:
     document = {**node_fields(listed_node), **own, "replicas": list(map(fields, states))}
     print_rows(options, states, columns, fields, document=document)
     if node in overview.unanswered:
-        remark(
+        print_notes(
             options, f"node {node} {overview.unanswered[node]}; its replicas are listed as in the shard map"
         )
 

@@ -18,7 +18,7 @@ from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options, dry_run_option
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.lazy import survey
-from holdfast_cli.output import count_text, print_change, remark, warn
+from holdfast_cli.output import count_text, print_change, print_notes, warn
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
@@ -138,11 +138,11 @@ def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
         text = f"node {node} is draining; `holdfast node drain {node} --wait` waits until it has no replicas"
         print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=dry_run)
         return
-    remark(options, changed.explanation or f"node {node} is draining")
+    print_notes(options, changed.explanation or f"node {node} is draining")
     state = wait_until_drained(options, node, [changed.node])
     text = f"node {node} has no replicas"
     print_change(options, node_fields(next(iter(state.nodes), changed.node)), text, text, dry_run=False)
-    remark(options, f"to remove it from the cluster: holdfast node remove {node}")
+    print_notes(options, f"to remove it from the cluster: holdfast node remove {node}")
 
 
 def _drain_host(options: Options, name: str, *, wait: bool, dry_run: bool) -> None:
@@ -156,7 +156,7 @@ def _drain_host(options: Options, name: str, *, wait: bool, dry_run: bool) -> No
     state = wait_until_drained(options, name, changed)
     for_json = warnings if options.is_json else []
     hosts.print_changed(options, name, state.nodes or changed, "has no replicas", *for_json, dry_run=False)
-    remark(options, f"to remove it from the cluster: holdfast node remove {name}")
+    print_notes(options, f"to remove it from the cluster: holdfast node remove {name}")
 
 
 async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tuple[list[Node], list[str]]:

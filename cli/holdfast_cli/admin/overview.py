@@ -21,7 +21,7 @@ from holdfast._shared.status.overview import (
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.lazy import survey
-from holdfast_cli.output import Fields, age_text, json_fields, range_text, remark, shard_fields, warn
+from holdfast_cli.output import Fields, age_text, json_fields, print_notes, range_text, shard_fields, warn
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
@@ -54,7 +54,7 @@ def print_unanswered(options: Options, overview: Overview) -> None:
     """Prints a line for each node that did not respond."""
     addresses = {node.id: node.address for node in overview.nodes}
     for node, why in overview.unanswered.items():
-        remark(options, f"node {node} ({addresses[node]}) {why}")
+        print_notes(options, f"node {node} ({addresses[node]}) {why}")
 
 
 def with_leader(shard: Shard, best: NodeReplica | None) -> Shard:

@@ -14,7 +14,7 @@ from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.lazy import admin_failures, shard_messages
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import DRY_RUN, Fields, json_fields, print_rows, remark, shard_fields
+from holdfast_cli.output import DRY_RUN, Fields, json_fields, print_notes, print_rows, shard_fields
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
@@ -36,7 +36,7 @@ def plan_fields(plan: Plan) -> Fields:
 def print_plan(options: Options, plan: Plan, *, dry_run: bool = False) -> None:
     """Prints one plan: its shards to stdout, its phase and reason to stderr."""
     name = f"plan {plan.id}" if plan.id else "plan"
-    remark(
+    print_notes(
         options,
         f"{name}: {word(plan, 'kind')}, {progress_text(plan)}",
         plan.reason and f"reason: {plan.reason}",
@@ -54,7 +54,7 @@ def print_plan(options: Options, plan: Plan, *, dry_run: bool = False) -> None:
         "NODES": "replicas",
     }
     print_rows(options, rows, columns, document={**plan_fields(plan), "dry_run": dry_run})
-    remark(options, DRY_RUN * dry_run)
+    print_notes(options, DRY_RUN * dry_run)
 
 
 def report_plan(options: Options, plan: Plan, *, wait: bool, wanted: str) -> None:

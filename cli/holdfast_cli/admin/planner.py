@@ -17,9 +17,9 @@ from holdfast_cli.output import (
     Fields,
     json_fields,
     print_json,
+    print_notes,
     print_rows,
     print_table,
-    remark,
     size_text,
 )
 from holdfast_cli.parameters import BYTES, MILLISECONDS, POLICIES
@@ -105,7 +105,7 @@ def _print(options: Options, settings: Planning, *, dry_run: bool = False) -> No
         else:
             rows.append((name.replace("_", "-"), size_text(number) if name in _SIZES else number))
     print_table(("LIMIT", "VALUE"), rows)
-    remark(options, DRY_RUN * dry_run)
+    print_notes(options, DRY_RUN * dry_run)
 
 
 @policies_arguments

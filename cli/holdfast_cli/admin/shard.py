@@ -25,9 +25,9 @@ from holdfast_cli.output import (
     Fields,
     bytes_text,
     parse_bytes,
+    print_notes,
     print_rows,
     range_text,
-    remark,
     size_text,
 )
 
@@ -114,9 +114,9 @@ def show(options: Options, shard: int) -> None:
     own = overview.replicas_of(group)
     rows = list(map(replica_fields, own))
     if group.namespace:
-        remark(options, f"shard {shard}, namespace {group.namespace}, {range_text(group)}")
+        print_notes(options, f"shard {shard}, namespace {group.namespace}, {range_text(group)}")
     else:
-        remark(options, placement_text(group, own))
+        print_notes(options, placement_text(group, own))
     print_rows(
         options,
         rows,
@@ -125,11 +125,11 @@ def show(options: Options, shard: int) -> None:
     )
     for row in rows:
         if row["stopped_because"]:
-            remark(options, f"the replica on node {row['node']} has stopped: {row['stopped_because']}")
+            print_notes(options, f"the replica on node {row['node']} has stopped: {row['stopped_because']}")
     known = {node.id for node in overview.nodes}
     for missing in sorted({r.node for r in group.replicas} - {entry.node for entry in own}):
         why = "has no replica of it yet" if missing in known else "does not answer"
-        remark(options, f"node {missing} {overview.unanswered.get(missing, why)}")
+        print_notes(options, f"node {missing} {overview.unanswered.get(missing, why)}")
 
 
 @click.argument("key")

@@ -26,9 +26,9 @@ from holdfast_cli.output import (
     bytes_field,
     bytes_text,
     json_fields,
+    print_notes,
     print_rows,
     range_text,
-    remark,
     size_text,
     warn,
 )
@@ -158,5 +158,5 @@ def top(
     shards.sort(key=lambda shard: (-(fields(shard)[ORDERS[order]] or 0), shard.group))
     print_rows(options, shards[:limit], _COLUMNS, fields)
     if len(shards) > limit:
-        remark(options, f"{limit} of {len(shards)} shards; --limit shows more")
+        print_notes(options, f"{limit} of {len(shards)} shards; --limit shows more")
     print_unanswered(options, overview)

@@ -26,9 +26,9 @@ from holdfast_cli.output import (
     Fields,
     count_text,
     print_line,
+    print_notes,
     print_result,
     print_rows,
-    remark,
     size_text,
     time_text,
 )
@@ -162,7 +162,7 @@ def create_backup(
     _warn(*warnings)
     print_result(options, {**fields, "deleted": deleted})
     if deleted:
-        remark(options, f"deleted: {', '.join(deleted)}")
+        print_notes(options, f"deleted: {', '.join(deleted)}")
     if failures:
         raise CommandError(
             f"the backup is complete, but --keep could not delete {count_text(len(failures), 'old one')}:"

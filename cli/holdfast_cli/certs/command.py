@@ -31,8 +31,8 @@ from holdfast_cli.output import (
     count_text,
     json_fields,
     print_json_line,
+    print_notes,
     print_rows,
-    remark,
     time_text,
 )
 from holdfast_cli.safe_files import locked
@@ -163,7 +163,7 @@ def ca(options: Options, rotate: bool, retire: bool, days: int, folder: Path) ->
     _print(options, [signer.bundle])
     if rotate or retire:
         then = ", then run `holdfast certs renew`" if rotate else ""
-        remark(options, f"Next: install {signer.bundle} on all nodes and clients{then}")
+        print_notes(options, f"Next: install {signer.bundle} on all nodes and clients{then}")
 
 
 @click.argument("hosts", nargs=-1, required=True)
@@ -226,7 +226,7 @@ def client(
     elif not (USER_NAME.fullmatch(name) or "/" in name or device_name_error(name)):
         subject = subjects.subject_of("", name, for_broker=False)
         _print(options, [_issue_for_device(folder, subject, days, replace)])
-        remark(
+        print_notes(
             options,
             f"{name!r} is not a valid user name, so the certificate gives access only to this device's"
             " document",
@@ -236,7 +236,9 @@ def client(
     else:
         _print(options, [_issue(folder, name, name, (), days, replace)])
     if not all(subject.suits_broker for subject in named):
-        remark(options, "this certificate is for the nodes. To use it with an MQTT broker too, add --mqtt")
+        print_notes(
+            options, "this certificate is for the nodes. To use it with an MQTT broker too, add --mqtt"
+        )
 
 
 @click.argument("names", nargs=-1)
@@ -436,7 +438,7 @@ def _issue_many(
             made += is_new
             files = {"file": str(file), "key_file": str(file.with_suffix(".key"))}
             print_json_line({"device": subject.device, **files, "created": is_new})
-    remark(options, f"made {count_text(made, 'certificate')}, and kept {len(named) - made}")
+    print_notes(options, f"made {count_text(made, 'certificate')}, and kept {len(named) - made}")
 
 
 def _print(options: Options, files: Iterable[Path]) -> None:
@@ -457,7 +459,7 @@ def _print(options: Options, files: Iterable[Path]) -> None:
     print_rows(options, rows, columns)
     if valid := [copy for row in rows for copy in row["replaced"]]:
         more = f" and {len(valid) - 3} more" * (len(valid) > 3)
-        remark(
+        print_notes(
             options,
             f"earlier certificates stay valid: {', '.join(valid[:3])}{more}. Once the new ones are"
             " installed, revoke the earlier ones with `holdfast certs revoke FILE`",

@@ -19,7 +19,7 @@ from holdfast_cli.calls import call_admin
 from holdfast_cli.certs import authority, records
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.lazy import access_pb2 as pb
-from holdfast_cli.output import Fields, print_result, remark
+from holdfast_cli.output import Fields, print_notes, print_result
 
 
 def folder_of(text: str, folder: Path) -> Path:
@@ -72,9 +72,9 @@ def revoke(
     print_result(options, outcome, _summary(outcome, is_known=bool(own), folder=folder))
     warn_of_nodes_behind(options, outcome)
     if any(fields and fields["device"] for fields in (named, *(fields for _, fields in own))):
-        remark(options, "an MQTT broker accepts it until it has the new list of `holdfast certs crl`")
+        print_notes(options, "an MQTT broker accepts it until it has the new list of `holdfast certs crl`")
     if named and named["kind"] != "ca" and (present or not own):
-        remark(
+        print_notes(
             options,
             "if it was renewed elsewhere, or by a release up to 0.3.0, also run"
             f" `holdfast certs revoke --earlier {named['file']}`",

@@ -15,7 +15,7 @@ from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.data.client import Freshness, call_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, print_previous, warn_if_pattern
 from holdfast_cli.data.scan import PAGE_KEYS, pages
-from holdfast_cli.output import DRY_RUN, bytes_field, count_text, parse_bytes, print_line, remark
+from holdfast_cli.output import DRY_RUN, bytes_field, count_text, parse_bytes, print_line, print_notes
 
 if TYPE_CHECKING:
     from holdfast.client import Client
@@ -183,4 +183,4 @@ def _print_deleted(options: Options, fields: dict[str, Any]) -> None:
 
 def _print_dry_run(options: Options, count: int) -> None:
     print_line(options, {"would_delete": count, "dry_run": True}, f"would delete {count_text(count, 'key')}")
-    remark(options, DRY_RUN)
+    print_notes(options, DRY_RUN)

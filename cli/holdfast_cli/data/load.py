@@ -112,18 +112,18 @@ def load(
     with their line numbers, and the other rows are loaded. The exit code is 4 if the outcome of any row is
     unknown, otherwise 3 if any row was refused, and otherwise 1 if any row could not be read.
     """  # noqa: D301 click keeps the line breaks after \b
-    remarks = RowReporter(note, shown=1, unit="key" if isinstance(source, str) else "line")
+    warnings = RowReporter(note, shown=1, unit="key" if isinstance(source, str) else "line")
     try:
         if isinstance(source, str):
-            file, total = _open_server(source, FileOptions(**asked), match, remarks)
+            file, total = _open_server(source, FileOptions(**asked), match, warnings)
         elif match is not None:
             raise click.UsageError("--match is for a running Redis: give redis://HOST:PORT in place of FILE")
         else:
             # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: BinaryIO = getattr(source, "raw", source)
-            file, total = open_file(raw, FileOptions(**asked), remarks.add), size_of(raw)
+            file, total = open_file(raw, FileOptions(**asked), warnings.add), size_of(raw)
         if dry_run:
-            _preview(options, file, remarks)
+            _preview(options, file, warnings)
             return
     except KeyboardInterrupt:
         raise InterruptedCommandError("interrupted: nothing was written") from None
@@ -131,11 +131,11 @@ def load(
         name = "" if isinstance(source, str) else f"{getattr(source, 'name', '-')}: "
         raise CommandError(f"{name}{error}. Nothing was written") from None
     progress = LoadProgress(total, lambda: file.lines.bytes_read)
-    _load(options, file, progress, remarks, namespace, session_file)
+    _load(options, file, progress, warnings, namespace, session_file)
 
 
 def _open_server(
-    url: str, file_settings: FileOptions, match: str | None, remarks: RowReporter
+    url: str, file_settings: FileOptions, match: str | None, warnings: RowReporter
 ) -> tuple[OpenFile, int | None]:
     """Connects to a running Redis, and returns its rows and its number of keys."""
     if file_settings != FileOptions(redis_db=file_settings.redis_db):
@@ -147,16 +147,16 @@ def _open_server(
     note(f"{server} has {count_text(server.total, 'key')}")
     for db, count in sorted(server.elsewhere.items()):
         note(f"database {db} has {count_text(count, 'key')} and is not read: load it with --redis-db {db}")
-    rows = keys.rows(server.keys(remarks.add), None, remarks.add)
+    rows = keys.rows(server.keys(warnings.add), None, warnings.add)
     return OpenFile(rows, str(server), server), server.total or None
 
 
 def _load(
-    options: Options, file: OpenFile, progress: LoadProgress, remarks: RowReporter, namespace: str,
+    options: Options, file: OpenFile, progress: LoadProgress, warnings: RowReporter, namespace: str,
     session_file: Path | None,
 ) -> None:  # fmt: skip
     """Writes the rows, and reports the result."""
-    problems = RowReporter(progress.report, unit=remarks.unit)
+    problems = RowReporter(progress.report, unit=warnings.unit)
     rows = loader.Loader(progress, problems)
     stopped: Exception | None = None
     again = f"Loading {'the keys' if isinstance(file.lines, Server) else 'the file'} again is safe"
@@ -177,10 +177,10 @@ def _load(
         loaded = count_text(rows.counts["loaded"], "row")
         raise InterruptedCommandError(f"interrupted: {loaded} loaded. {again}", EXIT_UNKNOWN) from None
     took = time.monotonic() - began
-    remarks.finish()
+    warnings.finish()
     problems.finish()
     _note_repeats(rows.repeats, file)
-    left_out = remarks.counts + problems.counts if isinstance(file.lines, Server) else Counter[str]()
+    left_out = warnings.counts + problems.counts if isinstance(file.lines, Server) else Counter[str]()
     left_out += Counter({keys.EXPIRED: rows.counts["expired"]})
     _summarize(options, rows, took, left_out)
     if stopped is not None:
@@ -218,9 +218,9 @@ def _note_repeats(repeats: Repeats, file: OpenFile) -> None:
         note(f"{rows} replaced by a later one with the same key, such as line {first} by line {second}")
 
 
-def _preview(options: Options, file: OpenFile, remarks: RowReporter) -> None:
+def _preview(options: Options, file: OpenFile, warnings: RowReporter) -> None:
     """Checks the whole file, and shows the first rows as they would be stored."""
-    problems, repeats = RowReporter(note, unit=remarks.unit), Repeats()
+    problems, repeats = RowReporter(note, unit=warnings.unit), Repeats()
     first: list[Row] = []
     bad = good = 0
     for row in file.rows:
@@ -232,7 +232,7 @@ def _preview(options: Options, file: OpenFile, remarks: RowReporter) -> None:
         repeats.add(row.key, row.line)
         if good <= ROWS_SHOWN:
             first.append(row)
-    remarks.finish()
+    warnings.finish()
     problems.finish()
     _note_repeats(repeats, file)
     if options.is_json:

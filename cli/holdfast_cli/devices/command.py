@@ -31,10 +31,10 @@ from holdfast_cli.output import (
     Fields,
     json_fields,
     print_json,
+    print_notes,
     print_result,
     print_rows,
     print_table,
-    remark,
     time_text,
 )
 from holdfast_cli.parameters import LABEL
@@ -389,7 +389,9 @@ def sync(
         if options.is_json
         else synced.patch
     )
-    remark(options, f"{'all settings' if synced.full else 'changes only'}; next time: --since {synced.point}")
+    print_notes(
+        options, f"{'all settings' if synced.full else 'changes only'}; next time: --since {synced.point}"
+    )
 
 
 @click.argument("device")

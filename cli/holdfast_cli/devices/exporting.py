@@ -29,7 +29,7 @@ from holdfast_cli.data.client import call_cluster
 from holdfast_cli.files.devices.cells import cell_of
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, OWN_FEATURE, shown
 from holdfast_cli.files.load_progress import LoadProgress
-from holdfast_cli.output import count_text, json_line, print_json, remark
+from holdfast_cli.output import count_text, json_line, print_json, print_notes
 from holdfast_cli.safe_files import replacing
 
 COLUMNS_MAX: Final = 16_384  # the column limit of a spreadsheet
@@ -91,7 +91,7 @@ def export(
         note(f"the format {form} has no row versions: to keep them, use --format holdfast")
     if options.is_json and file is not None:
         print_json({"devices": count})
-    remark(options, f"exported {count_text(count, 'device')}")
+    print_notes(options, f"exported {count_text(count, 'device')}")
 
 
 @contextmanager

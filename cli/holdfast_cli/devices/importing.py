@@ -60,7 +60,7 @@ CALL_TIMEOUT_S: Final = 30.0
 """The default timeout of a call, long enough to outlast an election or a busy node."""
 SHOWN: Final = 10
 MISTAKES_MAX: Final = 1000
-REMARKS_MAX: Final = 100
+WARNINGS_MAX: Final = 100
 MERGE_ATTEMPTS: Final = 10
 
 _RESULT = pb.DevicesImportResponse.Result
@@ -84,7 +84,7 @@ class Import:
         self._merge, self._overwrite, self._dry_run = merge, overwrite, dry_run
         self._timeout_s = max(options.timeout_s, 0 if "timeout_s" in options.given else CALL_TIMEOUT_S)
         self._sources: Sources
-        self._remarks: Counter[str] = Counter()
+        self._warnings: Counter[str] = Counter()
         self._first_places: dict[str, str] = {}
         self._counts: Counter[str] = Counter()
         self._names: dict[str, list[str]] = {"kept": [], "created": []}
@@ -96,10 +96,10 @@ class Import:
     def run(self, paths: Sequence[str], encoding: str | None, table: TableOptions) -> None:
         """Validates the files, imports the devices and prints a summary, or raises CommandError."""
         began = time.monotonic()
-        self._sources = Sources(paths, encoding, table, self._remark)
+        self._sources = Sources(paths, encoding, table, self._warn)
         self._rules = self._schema()
         try:
-            with closing(Staging(self._rules, self._remark, as_patches=self._merge)) as staging:
+            with closing(Staging(self._rules, self._warn, as_patches=self._merge)) as staging:
                 self._read(staging)
                 if self._is_online:
                     self._write(staging)
@@ -108,10 +108,10 @@ class Import:
             text = f"cannot keep the devices in a temporary file: {exc}. Set TMPDIR to a folder with room"
             raise CommandError(f"{text}\nNothing was imported") from None
 
-    def _remark(self, text: str) -> None:
-        if text not in self._remarks and len(self._remarks) >= REMARKS_MAX and "the column" not in text:
+    def _warn(self, text: str) -> None:
+        if text not in self._warnings and len(self._warnings) >= WARNINGS_MAX and "the column" not in text:
             text = "left out: further fields"
-        self._remarks[text] += 1
+        self._warnings[text] += 1
         self._first_places.setdefault(text, self._sources.place)
 
     def _schema(self) -> str:
@@ -154,7 +154,7 @@ class Import:
             text = "\n".join([*_mistake_lines(mistakes), "Nothing was imported"])
             raise CommandError(text, EXIT_REFUSED, invalid("file", ": ".join(mistakes[0])))
         if staging.forms["Azure twin"] == _AZURE_LIST_DEFAULT:
-            self._remark(f"exactly {_AZURE_LIST_DEFAULT} twins: az lists no more unless you pass --top -1")
+            self._warn(f"exactly {_AZURE_LIST_DEFAULT} twins: az lists no more unless you pass --top -1")
 
     # ---- comparing ----
 
@@ -349,7 +349,7 @@ class Import:
         if self._options.is_json:
             notes = [
                 {"note": text, "count": count, "first": self._first_places[text]}
-                for text, count in self._remarks.items()
+                for text, count in self._warnings.items()
             ]
             read = {"devices": staging.forms.total(), "formats": staging.forms}
             is_counted = self._compared == staging.forms.total() or not (self._merge or self._overwrite)
@@ -379,7 +379,7 @@ class Import:
                 f"  kept, because they exist with other values: {names}. --merge sets the fields of the file;"
                 " --overwrite also deletes the others"
             )
-        for text, count in self._remarks.items():
+        for text, count in self._warnings.items():
             note(f"  {text} ({f'{count} times, first ' * (count > 1)}in {self._first_places[text]})")
 
 

@@ -17,7 +17,7 @@ from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.files import json_rows, layout, tables
 from holdfast_cli.files.columns import plain
-from holdfast_cli.files.devices.entries import PART_OF_EXPORT, Remark
+from holdfast_cli.files.devices.entries import PART_OF_EXPORT, WarningCallback
 from holdfast_cli.files.devices.formats import LACKS_LAST_PAGE, PAGE, Formats
 from holdfast_cli.files.devices.headers import TableOptions, is_header
 from holdfast_cli.files.devices.names import TITLES, USUAL_TITLE, name_in
@@ -65,22 +65,22 @@ def _checked(numbered_names: Numbered, error_of: Callable[[str], str]) -> list[s
     return list(names)
 
 
-def _read(lines: TextLines, remark: Remark) -> Numbered:
+def _read(lines: TextLines, warn: WarningCallback) -> Numbered:
     block = lines.first_block(pause_s=1)
     at, first = next(((at, line.strip()) for at, line in enumerate(block, 1) if line.strip()), (0, ""))
     if re.match(r"\s*\[\s*\[", "".join(block)):
         raise FileError(f"line {at}: an array of arrays does not say which values are names: give one array")
     if first.startswith(("{", "[")):
-        return _of_json(lines, remark)
+        return _of_json(lines, warn)
     if header := layout.find_header(block, None, lambda row: is_header(row, _OPTIONS)):
-        return _of_table(lines, header, remark)
+        return _of_table(lines, header, warn)
     if plain(first) in TITLES:
         note(f"line {at} is taken as a heading: {first[:40]!r}")
-        return _of_table(lines, (tables.Dialect("\t"), at), remark)  # a name may have a comma, but no tab
-    return _of_lines(lines, remark)
+        return _of_table(lines, (tables.Dialect("\t"), at), warn)  # a name may have a comma, but no tab
+    return _of_lines(lines, warn)
 
 
-def _of_lines(lines: TextLines, remark: Remark) -> Numbered:
+def _of_lines(lines: TextLines, warn: WarningCallback) -> Numbered:
     above: set[str] | None = None  # the separators in the previous name
     for line in lines:
         written = line.rstrip("\r\n")
@@ -88,7 +88,7 @@ def _of_lines(lines: TextLines, remark: Remark) -> Numbered:
         if not name.strip():
             continue
         if name != written:
-            remark("spaces around names are removed. If they belong to a name, give it with --device")
+            warn("spaces around names are removed. If they belong to a name, give it with --device")
         if _NO_NAME.fullmatch(name):
             raise FileError(
                 f"line {lines.line}: {name[:80]!r} does not look like a name. Give names without quotes,"
@@ -96,7 +96,7 @@ def _of_lines(lines: TextLines, remark: Remark) -> Numbered:
                 " If it is a name, give it with --device"
             )
         try:
-            name = name_in(name, remark)
+            name = name_in(name, warn)
         except RowError as error:
             raise FileError(f"line {lines.line}: {error}") from None
         # A name may contain a separator. A table has one in its first line, or in successive lines.
@@ -115,15 +115,15 @@ def _of_lines(lines: TextLines, remark: Remark) -> Numbered:
         yield lines.line, name
 
 
-def _of_table(lines: TextLines, header: tuple[tables.Dialect, int], remark: Remark) -> Numbered:
-    for row in Spreadsheet(header, _OPTIONS, remark).entries(lines):
+def _of_table(lines: TextLines, header: tuple[tables.Dialect, int], warn: WarningCallback) -> Numbered:
+    for row in Spreadsheet(header, _OPTIONS, warn).entries(lines):
         if isinstance(row, BadRow):
             raise FileError(f"line {row.line}: {row.message}")
         yield row[0], row[1].name
 
 
-def _of_json(lines: TextLines, remark: Remark) -> Numbered:
-    formats = Formats(remark)
+def _of_json(lines: TextLines, warn: WarningCallback) -> Numbered:
+    formats = Formats(warn)
     for item in json_rows.across_lines(blocks(lines), decoder=formats.decoder, page=PAGE):
         if isinstance(item, BadRow):
             raise FileError(f"line {item.line}: {item.message}")
@@ -135,4 +135,4 @@ def _of_json(lines: TextLines, remark: Remark) -> Numbered:
     if formats.lacks_last_page:
         raise FileError(LACKS_LAST_PAGE)
     if formats.is_more_announced:
-        remark(PART_OF_EXPORT)
+        warn(PART_OF_EXPORT)

@@ -14,7 +14,7 @@ from holdfast._shared.text_files import LINE_CHARACTERS_MAX
 
 from holdfast_cli.files.json_rows import Parsed
 from holdfast_cli.files.problems import RowError
-from holdfast_cli.files.rows import BadRow, Remark, decode_base64
+from holdfast_cli.files.rows import BadRow, WarningCallback, decode_base64
 
 _ETCD_HEAD: Final = re.compile(r'\{\s*"header"\s*:\s*\{[^{}]*\}\s*(?:,\s*"kvs"\s*:\s*\[|\})')
 _ETCD_END: Final = re.compile(r'\]\s*(?:,\s*"(?:more|count)"\s*:\s*"?\w+"?\s*)*\}')
@@ -38,7 +38,7 @@ class Export(NamedTuple):
     fields: Callable[[dict[str, Any]], dict[str, Any] | None]
     chunks: Callable[[Iterable[str]], Iterable[str]] = iter
 
-    def rows(self, items: Iterable[Parsed], remark: Remark) -> Iterator[Parsed]:
+    def rows(self, items: Iterable[Parsed], warn: WarningCallback) -> Iterator[Parsed]:
         """Yields each element of the array with its fields renamed, or a BadRow."""
         for item in items:
             if isinstance(item, BadRow):
@@ -51,7 +51,7 @@ class Export(NamedTuple):
                 yield BadRow(line, text, f"not a row of {self.name}")
                 continue
             if "lease" in value:
-                remark(
+                warn(
                     line, "the key has a lease in etcd",
                     "the key has a lease, whose time the export does not include: it is stored without a TTL",
                 )  # fmt: skip

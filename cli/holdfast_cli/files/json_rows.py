@@ -20,9 +20,9 @@ from holdfast_cli.files.rows import (
     BLANKS,
     BadRow,
     Number,
-    Remark,
     RepeatedFields,
     Row,
+    WarningCallback,
     bad_row,
     bytes_of,
     check_sizes,
@@ -232,7 +232,7 @@ def _not_json(line: int, error: Exception, text: str) -> BadRow:
     return bad_row(line, RowError("not JSON", str(error)))
 
 
-def json_rows(items: Iterable[Parsed], remark: Remark) -> Iterator[Row | BadRow]:
+def json_rows(items: Iterable[Parsed], warn: WarningCallback) -> Iterator[Row | BadRow]:
     """Converts the values from `by_line` or `across_lines` to rows."""
     for item in items:
         if isinstance(item, BadRow):
@@ -240,7 +240,7 @@ def json_rows(items: Iterable[Parsed], remark: Remark) -> Iterator[Row | BadRow]
             continue
         line, fields = item
         try:
-            yield _row(line, fields, remark)
+            yield _row(line, fields, warn)
         except RowError as error:
             yield bad_row(line, error)
         except RecursionError:  # a value that json could read, but that is too deep to be written again
@@ -277,10 +277,10 @@ def _columns(names: tuple[str, ...]) -> Columns[str]:
     return columns
 
 
-def _row(line: int, fields: Any, remark: Remark) -> Row:
+def _row(line: int, fields: Any, warn: WarningCallback) -> Row:
     columns = columns_of(fields)
     for name in columns.unknown:
-        remark(line, f"the field {name} is not used", f"the field {name} is not used")
+        warn(line, f"the field {name} is not used", f"the field {name} is not used")
     key = _bytes(fields, "key", columns.key, columns.key_b64, columns.base64_text)
     value = _bytes(fields, "value", columns.value, columns.value_b64, columns.base64_text)
     check_sizes(key, value)
@@ -288,7 +288,7 @@ def _row(line: int, fields: Any, remark: Remark) -> Row:
         "utf-8", "replace"
     ):
         text = "the key begins or ends with blanks, which are kept"
-        remark(line, text, f"{key!r}: blanks around the key are kept")
+        warn(line, text, f"{key!r}: blanks around the key are kept")
     return Row(line, key, value, _ttl_ms(fields, columns))
 
 

@@ -14,7 +14,7 @@ from holdfast._shared.text_files import TextFileError, TextLines
 from holdfast_cli.files import exports, json_rows, layout, tables
 from holdfast_cli.files.problems import FileError, RowError
 from holdfast_cli.files.redis import commands, json_dumps, keys, snapshots
-from holdfast_cli.files.rows import BLANKS, BadRow, Remark, Row
+from holdfast_cli.files.rows import BLANKS, BadRow, Row, WarningCallback
 
 FIRST_BLOCK_PAUSE_S: Final = 0.25
 FORMATS: Final = ("csv", "json", "jsonl", "tsv")
@@ -58,16 +58,16 @@ class OpenFile(NamedTuple):
     lines: Input
 
 
-def open_file(file: BinaryIO, options: FileOptions, remark: Remark) -> OpenFile:
+def open_file(file: BinaryIO, options: FileOptions, warn: WarningCallback) -> OpenFile:
     """Detects the format of a binary file from its first block, or raises FileError.
 
-    `remark` receives the warnings that do not prevent loading.
+    `warn` receives the warnings that do not prevent loading.
     """
     lines = TextLines(file, encoding=options.encoding)
     try:
         if dump := _open_redis(lines, options):
             redis_keys, description = dump
-            return OpenFile(keys.rows(redis_keys, options.redis_db, remark), description, lines)
+            return OpenFile(keys.rows(redis_keys, options.redis_db, warn), description, lines)
         block = lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)
     except TextFileError as error:
         raise FileError(str(error)) from None
@@ -82,17 +82,17 @@ def open_file(file: BinaryIO, options: FileOptions, remark: Remark) -> OpenFile:
     form = options.form or ("jsonl" if layout.is_json(first) else "csv")
     encoding = lines.encoding.upper().removesuffix("-SIG")
     if form in ("json", "jsonl"):
-        return _open_json(lines, block, first, options, remark, encoding)
+        return _open_json(lines, block, first, options, warn, encoding)
     if form == "tsv":
         options = options._replace(separator=options.separator or "\t")
     if not first:
         return OpenFile(iter(()), f"an empty file, {encoding}", lines)
     table = layout.find_table(block, options.separator, options.header, options.columns)
     for name in table.columns.unknown:
-        remark(table.first_line - 1, f"the column {name} is not used", f"the column {name!r} is not used")
+        warn(table.first_line - 1, f"the column {name} is not used", f"the column {name!r} is not used")
     name = tables.SEPARATOR_NAMES.get(table.dialect.separator, table.dialect.separator)
     description = f"CSV separated by {name}, rows from line {table.first_line}, {encoding}"
-    return OpenFile(tables.table_rows(lines, table, remark), description, lines)
+    return OpenFile(tables.table_rows(lines, table, warn), description, lines)
 
 
 def _open_redis(
@@ -114,25 +114,28 @@ def _open_redis(
 
 
 def _open_json(
-    lines: TextLines, block: Sequence[str], first: str, options: FileOptions, remark: Remark, encoding: str
+    lines: TextLines,
+    block: Sequence[str],
+    first: str,
+    options: FileOptions,
+    warn: WarningCallback,
+    encoding: str,
 ) -> OpenFile:
     """Opens the file as another product's export, as JSON Lines, or as multi-line JSON."""
     export = exports.recognise("".join(block).lstrip(BLANKS))
     if export is not None:
         lines.read_in_chunks()
-        values = export.rows(json_rows.across_lines(export.chunks(lines)), remark)
-        return OpenFile(json_rows.json_rows(values, remark), f"{export.name}, {encoding}", lines)
+        values = export.rows(json_rows.across_lines(export.chunks(lines)), warn)
+        return OpenFile(json_rows.json_rows(values, warn), f"{export.name}, {encoding}", lines)
     first_value = next(json_rows.by_line([first]), None)
     is_by_line = not first.startswith("[") and (not isinstance(first_value, BadRow) or _is_broken(block))
     if options.form is None:
         sample = next(json_rows.by_line(block) if is_by_line else _across(block), None)
         _check_first(sample)
     if is_by_line:
-        return OpenFile(
-            json_rows.json_rows(json_rows.by_line(lines), remark), f"JSON Lines, {encoding}", lines
-        )
+        return OpenFile(json_rows.json_rows(json_rows.by_line(lines), warn), f"JSON Lines, {encoding}", lines)
     lines.read_in_chunks()
-    rows = json_rows.json_rows(json_rows.across_lines(lines), remark)
+    rows = json_rows.json_rows(json_rows.across_lines(lines), warn)
     return OpenFile(rows, f"JSON, {encoding}", lines)
 
 

@@ -78,7 +78,7 @@ def fields_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields if len(fields) == len(pairs) else RepeatedFields(fields)
 
 
-Remark = Callable[[int, str, str], None]
+WarningCallback = Callable[[int, str, str], None]
 """A callback that receives the line, cause and text of a warning."""
 
 

@@ -20,8 +20,8 @@ from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.rows import (
     BLANKS,
     BadRow,
-    Remark,
     Row,
+    WarningCallback,
     bad_row,
     bytes_of,
     check_sizes,
@@ -164,7 +164,7 @@ def _first_swallowed(row: list[str], row_lines: list[str], separator: str) -> in
     return 0
 
 
-def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[Row | BadRow]:
+def table_rows(lines: Iterable[str], table: Table, warn: WarningCallback) -> Iterator[Row | BadRow]:
     """Yields the rows below the header."""
     dialect = table.dialect
     for item in cells(lines, dialect):
@@ -178,12 +178,12 @@ def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[R
         if (dialect.is_aligned or line == table.first_line) and is_rule(row):
             continue
         if table.header and _is_header(row, table):
-            table = _next_table(line, row, table, remark)
+            table = _next_table(line, row, table, warn)
             continue
         try:
             if not dialect.has_quotes:
                 _refuse_quotes(row)
-            yield _row(line, row, table, remark)
+            yield _row(line, row, table, warn)
         except RowError as error:
             if any(cell.strip(BLANKS) for cell in row):
                 yield bad_row(line, error)
@@ -196,7 +196,7 @@ def _is_header(row: list[str], table: Table) -> bool:
     return are_names([cell for cell in row if plain(cell) in table.header])
 
 
-def _next_table(line: int, names: list[str], table: Table, remark: Remark) -> Table:
+def _next_table(line: int, names: list[str], table: Table, warn: WarningCallback) -> Table:
     """Returns the layout for the rows below a repeated header.
 
     An invalid header raises TextFileError, because no row below it can be read.
@@ -205,9 +205,9 @@ def _next_table(line: int, names: list[str], table: Table, remark: Remark) -> Ta
         columns = find_columns(names, range(len(names)))
     except RowError as error:
         raise TextFileError(f"line {line}: {error}") from None
-    remark(line, "column names again", "column names again: the rows below are read by them")
+    warn(line, "column names again", "column names again: the rows below are read by them")
     for name in columns.unknown:
-        remark(line, f"the column {name} is not used", f"the column {name!r} is not used")
+        warn(line, f"the column {name} is not used", f"the column {name!r} is not used")
     return table._replace(columns=columns, width=len(names))
 
 
@@ -244,14 +244,14 @@ def _fitted(row: list[str], width: int, table: Table) -> list[str]:
     return row + [""] * (width - len(row))
 
 
-def _row(line: int, row: list[str], table: Table, remark: Remark) -> Row:
+def _row(line: int, row: list[str], table: Table, warn: WarningCallback) -> Row:
     if table.dialect.is_aligned:
         row = [cell.strip(BLANKS) for cell in row]
     if len(row) != table.width:
         row = _fitted(row, table.width, table)
     columns = table.columns
-    key = _key(line, row, columns, remark)
-    value = _value(line, row, columns, remark)
+    key = _key(line, row, columns, warn)
+    value = _value(line, row, columns, warn)
     if not value and TOTAL.match(key.decode(errors="replace")):
         raise RowError("a row of totals, not a key", repr(row[0])[:80])
     check_sizes(key, value)
@@ -263,7 +263,7 @@ def _row(line: int, row: list[str], table: Table, remark: Remark) -> Row:
     return Row(line, key, value, ttl_ms)
 
 
-def _key(line: int, row: list[str], columns: Columns[int], remark: Remark) -> bytes:
+def _key(line: int, row: list[str], columns: Columns[int], warn: WarningCallback) -> bytes:
     key = b""
     if columns.key is not None:
         cell = row[columns.key]
@@ -271,41 +271,37 @@ def _key(line: int, row: list[str], columns: Columns[int], remark: Remark) -> by
         if name.startswith("# "):
             raise RowError("not a row, but a comment or a mark", repr(name)[:80])
         if "E+" in name or name.startswith("="):
-            _remark_export(line, name, remark)
+            _warn_export(line, name, warn)
         if name != cell:
-            remark(
-                line, "blanks around the key were removed", f"{cell!r}: blanks around the key were removed"
-            )
+            warn(line, "blanks around the key were removed", f"{cell!r}: blanks around the key were removed")
         key = bytes_of(name, "key", columns.base64_text)
     if columns.key_b64 is not None and (coded := row[columns.key_b64]):
         return _only(key, decode_base64(coded, "key_b64"), "key")
     return key
 
 
-def _value(line: int, row: list[str], columns: Columns[int], remark: Remark) -> bytes:
+def _value(line: int, row: list[str], columns: Columns[int], warn: WarningCallback) -> bytes:
     value = b""
     if columns.value is not None:
         cell = row[columns.value]
         if cell and (cell[0] in _REMARKABLE or cell[-1] in BLANKS or "E+" in cell):
-            _remark_value(line, cell, remark)
+            _warn_value(line, cell, warn)
         value = bytes_of(cell, "value", columns.base64_text)
     if columns.value_b64 is not None and (coded := row[columns.value_b64]):
         return _only(value, decode_base64(coded, "value_b64"), "value")
     return value
 
 
-def _remark_value(line: int, value: str, remark: Remark) -> None:
+def _warn_value(line: int, value: str, warn: WarningCallback) -> None:
     if value.strip(BLANKS) != value:
-        remark(
-            line, "the value begins or ends with blanks, which are kept", f"{value!r:.80}: blanks are kept"
-        )
+        warn(line, "the value begins or ends with blanks, which are kept", f"{value!r:.80}: blanks are kept")
     elif value in SPREADSHEET_ERRORS:
-        remark(line, "the value is a spreadsheet error", f"{value} is a spreadsheet error")
+        warn(line, "the value is a spreadsheet error", f"{value} is a spreadsheet error")
     else:
-        _remark_export(line, value, remark)
+        _warn_export(line, value, warn)
 
 
-def _remark_export(line: int, cell: str, remark: Remark) -> None:
+def _warn_export(line: int, cell: str, warn: WarningCallback) -> None:
     """Reports what a spreadsheet or a database may have written in place of the cell's text."""
     if ROUNDED.match(cell):
         likely = "a long number that a spreadsheet has rounded"
@@ -315,7 +311,7 @@ def _remark_export(line: int, cell: str, remark: Remark) -> None:
         likely = "a database's NULL"
     else:
         return
-    remark(line, f"a cell looks like {likely}", f"{cell:.80} looks like {likely}; it is stored as it stands")
+    warn(line, f"a cell looks like {likely}", f"{cell:.80} looks like {likely}; it is stored as it stands")
 
 
 def _ttl_of(cell: str) -> int | None:

@@ -34,8 +34,8 @@ from holdfast_cli.output import (
     one_line,
     print_json,
     print_line,
+    print_notes,
     print_rows,
-    remark,
     warn,
 )
 
@@ -75,7 +75,7 @@ async def list_jobs(options: Options, namespace: str | None) -> None:
         one_line(f"worker {each.name} has the destinations: {', '.join(each.destinations) or 'none'}")
         for each in workers
     ]
-    remark(options, *(problems + running or ["no worker is running"]))
+    print_notes(options, *(problems + running or ["no worker is running"]))
     if any(row["queue"] and row["queue"]["keys"] is None for row in document["jobs"]):
         warn(options, UNKNOWN_BACKLOG)
 

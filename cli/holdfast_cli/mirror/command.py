@@ -19,7 +19,7 @@ from holdfast_cli.commands import (
     subcommand,
 )
 from holdfast_cli.mirror import managing, status
-from holdfast_cli.output import Columns, Fields, print_rows, remark
+from holdfast_cli.output import Columns, Fields, print_notes, print_rows
 from holdfast_cli.parameters import BYTES, MILLISECONDS, SECONDS
 
 FENCE_AFTER_MS = (3000, 60_000)
@@ -198,7 +198,7 @@ def show_status(options: Options, names: tuple[str, ...], max_lag_s: float) -> N
     """
     rows = run(status.collect(options, names, max_lag_s))
     print_rows(options, rows, _STATUS_COLUMNS)
-    remark(options, *(f"{row['namespace']}: {row['problem']}" for row in rows if row["problem"]))
+    print_notes(options, *(f"{row['namespace']}: {row['problem']}" for row in rows if row["problem"]))
     if not all(row["healthy"] for row in rows):
         click.get_current_context().exit(EXIT_ERROR)
 

@@ -29,9 +29,9 @@ from holdfast_cli.output import (
     bytes_field,
     bytes_text,
     count_text,
+    print_notes,
     print_result,
     print_rows,
-    remark,
 )
 from holdfast_cli.progress_display import ProgressDisplay
 
@@ -159,7 +159,7 @@ async def promote(
     }
     spans = [{"namespace": row["namespace"], **span} for row in rows for span in row["ranges"]]
     print_rows(options, spans, columns, document=rows, empty="")
-    remark(options, *(f"{row['namespace']} accepts writes. {_outcome(row)}" for row in rows))
+    print_notes(options, *(f"{row['namespace']} accepts writes. {_outcome(row)}" for row in rows))
 
 
 def _row(mirror: promotion.Mirror) -> Fields:

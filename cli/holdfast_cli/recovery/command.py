@@ -75,7 +75,7 @@ def plan(options: Options) -> None:
     _print_ranges(recovery_plan)
     empty = [each.source.namespace for each in recovery_plan.ranges if not each.source.group]
     namespaces = ", ".join(sorted(set(empty)))
-    remarks = (
+    messages = (
         namespaces and f"ALL KEYS of {count_text(len(empty), 'range')} will be lost, in: {namespaces}",
         recovery_plan.shards_kept
         and f"{count_text(recovery_plan.shards_kept, 'shard')} with a majority will stay unchanged",
@@ -86,7 +86,7 @@ def plan(options: Options) -> None:
         and "this finalizes the upgrade: older versions cannot be used afterwards",
         recovery_plan.unfinished and "a recovery has begun and must be finished",
     )
-    note("\n".join(remark for remark in remarks if remark))
+    note("\n".join(message for message in messages if message))
     if not recovery_plan.lost:
         note(f"\nAll nodes answer. To continue:\n  holdfast recover apply {recovery_plan.id}")
         return

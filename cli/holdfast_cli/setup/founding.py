@@ -22,7 +22,7 @@ from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, cluster_options, note
 from holdfast_cli.lazy import admin_failures, asyncio, backup_pb2, polling
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import print_result, remark, warn
+from holdfast_cli.output import print_notes, print_result, warn
 from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
     text = f"cluster {result.cluster_id} {what}; access control is {'on' if result.rights else 'off'}"
     print_result(options, result._asdict(), text)
     if founding.awaits_restore:
-        remark(options, "It serves no keys yet. Next: holdfast backup restore")
+        print_notes(options, "It serves no keys yet. Next: holdfast backup restore")
         return
     if restore:
         warn(

@@ -14,7 +14,7 @@ from typing import Final
 import click
 
 from holdfast_cli.commands import CommandError, Options, output_option
-from holdfast_cli.output import print_result, remark
+from holdfast_cli.output import print_notes, print_result
 from holdfast_cli.safe_files import replacing
 from holdfast_cli.server import requirements
 from holdfast_cli.setup import host_file
@@ -72,12 +72,14 @@ def install(options: Options, file: Path, replace: bool) -> None:
     result = {"changed": bool(changed), "changes": changed, "status": status}
     print_result(options, result, f"the service is started; {done}")
     if status:
-        remark(options, status)
+        print_notes(options, status)
     config = FOLDER / host_file.CONFIG
     if keeps_config and config.read_bytes() != files[host_file.CONFIG]:
-        remark(options, f"{config} differs from the one in {file}, and is kept; --replace replaces it")
+        print_notes(options, f"{config} differs from the one in {file}, and is kept; --replace replaces it")
     elif replace and str(config) in changed:
-        remark(options, "a node that was running uses the new node.toml after `systemctl restart holdfast`")
+        print_notes(
+            options, "a node that was running uses the new node.toml after `systemctl restart holdfast`"
+        )
 
 
 def _start_service() -> str:

@@ -17,7 +17,7 @@ from holdfast._shared.hosts import HOSTS_MIN, PEER_PORT_ABOVE
 from holdfast_cli import certs, context_file
 from holdfast_cli.commands import CommandError, Options, output_option
 from holdfast_cli.lazy import endpoint_syntax
-from holdfast_cli.output import print_rows, remark, warn
+from holdfast_cli.output import print_notes, print_rows, warn
 from holdfast_cli.safe_files import locked, replace_file
 from holdfast_cli.setup import host_file
 
@@ -96,7 +96,7 @@ def prepare(
     print_rows(options, [row | {"warnings": warnings} for row in rows], columns)
     warn(options, *warnings)
     then = "" if context_file.init_state(name) else f", then `holdfast cluster init{context}` here"
-    remark(options, f"Next: copy each file to its host and run `holdfast node install FILE` there{then}")
+    print_notes(options, f"Next: copy each file to its host and run `holdfast node install FILE` there{then}")
 
 
 def _parsed(texts: Sequence[str]) -> list[Host]:

@@ -35,14 +35,14 @@ async def of_file(
     The position is the number of rows read. It counts the expired keys of a dump too, because more of them
     expire over time.
     """
-    remarks, repeats = RowReporter(note, shown=1), Repeats()
+    warnings, repeats = RowReporter(note, shown=1), Repeats()
     positions: deque[int] = deque()
 
     def rest(rows: Iterable[Row | BadRow]) -> Iterator[Row | BadRow]:
         for number, row in enumerate(rows, 1):
             if isinstance(row, Row):
                 repeats.add(row.key, row.line)
-            if (position := number + remarks.counts[EXPIRED]) > (done or 0):
+            if (position := number + warnings.counts[EXPIRED]) > (done or 0):
                 positions.append(position)
                 yield row._replace(key=prefix + row.key) if isinstance(row, Row) else row
 
@@ -50,7 +50,7 @@ async def of_file(
         with click.open_file(path, "rb") as source:
             # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: Any = getattr(source, "raw", source)
-            file = await in_new_thread(partial(open_file, raw, file_settings, remarks.add))
+            file = await in_new_thread(partial(open_file, raw, file_settings, warnings.add))
             async with aclosing(batches(file._replace(rows=rest(file.rows)))) as file_batches:
                 async for batch in file_batches:
                     for first in range(0, len(batch), size):
@@ -58,7 +58,7 @@ async def of_file(
                         yield page, max(positions.popleft() for _ in page)
     except (FileError, TextFileError) as error:
         raise CommandError(f"{path}: {error}") from None
-    remarks.finish()
+    warnings.finish()
     if any(twice := repeats.find()):
         note("warning: {} rows repeat a key, as in lines {} and {}; the first is kept".format(*twice))
 

@@ -23,7 +23,7 @@ Ditto allows properties only inside features.
 AZURE_NAMES: Final = frozenset(("$metadata", "$version", "$etag"))
 """The fields that Azure itself adds to the sections of a twin."""
 
-Remark = Callable[[str], None]
+WarningCallback = Callable[[str], None]
 """A callback that reports a warning.
 
 Identical messages are counted together, so they must not name a device or a value.

@@ -21,7 +21,7 @@ from holdfast_cli.files.devices.entries import (
     MORE,
     OWN_FEATURE,
     Entry,
-    Remark,
+    WarningCallback,
     labels_of,
     object_at,
     shown,
@@ -76,8 +76,8 @@ class Formats:
         is_more_announced: Whether the last device read says that more of our export follows.
     """
 
-    def __init__(self, remark: Remark) -> None:
-        self._remark = remark
+    def __init__(self, warn: WarningCallback) -> None:
+        self._warn = warn
         self._pages_go_on: set[bool] = set()
         self._has_rounded = self.is_more_announced = False
         self.decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_float=self._float)
@@ -98,7 +98,7 @@ class Formats:
         yield from self._recognised(value, name_of_file)
         if self._has_rounded:
             self._has_rounded = False
-            self._remark("rounded: numbers with more digits than a double has")
+            self._warn("rounded: numbers with more digits than a double has")
 
     def names(self, value: Any) -> Iterator[str]:
         """Yields the device names in one JSON value of a list, or raises RowError."""
@@ -109,7 +109,7 @@ class Formats:
             name = row
             if type(row) is dict:
                 self.is_more_announced = row.get(MORE) is True
-                name = row.get(names.best_title([*row], "field", names.RENAME, self._remark), row)
+                name = row.get(names.best_title([*row], "field", names.RENAME, self._warn), row)
             if type(name) is not str:
                 raise RowError(f"{shown(name)} is neither a name nor an object with the field `device`")
             yield name
@@ -154,7 +154,7 @@ class Formats:
     def _leave_out(self, value: Json, known: Iterable[str]) -> None:
         for name in sorted(value.keys() - known):
             if name != MORE and _holds_something(value[name]):
-                self._remark(f"left out: {patches.printable(name[:60])}")
+                self._warn(f"left out: {patches.printable(name[:60])}")
 
     # ---- AWS ----
 
@@ -180,7 +180,7 @@ class Formats:
         elif shadow.keys() - (_OF_REGISTRY if shadow is value else ("name", "hasDelta")):
             raise _unknown(shadow)
         elif not named:
-            self._remark("things without a shadow bring only their attributes")
+            self._warn("things without a shadow bring only their attributes")
             yield Entry("AWS thing", name, labels=labels)
         for each in named:
             yield _shadow(f"{name}/{each}", object_at(named, each), labels)
@@ -209,7 +209,7 @@ class Formats:
             raise RowError(f"{shown(name)} has neither properties nor tags", "query with select *")
         self._leave_out(twin, _OF_TWINS)
         if str(twin.get("status")).lower() == "disabled":
-            self._remark("disabled in Azure, and imported all the same: give them no credentials")
+            self._warn("disabled in Azure, and imported all the same: give them no credentials")
         if twin.get("moduleId") and type(name) is str:
             name = f"{name}/{twin['moduleId']}"
         entry = Entry("Azure twin", name, labels=_labels(twin, "tags"))
@@ -219,7 +219,7 @@ class Formats:
         self._leave_out(properties, _SECTIONS)
         for section in _SECTIONS:
             if section not in (properties or twin):
-                self._remark(f"the twin comes without its {section} properties")
+                self._warn(f"the twin comes without its {section} properties")
                 continue
             given = object_at(properties or twin, section)
             values = {key: value for key, value in given.items() if key not in AZURE_NAMES}

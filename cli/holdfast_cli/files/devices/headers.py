@@ -14,7 +14,7 @@ from holdfast._shared.documents import patches
 
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.devices import cells, names
-from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, Remark, shown
+from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, WarningCallback, shown
 from holdfast_cli.files.problems import FileError
 
 _SECTIONS: Final = {
@@ -102,8 +102,8 @@ def matching(name: str, titles: Sequence[str]) -> list[str]:
 class Header:
     """One line of column names."""
 
-    def __init__(self, titles: Sequence[str], options: TableOptions, remark: Remark) -> None:
-        self._titles, self._options, self._remark = titles, options, remark
+    def __init__(self, titles: Sequence[str], options: TableOptions, warn: WarningCallback) -> None:
+        self._titles, self._options, self._warn = titles, options, warn
         self._targets = {title: to for name, to in options.columns for title in matching(name, titles)}
         self._free = [title for title in titles if title not in self._targets]
         self._has_sections = any(map(_FIELD.fullmatch, self._free))
@@ -134,7 +134,7 @@ class Header:
             title = next(iter(matches), None)
         else:
             advice = names.RENAME if self._options.is_list else "--device-column chooses another"
-            title = names.best_title(self._free, "column", advice, self._remark)
+            title = names.best_title(self._free, "column", advice, self._warn)
         if title is None:
             raise FileError("--column has taken the column that names the devices: use --device-column NAME")
         return self._titles.index(title)
@@ -152,12 +152,12 @@ class Header:
             if field[2] == "." and path[0] in AZURE_NAMES:
                 return self._left_out(title)
             if not target and _is_secret(name):  # a section shows intent, and our exports have them
-                self._remark(f"imported, though it looks like a secret: the column {shown(title)}")
+                self._warn(f"imported, though it looks like a secret: the column {shown(title)}")
             return Column(title, role, path, kind)
         if plain(title) == "version" or title == MORE:
             if not self._is_export:
                 meaning = "marks the last row" if title == MORE else "is the version of the document"
-                self._remark(f"the column {shown(title)} {meaning}; {option(title)} makes it a field")
+                self._warn(f"the column {shown(title)} {meaning}; {option(title)} makes it a field")
             return Column(title, plain(title))
         return self._other(title, name, kind)
 
@@ -167,9 +167,7 @@ class Header:
         if _is_secret(name):
             to = others if others in _SECTIONS else "desired"
             advice = option(title, f"{to}{patches.pointer([name])}:text")
-            self._remark(
-                f"left out: the column {shown(title)}, which looks like a secret; {advice} imports it"
-            )
+            self._warn(f"left out: the column {shown(title)}, which looks like a secret; {advice} imports it")
             return Column(title, "skip")
         if others == "skip" or (others is None and self._has_sections and not re.search("[./]", name)):
             return self._left_out(title)
@@ -181,14 +179,14 @@ class Header:
         path = _path(name, "/" if "/" in name else ".")
         if len(path) > 1 and (others != "labels" or "/" not in name):
             advice = option(title, others + patches.pointer([name]))
-            self._remark(
+            self._warn(
                 f"the column {shown(title)} is the path {patches.where((others, *path))}; {advice} makes it"
                 " one name"
             )
         return Column(title, others, path, kind)
 
     def _left_out(self, title: str) -> Column:
-        self._remark(f"left out: the column {shown(title)}; {option(title)} imports it")
+        self._warn(f"left out: the column {shown(title)}; {option(title)} imports it")
         return Column(title, "skip")
 
 

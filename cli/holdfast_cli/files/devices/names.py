@@ -8,7 +8,7 @@ from typing import Final
 
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.devices import cells
-from holdfast_cli.files.devices.entries import Remark, shown
+from holdfast_cli.files.devices.entries import WarningCallback, shown
 from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.tables import TOTAL
 
@@ -26,7 +26,7 @@ _MAY_BE_ALTERED: Final = re.compile(r"[1-9]\d{14}0{3,}|\d+[.,]0+|\d{1,3}(,\d{3})
 """Matches numbers that a spreadsheet may have cut to 15 digits, or given decimals or separators."""
 
 
-def best_title(titles: Sequence[str], kind: str, advice: str, remark: Remark) -> str | None:
+def best_title(titles: Sequence[str], kind: str, advice: str, warn: WarningCallback) -> str | None:
     """Returns the title most likely to name the devices, or None.
 
     Warns unless the choice is certain. `kind` is "column" or "field".
@@ -38,7 +38,7 @@ def best_title(titles: Sequence[str], kind: str, advice: str, remark: Remark) ->
     others = [it for index, it in enumerate(titles) if index != at and USUAL_TITLE.fullmatch(simple[index])]
     if others or simple[at] != "device":
         passed_over = f", not {' or '.join(map(shown, others))}" if others else ""
-        remark(f"the {kind} {shown(titles[at])} names the devices{passed_over}; {advice}")
+        warn(f"the {kind} {shown(titles[at])} names the devices{passed_over}; {advice}")
     return titles[at]
 
 
@@ -51,11 +51,11 @@ def refuse_comment(cell: str) -> None:
         )
 
 
-def name_in(cell: str, remark: Remark) -> str:
+def name_in(cell: str, warn: WarningCallback) -> str:
     """Returns the device name in a cell. Raises RowError for a comment or a spreadsheet artifact."""
     refuse_comment(cell)
     if _EXPONENT.fullmatch(cell):
         raise RowError(f"{cell} is a long number that a spreadsheet has rounded", "format the column as text")
     if _MAY_BE_ALTERED.fullmatch(cell):
-        remark("a name looks like a number that a spreadsheet has rounded or reformatted: check its digits")
+        warn("a name looks like a number that a spreadsheet has rounded or reformatted: check its digits")
     return cells.text_of(cell)

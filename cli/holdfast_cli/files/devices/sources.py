@@ -14,7 +14,7 @@ from holdfast._shared.documents import patches
 from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 
 from holdfast_cli.files import json_rows, layout
-from holdfast_cli.files.devices.entries import MORE, Entry, Remark, shown
+from holdfast_cli.files.devices.entries import MORE, Entry, WarningCallback, shown
 from holdfast_cli.files.devices.formats import LACKS_LAST_PAGE, PAGE, Formats, no_name
 from holdfast_cli.files.devices.headers import Column, TableOptions, matching
 from holdfast_cli.files.devices.spreadsheets import Spreadsheet, find_header
@@ -49,10 +49,10 @@ class Sources:
     """
 
     def __init__(
-        self, paths: Sequence[str], encoding: str | None, table: TableOptions, remark: Remark
+        self, paths: Sequence[str], encoding: str | None, table: TableOptions, warn: WarningCallback
     ) -> None:
-        self._paths, self._encoding, self._table, self._remark = paths, encoding, table, remark
-        self._formats = Formats(remark)
+        self._paths, self._encoding, self._table, self._warn = paths, encoding, table, warn
+        self._formats = Formats(warn)
         self._titles: set[str] = set()
         self._has_read_all = True
         self.place = ""
@@ -71,7 +71,7 @@ class Sources:
                 self.place = shown_file = "standard input" if file == STDIN else patches.printable(file)
                 try:
                     with nullcontext(sys.stdin.buffer) if file == STDIN else Path(file).open("rb") as opened:
-                        yield from self._read(opened, _ShadowName(file, is_nested, self._remark))
+                        yield from self._read(opened, _ShadowName(file, is_nested, self._warn))
                 except (FileError, TextFileError, OSError) as error:
                     self.place, self._has_read_all = shown_file, False
                     yield Mistake(getattr(error, "strerror", None) or str(error))
@@ -102,15 +102,15 @@ class Sources:
             path = Path(folder, name)
             self.place = patches.printable(str(path))
             if name.startswith("."):
-                self._remark("left out: hidden files")
+                self._warn("left out: hidden files")
             elif path.is_dir() and not path.is_symlink():
                 yield from self._files_in(str(path), is_nested=True)
             elif _stem(name) == name and "." in name:
-                self._remark(f"left out: files that do not end with {_ENDINGS_TEXT}")
+                self._warn(f"left out: files that do not end with {_ENDINGS_TEXT}")
             elif path.is_file() or not path.exists():  # opening a broken link reports the error
                 yield str(path), is_nested
             else:
-                self._remark("left out: links to folders, and anything that is not a regular file")
+                self._warn("left out: links to folders, and anything that is not a regular file")
 
     def _read(self, file: BinaryIO, shadow_name: _ShadowName) -> Iterator[Entry | Mistake]:
         lines = TextLines(file, encoding=self._encoding, packing_max=_PACKING_MAX)
@@ -127,7 +127,7 @@ class Sources:
     def _of_table(self, lines: TextLines, block: Sequence[str]) -> Iterator[Entry | Mistake]:
         shown_file, table = (
             self.place,
-            Spreadsheet(find_header(block, self._table), self._table, self._remark),
+            Spreadsheet(find_header(block, self._table), self._table, self._warn),
         )
         for row in table.entries(_checked(lines)):
             self.place = f"{shown_file}: line {row[0]}"
@@ -170,8 +170,8 @@ class Sources:
 class _ShadowName:
     """Names a shadow after its file, because the output of get-thing-shadow has no thing name."""
 
-    def __init__(self, file: str, is_nested: bool, remark: Remark) -> None:
-        self._file, self._is_nested, self._remark = file, is_nested, remark
+    def __init__(self, file: str, is_nested: bool, warn: WarningCallback) -> None:
+        self._file, self._is_nested, self._warn = file, is_nested, warn
         self.is_taken = False
 
     def take(self) -> str:
@@ -193,7 +193,7 @@ class _ShadowName:
                 f"the shadow is named after its file, but no thing can be called {shown(name)}",
                 "if the file is a copy, remove it; otherwise rename it, or add thingName",
             )
-        self._remark("a shadow without thingName is named after its file")
+        self._warn("a shadow without thingName is named after its file")
         return name
 
 

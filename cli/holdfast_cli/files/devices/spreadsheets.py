@@ -14,7 +14,7 @@ from holdfast._shared.documents.document import SECTIONS
 
 from holdfast_cli.files import layout, tables
 from holdfast_cli.files.devices import cells, headers, names
-from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, Entry, Remark, labels_of, shown
+from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, Entry, WarningCallback, labels_of, shown
 from holdfast_cli.files.devices.headers import Column, TableOptions, option
 from holdfast_cli.files.problems import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow, bad_row
@@ -42,10 +42,12 @@ class Spreadsheet:
         guessed: The columns in which a number or boolean may be meant as text, by the path of their field.
     """
 
-    def __init__(self, header: tuple[tables.Dialect, int], options: TableOptions, remark: Remark) -> None:
+    def __init__(
+        self, header: tuple[tables.Dialect, int], options: TableOptions, warn: WarningCallback
+    ) -> None:
         """Creates a reader for the table whose `header` was located by `find_header`."""
         self._dialect, self._header_line = header
-        self._options, self._remark = options, remark
+        self._options, self._warn = options, warn
         self._decimal = {"point": ".", "comma": ",", None: ""}[options.decimal]
         self.titles: set[str] = set()
         self.guessed: dict[str, Column] = {}
@@ -84,14 +86,14 @@ class Spreadsheet:
 
     def _check_end(self) -> None:
         if self._lacks_last_row and self._options.is_list:
-            self._remark(PART_OF_EXPORT)
+            self._warn(PART_OF_EXPORT)
         elif self._lacks_last_row:
             raise FileError(
                 f"the table is cut off: no row has false in the column {MORE}. If you have removed rows,"
                 f" use {option(MORE, 'skip')}"
             )
         if not self._has_line_end:
-            self._remark("the last line of a table has no line end: check that it is whole")
+            self._warn("the last line of a table has no line end: check that it is whole")
 
     def _watched(self, lines: Iterable[str]) -> Iterator[str]:
         for line in lines:
@@ -113,7 +115,7 @@ class Spreadsheet:
             raise FileError(f"line {line}: the file ends inside the column names: it is cut off")
         self._check_end()
         try:
-            self._columns = headers.Header(titles, self._options, self._remark).columns()
+            self._columns = headers.Header(titles, self._options, self._warn).columns()
         except FileError as error:
             raise FileError(f"line {line}: {error}") from None
         self.titles.update(titles)
@@ -165,7 +167,7 @@ class Spreadsheet:
 
     def _read_cell(self, entry: Entry, column: Column, cell: str) -> None:
         if column.role == "device":
-            entry.name = names.name_in(cell, self._remark)
+            entry.name = names.name_in(cell, self._warn)
         elif column.role == "version":
             if not re.fullmatch("[0-9]{1,20}", cell):
                 raise RowError(
@@ -178,7 +180,7 @@ class Spreadsheet:
         elif column.role != "skip":
             self._read_field(entry, column, cell)
         elif not column.title:
-            self._remark("left out: cells in a column without a name")
+            self._warn("left out: cells in a column without a name")
 
     def _read_field(self, entry: Entry, column: Column, cell: str) -> None:
         kind = "text" if column.role == "labels" and column.path else column.kind
@@ -190,7 +192,7 @@ class Spreadsheet:
         if not column.path and type(value) is not dict:
             raise RowError(f"a whole section must be a JSON object, not {shown(value)}")
         if cell == "null" and column.role == "labels":
-            self._remark(f"null in the column {shown(column.title)} is text, as all labels are")
+            self._warn(f"null in the column {shown(column.title)} is text, as all labels are")
         for name, inner in ({column.path[-1]: value} if column.path else value).items():
             _put(getattr(entry, column.role), column.path[:-1], name, inner)
 

@@ -19,7 +19,7 @@ from holdfast._shared.documents.edits import IMPORTED_VERSION_MAX
 from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_cli.files.devices.entries import Entry, Remark, shown
+from holdfast_cli.files.devices.entries import Entry, WarningCallback, shown
 from holdfast_cli.files.problems import RowError
 
 _DAY_MS: Final = 86_400_000
@@ -32,16 +32,16 @@ class Staging:
         forms: the number of devices in each format.
     """
 
-    def __init__(self, rules: str, remark: Remark, *, as_patches: bool = False) -> None:
+    def __init__(self, rules: str, warn: WarningCallback, *, as_patches: bool = False) -> None:
         """Opens the temporary database.
 
         Args:
             rules: The namespace's schema, or an empty string if it has none.
-            remark: Receives warnings.
+            warn: Receives warnings.
             as_patches: Whether to keep nulls. The caller must then check the merged document against the
                 schema.
         """
-        self._rules, self._remark, self._as_patches = "" if as_patches else rules, remark, as_patches
+        self._rules, self._warn, self._as_patches = "" if as_patches else rules, warn, as_patches
         self._latest_ms = round(1000 * time.time()) + _DAY_MS
         self.forms: Counter[str] = Counter()
         # The empty name makes a file that is gone when the process ends, however it ends.
@@ -75,7 +75,7 @@ class Staging:
         ).fetchone()
         if not (version and first_version):
             raise RowError(f"device {shown(entry.name)} is given twice", f"first in {first_place}")
-        self._remark("left out: all messages about a device except the one with the highest version")
+        self._warn("left out: all messages about a device except the one with the highest version")
         if version > first_version:
             self._database.execute("REPLACE INTO devices VALUES (?, ?, ?, ?)", row)
 
@@ -95,7 +95,7 @@ class Staging:
         request, version = pb.DevicesImportRequest(device=entry.name), entry.version
         checks.check_request(request)
         if entry.name != entry.name.strip():
-            self._remark("names that begin or end with blanks keep them")
+            self._warn("names that begin or end with blanks keep them")
         if isinstance(version, str | float) and re.fullmatch(r"[0-9]{1,10}(\.0)?", str(version)):
             version = int(float(version))
         if version is not None and not (type(version) is int and 0 <= version <= IMPORTED_VERSION_MAX):
@@ -111,7 +111,7 @@ class Staging:
                 continue
             text = patches.dumps(values)
             if "null" in text and not self._as_patches and (without := patches.merged({}, values)) != values:
-                self._remark("left out: fields that are null")
+                self._warn("left out: fields that are null")
                 values, text = without, patches.dumps(without)
             section.json = text
             if values:
@@ -124,7 +124,7 @@ class Staging:
     def _add_times(self, section: pb.DeviceSection, values: patches.Json, times: dict[str, Any]) -> None:
         valid = {path: at for path, at in times.items() if type(at) is int and 0 < at < self._latest_ms}
         if len(valid) < len(times):
-            self._remark("left out: times of fields that are not between 1970 and now")
+            self._warn("left out: times of fields that are not between 1970 and now")
         if valid and len(valid) == len(patches.fields(values)):
             # The most common time is sent once for the whole section, because each path is work for the node.
             usual = statistics.mode(valid.values())

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 
 from holdfast_cli.files.problems import RowError
-from holdfast_cli.files.rows import BadRow, Number, Remark, Row, check_sizes, json_text, ttl_ms_of
+from holdfast_cli.files.rows import BadRow, Number, Row, WarningCallback, check_sizes, json_text, ttl_ms_of
 
 EXPIRED: Final = "the key has expired and is left out"
 FIELDS_EXPIRE: Final = "fields of the hash expire on their own"
@@ -60,7 +60,7 @@ def ttl_now_ms(row: Row) -> int:
     return max(row.expires_ms - now_ms(), TTL_MS_MIN)
 
 
-def rows(keys: Iterable[RedisKey | BadRow], db: int | None, remark: Remark) -> Iterator[Row | BadRow]:
+def rows(keys: Iterable[RedisKey | BadRow], db: int | None, warn: WarningCallback) -> Iterator[Row | BadRow]:
     """Yields the rows of one database.
 
     If `db` is None, the first key's database is used, and keys in other databases are bad rows.
@@ -75,7 +75,7 @@ def rows(keys: Iterable[RedisKey | BadRow], db: int | None, remark: Remark) -> I
             continue
         left_ms = None if key.expires_ms is None else key.expires_ms - now_ms()
         if left_ms is not None and left_ms <= 0:
-            remark(key.line, EXPIRED, f"{key.name[:80]!r}: {EXPIRED}")
+            warn(key.line, EXPIRED, f"{key.name[:80]!r}: {EXPIRED}")
             continue
         try:
             yield _row(key, first, left_ms)

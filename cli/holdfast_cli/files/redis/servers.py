@@ -14,7 +14,7 @@ from holdfast_cli.files.redis import values
 from holdfast_cli.files.redis.connections import Connection
 from holdfast_cli.files.redis.keys import RedisKey
 from holdfast_cli.files.redis.urls import Address
-from holdfast_cli.files.rows import Remark
+from holdfast_cli.files.rows import WarningCallback
 
 PAGE_KEYS: Final = 1000
 GONE: Final = "the key was deleted or expired while Redis was read, and is left out"
@@ -71,7 +71,7 @@ class Server:
         """Returns True, because a server can be queried at any time."""
         return True
 
-    def keys(self, remark: Remark) -> Iterator[RedisKey]:
+    def keys(self, warn: WarningCallback) -> Iterator[RedisKey]:
         """Yields all keys and then closes the connections.
 
         Iterate only once. Raises FileError if reading fails.
@@ -83,7 +83,7 @@ class Server:
                     for name, kind, content, expires_ms in values.read(node, names):
                         self.listed += 1
                         if kind == "none":
-                            remark(self.listed, GONE, f"{name[:80]!r}: {GONE}")
+                            warn(self.listed, GONE, f"{name[:80]!r}: {GONE}")
                         else:
                             yield RedisKey(self.listed, db, name, kind, content, expires_ms)
             self._check()
