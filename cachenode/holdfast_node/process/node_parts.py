@@ -95,7 +95,7 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
 from holdfast_node.status.comparison import Comparison
 from holdfast_node.status.cordons import cordon_methods
-from holdfast_node.status.events.diary import Diary
+from holdfast_node.status.events.diary import EventStore
 from holdfast_node.status.events.recorder import Recorder
 from holdfast_node.status.events.service import EventsService
 from holdfast_node.status.gathering import Gatherer
@@ -123,7 +123,7 @@ class NodeParts:
         self,
         config: Config,
         directory: DataDirectory,
-        diary: Diary,
+        event_store: EventStore,
         stored: tuple[Disk, Wal, CommittedIndexes],
         http: HttpServer,
         tls: NodeCertificates | None,
@@ -141,8 +141,8 @@ class NodeParts:
         self.config = config
         self.restart_reason = ""  # why it shuts down by itself
         self._directory = directory
-        self._diary = diary
-        self._clock = diary.clock
+        self._event_store = event_store
+        self._clock = event_store.clock
         self._wal = wal
         self._http = http
         self._tls = tls
@@ -230,7 +230,7 @@ class NodeParts:
     def _make_stats(self) -> NodeStats:
         return NodeStats(
             self.config, installed_version(), self._driver, self._transport, self._core, self._tls,
-            self._authorizer, self._directory, self._context.tenants, self._diary, self._machine.root, self._server,
+            self._authorizer, self._directory, self._context.tenants, self._event_store, self._machine.root, self._server,
         )  # fmt: skip
 
     def _make_context(self) -> NodeContext:
@@ -453,7 +453,7 @@ class NodeParts:
         background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
-        self._recorder = Recorder(self._diary, self._core, self._node.nodes, self._traffic.namespaces)
+        self._recorder = Recorder(self._event_store, self._core, self._node.nodes, self._traffic.namespaces)
         self._node.recorder = self._recorder
         keep_running(self._stack, *background, self._recorder.run(self._stopping))
         self._transport.start()
@@ -491,7 +491,7 @@ class NodeParts:
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
         sources = context, self._core, placement, self._forwarder, devices.store, self._survivor
         gatherer = Gatherer(*sources)
-        events = EventsService(context, self._core, self._forwarder, self._diary)
+        events = EventsService(context, self._core, self._forwarder, self._event_store)
         admin = placement.admin.handlers()
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
         context.range_guards[JOBS_NAMESPACE] = check_range
@@ -532,7 +532,7 @@ class NodeParts:
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True
-        self._diary.serving()
+        self._event_store.serving()
         keep_running(self._stack, self._recorder.watch_findings(Gatherer(*sources).once, self._stopping))
         if interval_s := config.compare_interval_ms / 1000:
             comparison = Comparison(

@@ -54,7 +54,7 @@ from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.group_clock import median
 from holdfast_node.shard.shard import ShardStats
 from holdfast_node.status.differences import Differences
-from holdfast_node.status.events.diary import Diary, NodeRuns
+from holdfast_node.status.events.diary import EventStore, NodeRuns
 from holdfast_node.status.events.recorder import Recorder
 from holdfast_node.status.session_tables import session_table_problems
 from holdfast_node.status.upkeep import shard_clock_problems
@@ -102,7 +102,7 @@ class NodeStats:
         authorizer: Authorizer,
         directory: DataDirectory,
         tenants: Tenants,
-        diary: Diary,
+        event_store: EventStore,
         root: Path,
         server: Server,
     ) -> None:
@@ -111,7 +111,7 @@ class NodeStats:
         self._server = server
         self._leftovers = Leftovers(config.data_dir)
         self.recorder: Recorder | None = None  # set once the replicas are open
-        self._tenants, self._diary = tenants, diary
+        self._tenants, self._event_store = tenants, event_store
         self.backups = BackupTimes(directory)
         self._tls = tls
         self._authorizer = authorizer
@@ -179,7 +179,7 @@ class NodeStats:
         by_kind["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
         by_kind["link-broken"] = self._broken_links()
         by_kind["node-starved"] = self.starvation.problems()
-        by_kind["node-crashing"] = self._diary.problems()
+        by_kind["node-crashing"] = self._event_store.problems()
         by_kind["connections-high"] = self._connection_warnings()
         by_kind["client-certificate"] = self._server.expiring_clients.problems(system.wall())
         by_kind["leftover-data"] = self._leftovers.problems(may_use_disk=not self._driver.disk.is_lagging)
@@ -209,7 +209,7 @@ class NodeStats:
             return None
 
     def runs(self) -> NodeRuns:
-        return self._diary.runs()
+        return self._event_store.runs()
 
     def backup_ms(self) -> int:
         return 1000 * self.backups.whole
@@ -424,7 +424,7 @@ class NodeStats:
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),
             "auth_stale": float(self._authorizer.is_stale),
-            **self._diary.stats(),
+            **self._event_store.stats(),
         }
         stats["connections"], stats["connections_limit"] = self._server.connection_usage()
         if (free_bytes := self.disk_free_bytes()) is not None:

@@ -65,7 +65,7 @@ from holdfast_node.process.machine import Machine
 from holdfast_node.process.node_parts import NodeParts
 from holdfast_node.process.readiness import Stage
 from holdfast_node.process.start_progress import StartProgress
-from holdfast_node.status.events.diary import Diary
+from holdfast_node.status.events.diary import EventStore
 
 log = logging.getLogger(__name__)
 
@@ -216,9 +216,11 @@ async def _started(
 ) -> NodeParts:
     # This comes before anything else that can fail, so that a node that never gets ready still counts its
     # attempts.
-    diary = Diary(directory, system, installed_version(), machine.new_thread)
+    event_store = EventStore(directory, system, installed_version(), machine.new_thread)
     server: NodeParts | None = None
-    stack.push(lambda _, problem, __: diary.close(problem or (server.restart_reason if server else None)))
+    stack.push(
+        lambda _, problem, __: event_store.close(problem or (server.restart_reason if server else None))
+    )
     tls = NodeCertificates(config) if config.tls is not None else None
     check_free(config.address)
     http = HttpServer(health.starting_pages(lambda: progress.text), tls)
@@ -227,7 +229,7 @@ async def _started(
     disk = disk or FileDisk(config.data_dir)
     options = WalOptions(segment_bytes=config.wal_segment_bytes, total_bytes_max=config.wal_total_bytes_max)
     # In threads, so that the event loop keeps answering probes.
-    await diary.wait_for_start()
+    await event_store.wait_for_start()
     space_bytes = await asyncio.to_thread(disk.free_bytes) + await asyncio.to_thread(disk.used_bytes)
     check = partial(directory.check_wal, disk)
     wal = await asyncio.to_thread(Wal.open, disk, options.within(space_bytes), check)
@@ -236,7 +238,7 @@ async def _started(
     stack.callback(committed.close)
     stack.callback(committed.write)
     server = NodeParts(
-        config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping, machine
+        config, directory, event_store, (disk, wal, committed), http, tls, fatal, stack, stopping, machine
     )
     await server.open_replicas(progress)
     await server.meet_peers(progress)

@@ -60,7 +60,7 @@ class Memo:
     plan_ms: int = 0
 
 
-class Diary:
+class EventStore:
     """The node's persistent events, samples and run history. Creating it records a process start."""
 
     def __init__(

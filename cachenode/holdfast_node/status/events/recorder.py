@@ -28,7 +28,7 @@ from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.status.answer import severity_number
 from holdfast_node.status.events import event_list as kinds
-from holdfast_node.status.events.diary import NOTICE, WARNING, Diary, version_event
+from holdfast_node.status.events.diary import NOTICE, WARNING, EventStore, version_event
 from holdfast_node.status.events.event_list import Event, EventList, Subject, subject_of
 from holdfast_node.status.events.samples import NAMESPACES_MAX, STEP_MS
 from holdfast_node.status.gathering import Gathered
@@ -69,10 +69,14 @@ class Recorder:
     """Turns changes in the node's state into events and chart samples."""
 
     def __init__(
-        self, diary: Diary, core: NodeCore, nodes: Callable[[], Sequence[NodeView]], traffic: Namespaces
+        self,
+        event_store: EventStore,
+        core: NodeCore,
+        nodes: Callable[[], Sequence[NodeView]],
+        traffic: Namespaces,
     ) -> None:
-        self._diary, self._events, self._core = diary, diary.events, core
-        self._nodes, self._traffic, self._now = nodes, traffic, diary.clock.monotonic
+        self._event_store, self._events, self._core = event_store, event_store.events, core
+        self._nodes, self._traffic, self._now = nodes, traffic, event_store.clock.monotonic
         self._listed_at: dict[int, float] = {}
         self._connected_at = {core.node: -math.inf}
         self._met: set[int] = set()
@@ -96,10 +100,10 @@ class Recorder:
             await asyncio.sleep(TICK_S)
 
     def tick(self) -> None:
-        diary, nodes, now = self._diary, self._nodes(), self._now()
-        diary.set_clock(self._core.driver.wall_offsets_ms(), len(nodes))
-        now_ms, changes = diary.now_ms(), self._events.changes
-        diary.record_running()
+        event_store, nodes, now = self._event_store, self._nodes(), self._now()
+        event_store.set_clock(self._core.driver.wall_offsets_ms(), len(nodes))
+        now_ms, changes = event_store.now_ms(), self._events.changes
+        event_store.record_running()
         self._record_pause(now_ms)
         self._record_nodes(nodes, now, now_ms)
         is_urgent = changes != self._events.changes
@@ -110,14 +114,14 @@ class Recorder:
         self._record_addresses(nodes)
         self._sample(now, now_ms)
         if is_urgent or now >= self._saved_at + SAVE_S:
-            diary.save()
+            event_store.save()
             self._saved_at = now
 
     # ---- nodes -----------------------------------------------------------------------------------------
 
     def _record_pause(self, now_ms: int) -> None:
         """Detects a frozen process or a sleeping machine, and discards what the pause made unreliable."""
-        before, self._ticked = self._ticked, (self._diary.clock.elapsed(), now_ms)
+        before, self._ticked = self._ticked, (self._event_store.clock.elapsed(), now_ms)
         if before is None or (gap_s := self._ticked[0] - before[0]) < PAUSED_S:
             return
         self._connected_at = {self._core.node: -math.inf}
@@ -157,7 +161,7 @@ class Recorder:
                 event.address = event.address or self._addresses.get(event.node, "")
 
     def _record_cluster(self, members: list[int], now_ms: int) -> None:
-        memo, level = self._diary.memo, self._core.level
+        memo, level = self._event_store.memo, self._core.level
 
         def record(kind: str, text: str, node: int = 0, topic: str = "") -> None:
             self._events.add(
@@ -208,7 +212,7 @@ class Recorder:
 
     def _record_plans(self, now_ms: int) -> None:
         """Records newly ended plans with their own times, on each node that has a placement replica."""
-        memo, placement = self._diary.memo, self._core.placement
+        memo, placement = self._event_store.memo, self._core.placement
         ended = placement.state.ended if placement is not None else {}
         if not ended or next(reversed(ended)) == memo.plan:
             return
@@ -245,14 +249,14 @@ class Recorder:
         own.busy_percent = min(100, round(100 * (self._step[2] - before[2]) / span_s))
         own.memory_used_bytes, own.leaders = core.agent.memory.used_bytes, led.total()
         homes = {name: space.home for name, space in core.namespaces.items()}
-        self._diary.ring.add(sample, self._traffic.by_name, homes)
-        self._diary.save_samples()
+        self._event_store.ring.add(sample, self._traffic.by_name, homes)
+        self._event_store.save_samples()
 
     # ---- findings --------------------------------------------------------------------------------------
 
     async def watch_findings(self, look: Callable[[], Awaitable[Gathered]], stopping: asyncio.Event) -> None:
         """Periodically records the cluster's findings if this node is a watcher, until it stops."""
-        pause_s, seen_ms = LOOK_S_MIN, self._diary.now_ms()
+        pause_s, seen_ms = LOOK_S_MIN, self._event_store.now_ms()
         while True:
             await asyncio.sleep(pause_s)
             is_watcher = self._core.node in sorted(self._connected_at)[:WATCHERS]
@@ -260,7 +264,7 @@ class Recorder:
             if stopping.is_set():
                 return
             if gathered is not None:
-                pause_s, seen_ms = self._record_findings(gathered, seen_ms), self._diary.now_ms()
+                pause_s, seen_ms = self._record_findings(gathered, seen_ms), self._event_store.now_ms()
                 del gathered  # it is large
             else:
                 self.finding_counts = Counter()
@@ -272,7 +276,9 @@ class Recorder:
         self.finding_counts = Counter(problem.kind for problem in gathered.problems)
         unanswered = {*gathered.picture.overview.unanswered}
         homes = {space.name: space.home for space in gathered.namespaces}
-        record_findings(self._events, gathered.problems, unanswered, seen_ms, self._diary.now_ms(), homes)
+        record_findings(
+            self._events, gathered.problems, unanswered, seen_ms, self._event_store.now_ms(), homes
+        )
         return max(LOOK_S_MIN, LOOK_FACTOR * gathered.refresh_ms / 1000)
 
 

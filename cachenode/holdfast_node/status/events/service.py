@@ -29,7 +29,7 @@ from holdfast_node.requests.methods import Handler
 from holdfast_node.requests.other_nodes import ask_nodes
 from holdfast_node.status.answer import concerns
 from holdfast_node.status.events import samples
-from holdfast_node.status.events.diary import Diary
+from holdfast_node.status.events.diary import EventStore
 from holdfast_node.status.events.event_list import EVENTS_MAX, FINDING, KINDS, ONGOING, Event
 from holdfast_node.status.events.merging import merged
 from holdfast_node.status.gathering import ANSWER_S, why_silent
@@ -52,8 +52,10 @@ class _Merged(NamedTuple):
 class EventsService:
     """Merges the events and sums the samples of all nodes."""
 
-    def __init__(self, context: NodeContext, core: NodeCore, forwarder: Forwarder, diary: Diary) -> None:
-        self._context, self._core, self._forwarder, self._diary = context, core, forwarder, diary
+    def __init__(
+        self, context: NodeContext, core: NodeCore, forwarder: Forwarder, event_store: EventStore
+    ) -> None:
+        self._context, self._core, self._forwarder, self._event_store = context, core, forwarder, event_store
         self._shared: asyncio.Task[_Merged] | None = None
         self._turn, self._next_turn_at = asyncio.Lock(), 0.0
         self._summing: dict[tuple[bytes, bool], asyncio.Task[pb.ListSamplesResponse]] = {}
@@ -83,7 +85,7 @@ class EventsService:
         if self._shared is None:
             self._shared = asyncio.create_task(self._merged())
         cluster_events = await asyncio.shield(self._shared)  # others wait for it, too
-        now_ms, wanted = self._diary.now_ms(), set(request.kinds)
+        now_ms, wanted = self._event_store.now_ms(), set(request.kinds)
         answer = pb.ListEventsResponse(now_ms=now_ms, missing_nodes=_missing(cluster_events.missing, grants))
         addresses = (
             {event.address for event in cluster_events.events}
@@ -113,7 +115,7 @@ class EventsService:
         return answer
 
     def _own_events(self) -> pb.ListEventsResponse:
-        own, now_ms = self._diary.events, self._diary.now_ms()
+        own, now_ms = self._event_store.events, self._event_store.now_ms()
         for event in own.ongoing.values():
             event.last_ms = max(now_ms, event.time_ms)
         return pb.ListEventsResponse(events=own.events, now_ms=now_ms)
@@ -144,12 +146,12 @@ class EventsService:
     # ---- samples ---------------------------------------------------------------------------------------
 
     async def _list_samples(self, request: pb.ListSamplesRequest, call: Call) -> pb.ListSamplesResponse:
-        grants, diary = _authorize(call, "Cluster/ListSamples", request), self._diary
+        grants, event_store = _authorize(call, "Cluster/ListSamples", request), self._event_store
         if len(request.namespaces) > NAMESPACES_MAX:
             raise messages.invalid("namespaces", f"may be {NAMESPACES_MAX}, are {len(request.namespaces)}")
         names = [*map(checked_namespace, request.namespaces)]
         if request.local:
-            return diary.ring.answer(names or [samples.ALL], diary.now_ms(), request.homes)
+            return event_store.ring.answer(names or [samples.ALL], event_store.now_ms(), request.homes)
         if denied := [name for name in names if not grants.may_count(name)]:
             what = f"see the statistics of namespace {denied[0]}, which needs permission to read all its keys"
             raise call.caller.denied(what, {"act": "Cluster/ListSamples", "namespace": denied[0]})
@@ -171,8 +173,8 @@ class EventsService:
 
     async def _summed(self, question: pb.ListSamplesRequest, grants: Grants) -> pb.ListSamplesResponse:
         answers, missing = await self._ask_others(question)
-        began, now_ms = system.thread_cpu(), self._diary.now_ms()
-        own = self._diary.ring.answer(question.namespaces or [samples.ALL], now_ms, question.homes)
+        began, now_ms = system.thread_cpu(), self._event_store.now_ms()
+        own = self._event_store.ring.answer(question.namespaces or [samples.ALL], now_ms, question.homes)
         ahead_ms = self._context.wall_ms() - now_ms
         totals = samples.summed([own, *answers.values()], is_partial=bool(missing))
         for sample in totals:

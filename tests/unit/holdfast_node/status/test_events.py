@@ -17,7 +17,7 @@ from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.placement.cluster import Namespace
 from holdfast_node.status.events import event_list as kinds
 from holdfast_node.status.events import files, samples, service
-from holdfast_node.status.events.diary import Diary
+from holdfast_node.status.events.diary import EventStore
 from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, EVENTS_MAX, ONGOING, Event, EventList
 from holdfast_node.status.events.merging import merged
 from holdfast_node.status.events.recorder import Recorder, record_findings
@@ -210,7 +210,7 @@ def run(path, clock, *, crashes=False, version="1.0", store=None):
     """The diary of one process."""
     with DataDirectory.open(path, cluster_id="test", node=3, shape=[], init=True) as directory:
         directory.store_record = store or directory.store_record
-        diary = Diary(directory, clock, version)
+        diary = EventStore(directory, clock, version)
         diary.serving()
         yield diary
         if crashes:
@@ -305,7 +305,7 @@ def test_a_crash_that_nobody_saw_has_the_time_of_the_last_tick(tmp_path):
         clock.seconds += 20
         recorder_of(diary, {}).tick()
     with DataDirectory.open(tmp_path, cluster_id="test", node=3, shape=[], init=False) as directory:
-        diary = Diary(directory, clock, "1.0")
+        diary = EventStore(directory, clock, "1.0")
         asyncio.run(diary.wait_for_start())
         assert files.read(tmp_path / files.EVENTS, pb.ListEventsResponse())["starts"] == 2
         clock.seconds += 100
@@ -336,7 +336,7 @@ def recorder_of(diary, is_up, groups=()):
 
 def tick_after(recorder, *gaps_s):
     for gap_s in gaps_s:
-        recorder._diary.clock.seconds += gap_s
+        recorder._event_store.clock.seconds += gap_s
         recorder.tick()
 
 
