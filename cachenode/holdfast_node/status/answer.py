@@ -21,7 +21,7 @@ from holdfast_node.access.rights import Grants
 from holdfast_node.jobs.listing import may_read_job, may_read_workers
 from holdfast_node.monitoring.histogram import SECONDS
 from holdfast_node.status.gathering import Gathered
-from holdfast_node.status.picture import Picture
+from holdfast_node.status.picture import ClusterView
 
 _PER_SECOND = ("reads", "writes", "read_bytes", "write_bytes", "evictions", "expiries", "refusals")
 OF_A_KIND_MAX: Final = 3
@@ -37,7 +37,7 @@ def status_message(
     gathered: Gathered, request: pb.GetStatusRequest, grants: Grants, incarnation: int
 ) -> pb.GetStatusResponse:
     """Builds a GetStatus response, except for `node` and `placement_age_ms`."""
-    picture, overview = gathered.picture, gathered.picture.overview
+    cluster_view, overview = gathered.view, gathered.view.overview
     problems = visible_problems(gathered.problems, grants)
     answer = pb.GetStatusResponse(
         cluster_id=overview.cluster_id, gathered_ms=gathered.wall_ms, refresh_ms=gathered.refresh_ms,
@@ -62,7 +62,7 @@ def status_message(
     answer.nodes.extend(overview.nodes)
     answer.plans.extend(gathered.stored.plans if gathered.stored else ())
     if overview.placement is not None:
-        answer.placement_status.CopyFrom(picture.shards[overview.placement.group])
+        answer.placement_status.CopyFrom(cluster_view.shards[overview.placement.group])
         answer.placement.CopyFrom(shard_message(overview.placement))
         answer.placement.leader = answer.placement_status.leader
     if request.group and (group := overview.group(request.group)):
@@ -73,7 +73,7 @@ def status_message(
 
 def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Grants) -> list[Shard]:
     """Adds the namespaces that the caller may see to the response, and returns their shards."""
-    picture, total = gathered.picture, Sums()
+    view, total = gathered.view, Sums()
     visible: list[Shard] = []
     spaces = gathered.stored.namespaces if gathered.stored and not gathered.placement_problem else []
     counted_spaces = (space for space in spaces if not space.uncounted_shards)
@@ -83,22 +83,22 @@ def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Gr
         if not grants.sees(name) or not (shards := gathered.map.overlapping(name, KeyRange(b"", b""))):
             continue
         visible += shards
-        shard_statuses = [picture.shards[shard.group] for shard in shards]
+        shard_statuses = [view.shards[shard.group] for shard in shards]
         status = answer.namespaces.add(
             namespace=space, state=max(shard_status.state for shard_status in shard_statuses)
         )
         if not grants.may_count(name):
             continue
-        _add_content(status, shard_statuses, picture)
+        _add_content(status, shard_statuses, view)
         for consumer in status.namespace.consumers:
             if consumer.id in queues:
                 consumer.figures.CopyFrom(queues[consumer.id])
-        rates = picture.rates.get(name, Sums())
+        rates = view.rates.get(name, Sums())
         if name != JOBS_NAMESPACE:
             total.update(rates)
         nodes = {replica.node for replicas in {shard.replicas for shard in shards} for replica in replicas}
-        status.rates.CopyFrom(rates_message(rates, is_partial=not nodes <= picture.counting))
-        status.hot_keys.extend(picture.hot_keys.get(name, ()))
+        status.rates.CopyFrom(rates_message(rates, is_partial=not nodes <= view.counting))
+        status.hot_keys.extend(view.hot_keys.get(name, ()))
         for hot in status.hot_keys:
             if not hot.key.startswith(grants.to_keys(name).read):
                 hot.ClearField("key")
@@ -107,20 +107,20 @@ def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Gr
     return visible
 
 
-def _add_content(status: pb.NamespaceStatus, shards: list[pb.ShardStatus], picture: Picture) -> None:
+def _add_content(status: pb.NamespaceStatus, shards: list[pb.ShardStatus], view: ClusterView) -> None:
     """Fills in a namespace's size, and its lag if it is a mirror."""
     own = status.namespace
     own.keys, own.bytes = sum(shard.keys for shard in shards), sum(shard.bytes for shard in shards)
     own.uncounted_shards = sum(not shard.HasField("keys") for shard in shards)
-    age_s = picture.mirror_ages_s.get(own.name, math.inf)
-    if math.isfinite(age_s) and all(shard.leader in picture.reports for shard in shards):
+    age_s = view.mirror_ages_s.get(own.name, math.inf)
+    if math.isfinite(age_s) and all(shard.leader in view.reports for shard in shards):
         status.mirror_age_s = round(age_s, 3)
 
 
 def _add_shards(
     answer: pb.GetStatusResponse, gathered: Gathered, shards: list[Shard], grants: Grants
 ) -> None:
-    answer.shards.extend(gathered.picture.shards[shard.group] for shard in shards)
+    answer.shards.extend(gathered.view.shards[shard.group] for shard in shards)
     for shard, status in () if grants.may_monitor else zip(shards, answer.shards, strict=True):
         if not grants.may_count(shard.namespace):
             for field in ("keys", "bytes", "lag", "changes_per_s"):

@@ -21,7 +21,7 @@ from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_USUAL, Namespace, ids, some
 from holdfast_node.placement.policies.node_choice import replicas_permitted
-from holdfast_node.status.picture import DueReplicas, Picture, Report
+from holdfast_node.status.picture import ClusterView, DueReplicas, Report
 
 MEMORY_SHARE_MAX: Final = 0.9  # a node that is full of cached keys holds itself at about 0.85
 LIMIT_SHARE_MAX: Final = 0.85
@@ -195,14 +195,14 @@ def due_replicas(
     return DueReplicas(due, was_recovered)
 
 
-def replica_problems(name: str, wanted: int, shards: Sequence[Shard], picture: Picture) -> Iterable[Problem]:
+def replica_problems(name: str, wanted: int, shards: Sequence[Shard], view: ClusterView) -> Iterable[Problem]:
     """Reports a namespace's shards, or the placement group, if they have too few replicas.
 
     Redundancy that was lost is critical. A cluster that grows has lost nothing, and gets a warning.
     """
-    counts = [count for count in map(picture.replica_count, shards) if count < wanted]
-    has_lost = picture.due.was_recovered or any(picture.replica_count(s) < len(s.replicas) for s in shards)
-    needed = min(REPLICAS_USUAL, picture.due.counts.get(name, 0))
+    counts = [count for count in map(view.replica_count, shards) if count < wanted]
+    has_lost = view.due.was_recovered or any(view.replica_count(s) < len(s.replicas) for s in shards)
+    needed = min(REPLICAS_USUAL, view.due.counts.get(name, 0))
     if fragile := [count for count in counts if count < needed]:
         what = (
             f"namespace {name} has {count_text(len(fragile), 'shard')} with"
@@ -213,22 +213,22 @@ def replica_problems(name: str, wanted: int, shards: Sequence[Shard], picture: P
         text = f"{what} only {have} of {wanted} replicas, too few to survive the loss of a node"
         kind = "no-redundancy" if has_lost else "replicas-pending"
         yield Problem(kind, text, group=0 if name else shards[0].group, namespace=name)
-    elif counts and name and len(picture.overview.nodes) > 1:  # nobody expects replicas of a lone node
+    elif counts and name and len(view.overview.nodes) > 1:  # nobody expects replicas of a lone node
         text = (
             f"namespace {name} has {count_text(len(counts), 'shard')} with fewer than its {wanted} replicas"
         )
         yield Problem("few-replicas", text, namespace=name)
 
 
-def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], picture: Picture) -> Iterable[Problem]:
+def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], view: ClusterView) -> Iterable[Problem]:
     """Reports limits and budgets that refuse operations or soon will, and under-replicated shards."""
     name = space.name
-    for limit in sorted(picture.refusing_limits(name)):
+    for limit in sorted(view.refusing_limits(name)):
         yield Problem("at-limit", f"the limit on {limit} refuses operations of {name}", namespace=name)
-    yield from replica_problems(name, space.replicas, shards, picture)
+    yield from replica_problems(name, space.replicas, shards, view)
     if space.eviction != space.EVICTION_NOEVICT:
         return  # a cache is meant to be full
-    statuses = [picture.shards[shard.group] for shard in shards]
+    statuses = [view.shards[shard.group] for shard in shards]
     for limit in ("bytes", "keys"):
         allowed = getattr(space.limits, limit)
         if (
@@ -243,15 +243,15 @@ def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], picture: Pi
             yield Problem("shard-full", text, group=status.group, namespace=name)
 
 
-def mirror_problems(picture: Picture) -> Iterable[Problem]:
+def mirror_problems(view: ClusterView) -> Iterable[Problem]:
     """Reports fenced sources and lagging mirrors.
 
     The nodes measure these themselves, so they are reported even if no worker is left.
     """
-    for name in sorted(picture.fenced_sources):
+    for name in sorted(view.fenced_sources):
         text = f"namespace {name} refuses writes, because its mirror is silent"
         yield Problem("source-fenced", text, namespace=name)
-    for name, age_s in sorted(picture.mirror_ages_s.items()):
+    for name, age_s in sorted(view.mirror_ages_s.items()):
         if age_s > MIRROR_AGE_S_MAX:
             state = "not complete" if math.isinf(age_s) else f"{age_text(age_s)} behind its source"
             yield Problem("mirror-behind", f"the mirror {name} is {state}", namespace=name)

@@ -41,7 +41,7 @@ from holdfast_node.rpc.placement.convert import known_namespaces
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.run_in_slices import collect_in_slices
 from holdfast_node.status import checks, upkeep
-from holdfast_node.status.picture import Picture, Report
+from holdfast_node.status.picture import ClusterView, Report
 
 ANSWER_S: Final = 1.0
 SETTLE_S: Final = 0.4
@@ -92,7 +92,7 @@ class Gathered(NamedTuple):
         namespaces: The namespaces according to this node's metadata, without sizes.
     """
 
-    picture: Picture
+    view: ClusterView
     problems: list[Problem]
     map: ShardMap
     namespaces: list[pb.Namespace]
@@ -138,7 +138,7 @@ class Gatherer:
         self._incarnation = context.incarnation
         self._caller = context.caller(Credentials(holder=Holder(NODE)))
         self._task: asyncio.Task[Gathered] | None = None
-        self._last: Picture | None = None
+        self._last: ClusterView | None = None
         self._outages: set[tuple[int, int]] = set()
         self._signs: object = None
         self._shared_until = self._calm_until = self._stored_until = -math.inf
@@ -183,48 +183,48 @@ class Gatherer:
         asks_stored = began >= self._stored_until or signs != self._signs
         others = [self._ask_placement()] if asks_stored else []
         wall_ms, stored = context.wall_ms(), asyncio.gather(self._read_jobs(), *others)
-        picture, shards = await self._look(stored)
-        if picture.outages - self._outages and context.now() < began + ANSWER_S:  # if later, a node timed out
+        view, shards = await self._look(stored)
+        if view.outages - self._outages and context.now() < began + ANSWER_S:  # if later, a node timed out
             await asyncio.sleep(began + SETTLE_S - context.now())
             wall_ms, signs = context.wall_ms(), self._local_signs()
-            picture, shards = await self._look(stored)
-        self._last, self._outages, self._signs = picture, picture.outages, signs
+            view, shards = await self._look(stored)
+        self._last, self._outages, self._signs = view, view.outages, signs
 
         spaces = known_namespaces(self._core.namespaces, shards)
-        nodes = picture.overview.nodes
+        nodes = view.overview.nodes
         work_ms = SHARD_MS * len(shards.shards) + NAMESPACE_MS * len(spaces) + NODE_MS * len(nodes)
         refresh_ms, now = max(REFRESH_MS_MIN, round(work_ms)), context.now()
-        is_calm = self._is_led and picture.is_served and not (self._stored and self._stored.plans)
+        is_calm = self._is_led and view.is_served and not (self._stored and self._stored.plans)
         self._shared_until = now + SHARED_FOR * refresh_ms / 1000
         self._calm_until = now + is_calm * SHARED_FOR * CALM_FACTOR * work_ms / 1000
-        picture.next_at = self._calm_until + refresh_ms / 1000
+        view.next_at = self._calm_until + refresh_ms / 1000
         if asks_stored:
             self._stored_until = began + is_calm * CALM_FACTOR * refresh_ms / 1000
-        per_check = await collect_in_slices(map(list, self._checks(picture, shards, spaces, wall_ms)))
+        per_check = await collect_in_slices(map(list, self._checks(view, shards, spaces, wall_ms)))
         problems = sorted(chain.from_iterable(per_check), key=lambda each: (rank_of(each), each.kind))
-        why = self._why_not_led(picture)
-        return Gathered(picture, problems, shards, spaces, self._stored, why, wall_ms, refresh_ms)
+        why = self._why_not_led(view)
+        return Gathered(view, problems, shards, spaces, self._stored, why, wall_ms, refresh_ms)
 
     def _checks(
-        self, picture: Picture, shards: ShardMap, spaces: list[pb.Namespace], now_ms: int
+        self, view: ClusterView, shards: ShardMap, spaces: list[pb.Namespace], now_ms: int
     ) -> Iterator[Iterable[Problem]]:
         """Yields the findings of each check in turn."""
-        yield picture.problems
-        yield checks.node_problems(picture.overview.nodes, picture.reports)
-        yield checks.backup_problems(picture.reports.values(), now_ms)
-        yield checks.spread_problems(picture.overview)
-        yield checks.host_problems(picture.overview)
-        yield checks.drain_problems(picture.overview)
-        if (group := picture.overview.placement) is not None:
-            yield checks.replica_problems(group.namespace, REPLICAS_USUAL, [group], picture)
+        yield view.problems
+        yield checks.node_problems(view.overview.nodes, view.reports)
+        yield checks.backup_problems(view.reports.values(), now_ms)
+        yield checks.spread_problems(view.overview)
+        yield checks.host_problems(view.overview)
+        yield checks.drain_problems(view.overview)
+        if (group := view.overview.placement) is not None:
+            yield checks.replica_problems(group.namespace, REPLICAS_USUAL, [group], view)
         for space in spaces:
             own = shards.overlapping(space.name, KeyRange(b"", b""))
-            yield checks.namespace_problems(space, own, picture)
-        yield checks.mirror_problems(picture)
-        yield upkeep.table_problems(picture.overview, spaces)
-        yield upkeep.membership_problems(picture.overview.nodes)
+            yield checks.namespace_problems(space, own, view)
+        yield checks.mirror_problems(view)
+        yield upkeep.table_problems(view.overview, spaces)
+        yield upkeep.membership_problems(view.overview.nodes)
         if self._core.epoch:  # until then, this node only guesses the feature level
-            yield upkeep.upgrade_problems(picture.overview.nodes, self._core.level)
+            yield upkeep.upgrade_problems(view.overview.nodes, self._core.level)
         yield self._access.problems(now_ms)
         yield self._stored_problems(spaces, now_ms)
 
@@ -253,7 +253,7 @@ class Gatherer:
 
     # ---- the nodes -------------------------------------------------------------------------------------
 
-    async def _look(self, stored: asyncio.Future[Any]) -> tuple[Picture, ShardMap]:
+    async def _look(self, stored: asyncio.Future[Any]) -> tuple[ClusterView, ShardMap]:
         """Queries every node once, and builds a view of the cluster.
 
         `stored` completes when the placement leader has answered or timed out.
@@ -267,9 +267,9 @@ class Gatherer:
         reports = {node: answer for node, answer in answers.items() if isinstance(answer, Report)}
         overview, was_recovered = self._overview(shards, answers), bool(self._survivor.latest().incarnation)
         due = checks.due_replicas(self._core.namespaces.values(), overview.nodes, was_recovered=was_recovered)
-        picture = Picture(overview, reports, at, due)
-        await collect_in_slices(picture.fill(self._last))
-        return picture, shards
+        view = ClusterView(overview, reports, at, due)
+        await collect_in_slices(view.fill(self._last))
+        return view, shards
 
     def _overview(self, shards: ShardMap, answers: dict[int, Report | str]) -> Overview:
         nodes = self._placement.nodes_with(self._stored.nodes if self._stored else {})
@@ -319,12 +319,12 @@ class Gatherer:
                 self._stored = Stored(call.began, nodes, list(plans.plans), planner.planning, spaces)
                 self._is_led = True
 
-    def _why_not_led(self, picture: Picture) -> str:
+    def _why_not_led(self, view: ClusterView) -> str:
         """Returns why the placement leader has not answered, for `placement_problem` in cluster.proto."""
         if self._is_led:
             return ""
-        group = picture.overview.placement
-        if group is not None and (leader := picture.shards[group.group].leader):
+        group = view.overview.placement
+        if group is not None and (leader := view.shards[group.group].leader):
             return f"the placement leader, node {leader}, has not answered within {ANSWER_S:g} s"
         return self._placement.leader.why_no_leader()
 

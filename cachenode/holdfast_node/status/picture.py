@@ -48,7 +48,7 @@ class DueReplicas(NamedTuple):
 _NONE_DUE: Final = DueReplicas({}, was_recovered=False)
 
 
-class Picture:
+class ClusterView:
     """A view of the cluster at one moment.
 
     Attributes:
@@ -86,7 +86,7 @@ class Picture:
         self._totals: dict[int, tuple[float, dict[str, Sums]]] = {}
         self._bad_disks = {node for node, each in reports.items() if each.disk in ("full", "fault")}
 
-    def fill(self, before: Picture | None) -> Iterator[None]:
+    def fill(self, before: ClusterView | None) -> Iterator[None]:
         """Computes the view in steps, and fills in the nodes of the overview.
 
         Rates are measured against the earlier view `before`.
@@ -123,7 +123,9 @@ class Picture:
         """Counts a shard's replicas, except any that the map still lists on nodes that lost their data."""
         return sum(replica.node in self._members for replica in shard.replicas)
 
-    def _shard_status(self, shard: Shard, findings: list[Problem], before: Picture | None) -> pb.ShardStatus:
+    def _shard_status(
+        self, shard: Shard, findings: list[Problem], before: ClusterView | None
+    ) -> pb.ShardStatus:
         if (best := self.overview.best.get(shard.group)) is None:
             lag = [NO_ANSWER] * len(shard.replicas)
             return pb.ShardStatus(group=shard.group, state=pb.ShardStatus.STATE_UNAVAILABLE, lag=lag)
@@ -150,7 +152,7 @@ class Picture:
             shard_status.changes_per_s = min(round(changes / (self.at - before.at)), 2**32 - 1)
         return shard_status
 
-    def _add_rates(self, node: int, report: Report, before: Picture | None) -> None:
+    def _add_rates(self, node: int, report: Report, before: ClusterView | None) -> None:
         """Adds one node's rates to the totals.
 
         Each node's rates use its own measuring period, so a node that restarts or falls silent causes no jump

@@ -274,7 +274,7 @@ class Recorder:
     def _record_findings(self, gathered: Gathered, seen_ms: int) -> float:
         """Records the findings of one check, and returns the pause until the next."""
         self.finding_counts = Counter(problem.kind for problem in gathered.problems)
-        unanswered = {*gathered.picture.overview.unanswered}
+        unanswered = {*gathered.view.overview.unanswered}
         homes = {space.name: space.home for space in gathered.namespaces}
         record_findings(
             self._events, gathered.problems, unanswered, seen_ms, self._event_store.now_ms(), homes

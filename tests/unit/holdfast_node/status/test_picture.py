@@ -11,14 +11,14 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.monitoring.histogram import SECONDS
 from holdfast_node.placement.cluster import Namespace
 from holdfast_node.status import checks
-from holdfast_node.status.picture import Picture, Report
+from holdfast_node.status.picture import ClusterView, Report
 
 NODES = (1, 2, 3)
 SHARD = Shard("shop", KeyRange(b"", b""), 2, 1, tuple(Replica(node, f"host:{node}") for node in NODES), 0)
 
 
 def filled(overview, reports, at, before, *due):
-    found = Picture(overview, reports, at, *due)
+    found = ClusterView(overview, reports, at, *due)
     list(found.fill(before))
     return found
 
@@ -58,7 +58,7 @@ def test_rates_make_no_leap(earlier, later, per_s):
     assert picture(12, later, picture(10, earlier)).rates["shop"]["reads"] == per_s
 
 
-def test_the_first_picture_has_the_rates_of_the_last_seconds():
+def test_the_first_cluster_view_has_the_rates_of_the_last_seconds():
     """So has one after a long pause, not those of the pause."""
     old = picture(10, {1: reads(1)})
 
@@ -280,10 +280,10 @@ def test_problems_of_queues_memory_and_backups():
     assert [problem.kind for problem in problems] == kinds
 
 
-def test_no_step_of_a_picture_covers_more_than_one_shard():
+def test_building_a_cluster_view_handles_at_most_one_shard_per_step():
     """All of them together would hold up the node's calls."""
     shards = [SHARD._replace(group=group) for group in range(2, 7)]
-    found = Picture(Overview("test", 1, shards, [], [], None, {}), {}, 0)
+    found = ClusterView(Overview("test", 1, shards, [], [], None, {}), {}, 0)
 
     assert {len(found.shards) for _ in found.fill(None)} == {0, 1, 2, 3, 4, 5}
 
