@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from holdfast_raft.node.driver import Driver
-from holdfast_raft.node.nap_cache import NapCache
+from holdfast_raft.node.nap_cache import IdleCache
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.cache.seal import Abort, Seal, SealCommand, Unseal
@@ -132,7 +132,7 @@ class PlacementAgent:
         self._is_scheduled = False
         self._rest = 0.0
         self._proposing: set[tuple[int, type[Order]]] = set()
-        self._reports = NapCache(self._prepared_or_new)
+        self._reports = IdleCache(self._prepared_or_new)
         self._prepared: dict[int, ReplicaReport] = {}  # for the next report, since the last change
         self._loads: dict[int, tuple[Shard, dict[str, Any]]] = {}  # in the last report of each led shard
 

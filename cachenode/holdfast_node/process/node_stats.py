@@ -21,7 +21,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.errors import RaftError
 from holdfast_raft.node.driver import Driver
-from holdfast_raft.node.nap_cache import NapCache
+from holdfast_raft.node.nap_cache import IdleCache
 from holdfast_raft.status import Role
 from holdfast_raft.transport.handshake_codec import Hello
 
@@ -121,7 +121,7 @@ class NodeStats:
         self._driver = driver
         self._peers = peers
         self._core = core
-        self._replica_conditions = NapCache(self._condition_of)
+        self._replica_conditions = IdleCache(self._condition_of)
         self.differences = Differences(directory)
         self.other_cluster = OtherCluster(config.cluster_id, driver.clock.monotonic)
         self.starvation = Starvation(driver.clock.monotonic, system.process_cpu)

@@ -43,7 +43,7 @@ from holdfast_raft.node.log_retention import LogRetention
 from holdfast_raft.node.outbox import Outbox
 from holdfast_raft.node.peers import Peers
 from holdfast_raft.node.replicas import Replicas
-from holdfast_raft.node.sleep import Nap
+from holdfast_raft.node.sleep import IdlePeriod
 from holdfast_raft.node.wal_sync import WalSync
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import Runner
@@ -384,7 +384,7 @@ class Driver:
             self._turn_soon = True
             self._runner.soon(self._run_turn)
 
-    def naps(self, within: float) -> dict[int, Nap]:
+    def naps(self, within: float) -> dict[int, IdlePeriod]:
         """Returns the sleeping groups whose state is proven to be less than `within` seconds old."""
         return self._heartbeats.naps(within)
 

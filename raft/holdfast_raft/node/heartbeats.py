@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.reads.leases import PROMISE_S, Leases
 from holdfast_raft.node.peers import Peers
-from holdfast_raft.node.sleep import Nap, SleepingFollowers, SleepingLeaders
+from holdfast_raft.node.sleep import IdlePeriod, SleepingFollowers, SleepingLeaders
 from holdfast_raft.node.wall_clocks import WallClocks
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.transport.messages import Heartbeat, HeartbeatReplies, Heartbeats, PeerMessage
@@ -64,7 +64,7 @@ class HeartbeatExchange:
             return []
         return [group for group in self._groups.values() if group.asleep is None]
 
-    def naps(self, within: float) -> dict[int, Nap]:
+    def naps(self, within: float) -> dict[int, IdlePeriod]:
         """Returns the sleeping groups whose state is proven to be less than `within` seconds old."""
         now, naps = self._clock.monotonic(), {}
         for sleepers in self._sleepers():

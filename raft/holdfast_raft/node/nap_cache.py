@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Generic, TypeVar
 
-from holdfast_raft.node.sleep import Nap
+from holdfast_raft.node.sleep import IdlePeriod
 
 T = TypeVar("T")
 
 
-class NapCache(Generic[T]):
+class IdleCache(Generic[T]):
     """Caches a value for each sleeping group. `derive` computes a group's current value."""
 
     def __init__(self, derive: Callable[[int], T]) -> None:
         self._derive = derive
-        self._naps: Mapping[int, Nap] = {}
+        self._naps: Mapping[int, IdlePeriod] = {}
         self._values: dict[int, T] = {}
 
-    def values(self, groups: Iterable[int], naps: Mapping[int, Nap]) -> list[T]:
+    def values(self, groups: Iterable[int], naps: Mapping[int, IdlePeriod]) -> list[T]:
         """Returns each group's value, deriving it again unless the group has slept since the last call."""
         before, known, derive = self._naps, self._values, self._derive
         self._values = {

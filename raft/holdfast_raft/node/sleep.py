@@ -24,7 +24,7 @@ from holdfast_raft.consensus.reads.staleness import Contact
 from holdfast_raft.transport.messages import Heartbeats
 
 
-class Nap(NamedTuple):
+class IdlePeriod(NamedTuple):
     """One sleep of a group, in which its log and state stay as they are. Each sleep has its own object."""
 
     group: int
@@ -40,13 +40,13 @@ class _Sleepers:
 
     def __init__(self) -> None:
         self.groups: dict[int, Group] = {}
-        self.naps: dict[int, Nap] = {}
+        self.naps: dict[int, IdlePeriod] = {}
 
     def _add(self, group: Group) -> None:
         self.groups[group.id] = group
-        self.naps[group.id] = Nap(group.id, group.term, group.commit_index)
+        self.naps[group.id] = IdlePeriod(group.id, group.term, group.commit_index)
 
-    def _remove(self, number: int) -> tuple[Group, Nap]:
+    def _remove(self, number: int) -> tuple[Group, IdlePeriod]:
         return self.groups.pop(number), self.naps.pop(number)
 
     def wake_all(self) -> None:
@@ -134,8 +134,8 @@ class SleepingFollowers(_Sleepers):
             return
         latest, columns = self._latest, (message.groups, message.terms, message.commit_indexes)
         if columns != (latest.groups, latest.terms, latest.commit_indexes):
-            for nap in sorted(set(self.naps.values()).difference(zip(*columns, strict=True))):
-                self.groups[nap.group].wake()
+            for period in sorted(set(self.naps.values()).difference(zip(*columns, strict=True))):
+                self.groups[period.group].wake()
             self._rows = {number: row for row, number in enumerate(message.groups)}
         self._latest, self._heard_at, self._echoed_at = message, now, echoed_at
 
@@ -154,6 +154,6 @@ class SleepingFollowers(_Sleepers):
         return self._latest.quorum_ages_ms[self._rows[number]] / 1000
 
     def release(self, number: int) -> None:
-        group, nap = self._remove(number)
-        contact = Contact(self._echoed_at, self._quorum_age(number), nap.commit_index)
+        group, period = self._remove(number)
+        contact = Contact(self._echoed_at, self._quorum_age(number), period.commit_index)
         group.heard_in_sleep(self._heard_at, contact)

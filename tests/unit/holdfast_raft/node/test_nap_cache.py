@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import itertools
 
-from holdfast_raft.node.nap_cache import NapCache
-from holdfast_raft.node.sleep import Nap
+from holdfast_raft.node.nap_cache import IdleCache
+from holdfast_raft.node.sleep import IdlePeriod
 
 
-def test_a_value_is_kept_only_during_one_nap_and_until_it_is_forgotten() -> None:
+def test_a_value_is_cached_for_one_idle_period_or_until_it_is_forgotten() -> None:
     """A later nap at the same position is another one."""
     counter = itertools.count()
-    cache = NapCache(lambda _: next(counter))
-    nap, later = Nap(2, 1, 5), Nap(2, 1, 5)
+    cache = IdleCache(lambda _: next(counter))
+    nap, later = IdlePeriod(2, 1, 5), IdlePeriod(2, 1, 5)
 
     assert cache.values([2, 3], {2: nap}) == [0, 1]
     assert cache.values([2, 3], {2: nap}) == [0, 2]
