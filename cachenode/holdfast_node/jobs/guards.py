@@ -110,7 +110,7 @@ class JobGuards:
     async def _leftovers(self, name: str, call: Call) -> list[Entry]:
         """Returns the jobs left under a namespace name that is about to be reused."""
         try:
-            return await self._entries(name, call, with_remains=True)
+            return await self._entries(name, call, with_orphans=True)
         except HoldfastError as exc:
             if not self._context.authorizer.enabled:
                 return []
@@ -197,7 +197,7 @@ class JobGuards:
             log.warning("jobs.not_moved namespace=%s: %s", before.name, exc)
         return response
 
-    async def _entries(self, namespace: str, call: Call, *, with_remains: bool = False) -> list[Entry]:
+    async def _entries(self, namespace: str, call: Call, *, with_orphans: bool = False) -> list[Entry]:
         """Returns the jobs of a namespace, or all jobs if given the jobs namespace itself."""
         if JOBS_NAMESPACE not in self._core.namespaces:
             return []
@@ -205,7 +205,7 @@ class JobGuards:
         brief = Call(call.caller, now, (call.deadline - now) / 2)  # the guarded call needs the other half
         prefixes = PARTS if namespace == JOBS_NAMESPACE else [f"{part}{namespace}/" for part in PARTS]
         return (
-            await read_jobs(self._store(JOBS_NAMESPACE, brief), prefixes, with_remains=with_remains)
+            await read_jobs(self._store(JOBS_NAMESPACE, brief), prefixes, with_orphans=with_orphans)
         ).entries
 
     async def _remove(self, entries: Sequence[Entry], call: Call) -> bool:

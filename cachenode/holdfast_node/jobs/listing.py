@@ -38,15 +38,15 @@ class StoredJobs(NamedTuple):
 
 
 async def read_jobs(
-    store: Store, prefixes: Iterable[str] = ("",), *, with_remains: bool = False
+    store: Store, prefixes: Iterable[str] = ("",), *, with_orphans: bool = False
 ) -> StoredJobs:
     """Reads the jobs and workers whose keys have the given prefixes, or raises HoldfastError.
 
-    `store` must be for the jobs namespace. If `with_remains` is set, the result also includes, at revision 0,
+    `store` must be for the jobs namespace. If `with_orphans` is set, the result also includes, at revision 0,
     jobs that have lost their definition but still have other keys.
     """
     items = [item for prefix in prefixes for item in await _scan(store, prefix)]
-    if with_remains:
+    if with_orphans:
         definitions = {DEFINITIONS.encode() + item.key.split(b"/", 2)[2] for item in items}
         items += [Item(key, b"", 0, 0) for key in sorted(definitions - {item.key for item in items})]
     jobs = StoredJobs([], workers_of(items))

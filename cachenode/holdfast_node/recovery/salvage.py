@@ -30,7 +30,7 @@ from holdfast_raft.wal import committed_index
 from holdfast_raft.wal.committed_index import CommittedEntry, CommittedIndexes
 from holdfast_raft.wal.records import OVERHEAD_BYTES, Created, GroupState, LogShortened, WalDamaged
 from holdfast_raft.wal.recovery import SEGMENT_BYTES_MIN
-from holdfast_raft.wal.remains import read_remains
+from holdfast_raft.wal.remains import salvage_wal
 from holdfast_raft.wal.replay import GroupReplay, replay_wal
 from holdfast_raft.wal.wal import FOLDER, Wal, WalOptions, prepare_folder
 
@@ -92,8 +92,8 @@ class _Salvage:
         self._directory = directory
         self._disk = disk = ReadOnlyDisk(directory.path)
         wal_id = bytes.fromhex(directory.wal_id)
-        self._remains = read_remains(disk, FOLDER, wal_id)
-        self._logs = self._remains.replay.groups
+        self._wal_salvage = salvage_wal(disk, FOLDER, wal_id)
+        self._logs = self._wal_salvage.replay.groups
         self._committed = CommittedIndexes.read(disk, wal_id)
         self._indexes = stored_indexes(disk)
         self._snapshots = {group: newest_readable(disk, group) for group in self._indexes}
@@ -117,11 +117,11 @@ class _Salvage:
         """Cuts a log down to what continues its snapshot. Returns whether the replica can be opened."""
         log, created, snapshot = self._logs[group], self._created(group), self._snapshots.get(group)
         if snapshot is not None:
-            self._remains.restart_log(log, snapshot.index, snapshot.term)
+            self._wal_salvage.restart_log(log, snapshot.index, snapshot.term)
             return log.state.last >= created.base_index  # a former copy needs its source's entries
         if log.state.starts_at_snapshot:
             return False
-        self._remains.restart_log(log, created.base_index, created.base_term)
+        self._wal_salvage.restart_log(log, created.base_index, created.base_term)
         sources = node_messages.decode_descriptor(created.about).sources
         has_sources = bool(sources) and all(self._has_entry(each.group, each.index) for each in sources)
         return has_sources or not created.inherits_state
@@ -166,7 +166,7 @@ class _Salvage:
             for index in self._unreadable_indexes(group):
                 store.remove(group, index)
         prepare_folder(disk)
-        with closing(Wal(disk, WalOptions(segment_bytes=SEGMENT_BYTES_MIN), self._remains.replay)) as wal:
+        with closing(Wal(disk, WalOptions(segment_bytes=SEGMENT_BYTES_MIN), self._wal_salvage.replay)) as wal:
             disk.sync_dir(FOLDER)
             self._replace_committed_indexes(disk, wal.wal_id)
 

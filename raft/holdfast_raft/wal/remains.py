@@ -22,7 +22,7 @@ from holdfast_raft.wal.replay import (
 )
 
 
-class Remains(NamedTuple):
+class SalvagedWal(NamedTuple):
     """The readable content of a damaged WAL.
 
     Attributes:
@@ -58,7 +58,7 @@ class Remains(NamedTuple):
         return one.term != other.term and any(low < gap < high for gap in self.gaps)
 
 
-def read_remains(disk: Disk, folder: str, wal_id: bytes) -> Remains:
+def salvage_wal(disk: Disk, folder: str, wal_id: bytes) -> SalvagedWal:
     """Reads what is intact in the segments that have this WAL id. It blocks, and changes nothing."""
     names = disk.names(folder) if folder in disk.names("") else []
     numbers = [number for number in map(segment_number, names) if number is not None]
@@ -73,7 +73,7 @@ def read_remains(disk: Disk, folder: str, wal_id: bytes) -> Remains:
         replay.last_lsn = scan.lsn
         if counts_to is not None and scan.lsn < counts_to:
             gaps.append(scan.lsn + 1)
-    return Remains(replay, gaps)
+    return SalvagedWal(replay, gaps)
 
 
 def _headers(disk: Disk, folder: str, numbers: list[int], wal_id: bytes) -> dict[int, Header]:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from holdfast_chaos.node.unsynced_disk import UnsyncedDisk
-from holdfast_raft.wal.remains import read_remains
+from holdfast_raft.wal.remains import salvage_wal
 from holdfast_raft.wal.wal import Wal
 
 from tests.wals import OPTIONS, append, data_of, flip, lines, reopened, started, sync
@@ -20,7 +20,7 @@ def disk(tmp_path: Path) -> UnsyncedDisk:
 def kept_after(disk: UnsyncedDisk, wal: Wal, index: int, term: int = 2) -> list[str]:
     """The entries of a new WAL that is made from the remains, with a snapshot at this position."""
     again = UnsyncedDisk(disk.root)
-    remains = read_remains(again, "wal", wal.wal_id)
+    remains = salvage_wal(again, "wal", wal.wal_id)
     remains.restart_log(remains.replay.groups[1], index, term)
     Wal(again, OPTIONS, remains.replay).close()
     return data_of(reopened(disk))
