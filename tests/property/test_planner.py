@@ -14,7 +14,7 @@ from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from holdfast_node.placement.policies.balance import byte_shares
 from holdfast_node.placement.policies.projection import ProjectedCluster
 from holdfast_node.placement.policies.reported_loads import Loads, NodeLoad
-from holdfast_node.placement.policies.ties import Ties
+from holdfast_node.placement.policies.ties import Topology
 from holdfast_node.placement.state import PlacementState
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -70,7 +70,7 @@ def check_wishes(world: World, proposals: Any) -> None:
         for node in set(proposal.shape.targets[0].replicas) - set(row.replicas):
             coming.setdefault(node, []).append(size)
         if proposal.shape.kind is Kind.MOVE and proposal.policy is PlannerRule.BALANCE:
-            crowding = Ties(state.nodes, Loads()).crowding
+            crowding = Topology(state.nodes, Loads()).crowding
             assert crowding(proposal.shape.targets[0].replicas) <= crowding(row.replicas)
     for sizes in coming.values():
         assert len(sizes) == 1 or sum(sizes) <= state.planning.copy_bytes_per_s

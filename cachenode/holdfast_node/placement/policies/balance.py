@@ -171,7 +171,7 @@ def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: 
             gain = size * (2 * apart - size * slope)
             there = sum(node in below for node in shard.replicas)
             stays = [node for node in shard.replicas if node != donor.node]
-            lost = cluster.ties.shared(donor.node, stays) - cluster.ties.shared(taker.node, stays)
+            lost = cluster.topology.shared(donor.node, stays) - cluster.topology.shared(taker.node, stays)
             candidates.append((gain, there, lost, shard.stored.group))
     if not candidates:
         return 0
@@ -190,7 +190,7 @@ def _may_swap(cluster: ProjectedCluster, shard: ProjectedShard, donor: int, take
 
 def _stays_spread(cluster: ProjectedCluster, shard: ProjectedShard, swapped: Sequence[int]) -> bool:
     """Returns whether the shard would be spread at least as well on these nodes."""
-    is_no_worse = cluster.ties.crowding(swapped) <= cluster.ties.crowding(shard.replicas)
+    is_no_worse = cluster.topology.crowding(swapped) <= cluster.topology.crowding(shard.replicas)
     return is_no_worse and cluster.hosts.allows(shard.replicas, swapped)
 
 

@@ -147,7 +147,7 @@ def _takes_work(cluster: ProjectedCluster, node: int) -> bool:
 def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:
     nodes = cluster.content.nodes
     leaders = (n for trial in cluster.trials for n in (trial.leader, trial.new_leader) if n in nodes)
-    return any(cluster.ties.machine(n) == cluster.ties.machine(node) for n in leaders)
+    return any(cluster.topology.machine(n) == cluster.topology.machine(node) for n in leaders)
 
 
 def _undone_lately(cluster: ProjectedCluster, shard: StoredShard) -> str:

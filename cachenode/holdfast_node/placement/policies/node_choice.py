@@ -53,17 +53,17 @@ def filled_up(
     Returns None if there are too few nodes or hosts. A node that is cordoned or down is chosen only if no
     other node fits. `before` lists the shard's current nodes.
     """
-    ties = cluster.ties
+    topology = cluster.topology
     fullness = {node.id: held[node.id] / node.weight for node in takers}
     unavailability = {node: _unavailability(cluster, node) for node in fullness}
 
     def best(chosen: Sequence[int], candidates: Sequence[int]) -> int:
         lowest = min(unavailability[node] for node in candidates)
         candidates = [node for node in candidates if unavailability[node] == lowest]
-        crowded = {node: ties.crowding([*chosen, node]) for node in candidates}
+        crowded = {node: topology.crowding([*chosen, node]) for node in candidates}
         least, emptiest = min((crowded[node], fullness[node]) for node in candidates)
         good = (n for n in candidates if crowded[n] == least and fullness[n] <= PARTNER_SLACK * emptiest)
-        return min(good, key=lambda node: (-ties.shared(node, chosen), fullness[node], node))
+        return min(good, key=lambda node: (-topology.shared(node, chosen), fullness[node], node))
 
     return cluster.hosts.filled(stays, list(fullness), count, before, best)
 
@@ -80,7 +80,7 @@ def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int)
     The nodes form teams of `count`, whose members hold each other's shards and no others. A node that is left
     over, or whose team would be crowded, takes the nodes with the fewest of these shards as its partners.
     """
-    ties, free = cluster.ties, [node.id for node in takers]
+    topology, free = cluster.topology, [node.id for node in takers]
     used = dict.fromkeys(free, 1)
     shards: list[tuple[int, ...]] = []
 
@@ -92,10 +92,10 @@ def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int)
         return min(
             cluster.hosts.with_capacity(chosen, nodes, count),
             key=lambda n: (
-                ties.crowding([*chosen, n]),
+                topology.crowding([*chosen, n]),
                 used[n],
                 [-k for k in near(n)],
-                -ties.shared(n, chosen),
+                -topology.shared(n, chosen),
                 n,
             ),
         )
@@ -107,7 +107,7 @@ def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int)
         return tuple(chosen)
 
     while free:
-        near = ties.neighbours(free)
+        near = topology.neighbours(free)
         leader = best((), free)
         replicas = filled(leader, list(used))
         is_team = set(replicas) <= set(free) and not count < len(free) < 2 * count
@@ -250,7 +250,7 @@ def _initial_nodes(
     """Returns the nodes of each new shard, the leader first, or None if one would lack a running majority."""
     if not cluster.hosts.filled((), [node.id for node in takers], count):
         return None
-    held, ties = cluster.held(), cluster.ties
+    held, topology = cluster.held(), cluster.topology
     are_in_service = set(takers) <= set(cluster.participants())
     rounds = shards // len(takers) if is_even and are_in_service else 0
     even = _one_for_each(cluster, takers, count) * rounds if rounds else []
@@ -266,7 +266,7 @@ def _initial_nodes(
         )
         turn = 0 if number < len(even) else number % leaders
         placed.append((*chosen[turn:], *chosen[:turn]))
-        ties.add(chosen)
+        topology.add(chosen)
         for node in chosen:
             held[node] += SHARD_BYTES
     return placed
@@ -286,7 +286,7 @@ def spread(cluster: ProjectedCluster) -> None:
     """Gives each shard the wanted number of replicas, in distinct zones and on distinct hosts."""
     policy, held = PlannerRule.BALANCE, cluster.held()
     able = {node.id for node in cluster.participants()}
-    places = cluster.ties.places(able)
+    places = cluster.topology.places(able)
     waiting: dict[str, list[str]] = {}
     for shard in cluster.everything():
         if not shard.may_be_planned:
@@ -340,7 +340,9 @@ def _better(
         # This move is necessary, so it may fill a node as a replacement may.
         replicas = _swapped(cluster, shard, cluster.takers(shard), held) or _reduced(cluster, shard, held)
         return _Change(replicas, f"it has {cluster.hosts.majority_text(present)}") if replicas else None
-    if count != len(present) or cluster.ties.crowding(present) == tuple(_pairs_min(count, n) for n in places):
+    if count != len(present) or cluster.topology.crowding(present) == tuple(
+        _pairs_min(count, n) for n in places
+    ):
         return None
     roomy = [node for node in cluster.takers(shard) if cluster.stays_roomy(node.id, shard)]
     replicas = _swapped(cluster, shard, roomy, held)
@@ -349,7 +351,7 @@ def _better(
 
 def _crowding(cluster: ProjectedCluster, replicas: Collection[int]) -> tuple[int, ...]:
     """Scores how badly replicas are spread. A majority on one host is worse than any shared zone."""
-    return cluster.hosts.excess(replicas), *cluster.ties.crowding(replicas)
+    return cluster.hosts.excess(replicas), *cluster.topology.crowding(replicas)
 
 
 def _resized(

@@ -29,7 +29,7 @@ from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.plans import why_cordons_forbid
 from holdfast_node.placement.policies.disk_space import disk_obstacle
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, Loads, Memory, ShardLoad, Trial
-from holdfast_node.placement.policies.ties import Ties
+from holdfast_node.placement.policies.ties import Topology
 
 SHARD_BYTES = 64 * 1024
 """A fixed size added to each shard, so that empty shards are distributed too."""
@@ -251,9 +251,9 @@ class ProjectedCluster:
     # ---- queries ---------------------------------------------------------------------------------------
 
     @cached_property
-    def ties(self) -> Ties:
+    def topology(self) -> Topology:
         """The topology of the nodes, computed from the shards as they are at first use."""
-        return Ties(self.content.nodes, self.loads, (shard.replicas for shard in self.shards.values()))
+        return Topology(self.content.nodes, self.loads, (shard.replicas for shard in self.shards.values()))
 
     def is_up(self, node: int) -> bool:
         return self.loads.node(node).is_up

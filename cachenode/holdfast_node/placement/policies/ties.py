@@ -17,7 +17,7 @@ from holdfast_node.placement.cluster import Node
 from holdfast_node.placement.policies.reported_loads import Loads
 
 
-class Ties:
+class Topology:
     """The failure domains of the nodes, and the number of shards that each pair shares."""
 
     def __init__(self, nodes: Mapping[int, Node], loads: Loads, shards: Iterable[Iterable[int]] = ()) -> None:

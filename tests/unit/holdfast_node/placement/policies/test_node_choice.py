@@ -12,12 +12,12 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.policies.node_choice import filled_up, new_namespace, replicas_wanted
 from holdfast_node.placement.policies.projection import ProjectedCluster
 from holdfast_node.placement.policies.reported_loads import Loads, NodeLoad
-from holdfast_node.placement.policies.ties import Ties
+from holdfast_node.placement.policies.ties import Topology
 
 from tests.placement_world import World, cluster, node, refusal
 
 NODES = {i: node(i, zone) for i, zone in enumerate("aabbc", 1)}
-TIES = Ties(NODES, Loads())
+TIES = Topology(NODES, Loads())
 HELD = dict.fromkeys(NODES, 0)
 
 
@@ -34,7 +34,7 @@ def test_crowding_counts_pairs_that_can_fail_together():
     assert TIES.crowding((1, 3, 5)) == (0, 0, 0)
     assert TIES.crowding((1, 2, 3)) == (1, 0, 0)
     one_host = {1: node(1), 2: node(2)._replace(address="10.0.0.1:9")}
-    assert Ties(one_host, Loads()).crowding((1, 2)) == (0, 1, 1)
+    assert Topology(one_host, Loads()).crowding((1, 2)) == (0, 1, 1)
 
 
 def test_zones_matter_before_capacity():
