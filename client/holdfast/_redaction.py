@@ -39,7 +39,7 @@ _FORMS: Final = (
 # A fast prefilter, because a node creates thousands of errors and most contain no secret. Every match
 # contains one of these strings once lowercased. Each starts with a fixed character, which lets `re` skip
 # ahead.
-_SIGN: Final = re.compile(r"""=|@|:/|--|":|':|_[0-9a-f]{8}|-key-|eyj|bearer|basic""")
+_PREFILTER: Final = re.compile(r"""=|@|:/|--|":|':|_[0-9a-f]{8}|-key-|eyj|bearer|basic""")
 # These match random-looking words, such as a cloud key, a line of a private key or half of an API token.
 _RANDOM_CHARS: Final = 40
 _RANDOM: Final = re.compile(r"(?<![A-Za-z0-9+/])(?<!base64:)(?<!sha256:)[A-Za-z0-9+/]{40,}={0,2}")
@@ -52,7 +52,7 @@ def redact(text: str, *, guess: bool = True) -> str:
     With `guess`, long random-looking words are hidden too. Turn it off where such a word is more likely to be
     a key or a name.
     """
-    for form in _FORMS if _SIGN.search(text.lower()) else ():  # compiled at their first use
+    for form in _FORMS if _PREFILTER.search(text.lower()) else ():  # compiled at their first use
         text = re.sub(form, rf"\1{HIDDEN}", text)
     if guess and max(map(len, text.split()), default=0) >= _RANDOM_CHARS:
         text = _HALF_A_TOKEN.sub(HIDDEN, _RANDOM.sub(_unless_a_path, text))

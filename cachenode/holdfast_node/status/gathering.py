@@ -140,7 +140,7 @@ class Gatherer:
         self._task: asyncio.Task[Gathered] | None = None
         self._last: ClusterView | None = None
         self._outages: set[tuple[int, int]] = set()
-        self._signs: object = None
+        self._fingerprint: object = None
         self._shared_until = self._calm_until = self._stored_until = -math.inf
         self._stored: Stored | None = None
         self._is_led = False
@@ -168,9 +168,11 @@ class Gatherer:
         now = self._context.now()
         if self._incarnation != self._context.incarnation:
             return True
-        return now >= self._shared_until and (now >= self._calm_until or self._local_signs() != self._signs)
+        return now >= self._shared_until and (
+            now >= self._calm_until or self._local_fingerprint() != self._fingerprint
+        )
 
-    def _local_signs(self) -> object:
+    def _local_fingerprint(self) -> object:
         """Returns a value that changes with an election, a new map, or a node that comes or goes."""
         context = self._context
         terms = sum(group.term for group in self._core.driver.groups.values())
@@ -178,17 +180,17 @@ class Gatherer:
         return terms, context.routing.map.epoch, [*filter(context.is_connected, peers)]
 
     async def _gather(self) -> Gathered:
-        context, signs, began = self._context, self._local_signs(), self._context.now()
+        context, fingerprint, began = self._context, self._local_fingerprint(), self._context.now()
         self._incarnation = context.incarnation
-        asks_stored = began >= self._stored_until or signs != self._signs
+        asks_stored = began >= self._stored_until or fingerprint != self._fingerprint
         others = [self._ask_placement()] if asks_stored else []
         wall_ms, stored = context.wall_ms(), asyncio.gather(self._read_jobs(), *others)
         view, shards = await self._look(stored)
         if view.outages - self._outages and context.now() < began + ANSWER_S:  # if later, a node timed out
             await asyncio.sleep(began + SETTLE_S - context.now())
-            wall_ms, signs = context.wall_ms(), self._local_signs()
+            wall_ms, fingerprint = context.wall_ms(), self._local_fingerprint()
             view, shards = await self._look(stored)
-        self._last, self._outages, self._signs = view, view.outages, signs
+        self._last, self._outages, self._fingerprint = view, view.outages, fingerprint
 
         spaces = known_namespaces(self._core.namespaces, shards)
         nodes = view.overview.nodes

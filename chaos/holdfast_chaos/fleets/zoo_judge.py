@@ -16,7 +16,7 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 COUNT_S_MAX: Final = 6.0
 """The longest that a worker takes from counting the devices to saving a decision, without faults."""
-SIGNS_S: Final = 3.0
+CRASH_DETECTION_S: Final = 3.0
 """The time from receiving a harmful value until a bridge has recorded a crash or two restarts."""
 UNSENT: Final = ("waiting", "pending")
 BEHIND: Final = ("kept", "reverting")
@@ -81,7 +81,7 @@ class Observed:
         if got_at is None or device.harm not in LATE_HARMS:
             return False
         is_silence_bad = self.plan.heard_again and device.harm == "crashes"
-        return not (is_silence_bad or self.is_calm(got_at, got_at + SIGNS_S))
+        return not (is_silence_bad or self.is_calm(got_at, got_at + CRASH_DETECTION_S))
 
 
 def judge(seen: Observed) -> CheckResult:

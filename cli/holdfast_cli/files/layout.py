@@ -220,10 +220,10 @@ def _choose(readings: Sequence[_Reading], separator: str | None) -> _Reading:
     if possible:
         raise _ambiguous(possible)
     line, row = next((reading.rows[0] for reading in readings if reading.rows), (1, [""]))
-    signs = SEPARATOR_NAMES.get(separator, separator) if separator else "comma, semicolon, tab or pipe"
+    separators = SEPARATOR_NAMES.get(separator, separator) if separator else "comma, semicolon, tab or pipe"
     raise FileError(
         f"line {line}: {row[0][:60]!r} is neither JSON nor a row with key and value: there is no separator"
-        f" ({signs}) in each line"
+        f" ({separators}) in each line"
     )
 
 

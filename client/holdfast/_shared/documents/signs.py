@@ -23,7 +23,7 @@ from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event
 
 BRIEF_MS: Final = 300_000
 """The length below which a connection counts as brief, and may belong to a device that sleeps."""
-LOOP_SIGNS: Final = 2
+CRASH_LOOP_SIGNALS: Final = 2
 UNWATCHED_MS: Final = 3_600_000
 """How long after its soak time a repeatedly restarting device is doubted if the bridge changes."""
 
@@ -36,7 +36,7 @@ def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
     """Returns whether the device may be in a restart loop, and the bridge that saw it is gone."""
     trial = mark.trial
     is_recent = age_ms < trial.calm_ms + trial.soak_ms + UNWATCHED_MS
-    return len(trial.signs_ms) >= LOOP_SIGNS and trial.run != run and is_recent
+    return len(trial.signs_ms) >= CRASH_LOOP_SIGNALS and trial.run != run and is_recent
 
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
@@ -76,7 +76,7 @@ def _record_in_trial(record: DeviceRecord, mark: Mark, event: Event, at_ms: int,
     is_habit = event.brief and connection.was_brief
     stays_connected = not event.brief or (connection.HasField("was_brief") and not connection.was_brief)
     if event.kind == Event.KIND_CAME:
-        is_sign = trial.restarts
+        is_signal = trial.restarts
         if marks.may_have_missed(mark):  # it is sent the values again; a goodbye excuses it only twice
             trial.unasked = trial.away or not trial.received_ms
             trial.received_ms = at_ms
@@ -84,15 +84,15 @@ def _record_in_trial(record: DeviceRecord, mark: Mark, event: Event, at_ms: int,
             trial.away = False
             trial.calm_ms = max(trial.calm_ms, at_ms)
     elif event.kind == Event.KIND_GOODBYE:
-        is_sign = False
+        is_signal = False
         trial.restarts |= not is_habit
         trial.grave |= stays_connected
     else:
-        is_sign = True
+        is_signal = True
         trial.away = True
         trial.grave |= stays_connected or (event.kind == Event.KIND_CLOSED and not is_habit)
     trial.run = run
-    if is_sign and (is_confirmed or trial.grave) and len(trial.signs_ms) < LOOP_SIGNS:
+    if is_signal and (is_confirmed or trial.grave) and len(trial.signs_ms) < CRASH_LOOP_SIGNALS:
         trial.signs_ms.append(at_ms)
 
 
