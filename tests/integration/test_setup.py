@@ -154,7 +154,7 @@ async def logged(caplog, text: str) -> None:
         await asyncio.sleep(0.02)
 
 
-def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
+def test_only_the_administrator_bootstraps_once_and_only_if_all_nodes_are_empty(tmp_path):
     """Refused: a silent host, other seeds, a process with data, a node's key, a user. One of two wins."""
     hosts = Hosts(tmp_path)
     of_node = holdfast.Tls(*(hosts.files[f"{name}_file"] for name in ("ca", "cert", "key")))
@@ -283,7 +283,7 @@ def test_a_replaced_disk_that_returns_serves_nothing_once_it_knows(tmp_path):
 @pytest.mark.parametrize(
     ("words", "says"), [(["--restore"], "backup restore"), ([], "does not belong to a user")]
 )
-def test_a_crash_while_founding_leaves_no_open_cluster(words, says, tmp_path, monkeypatch):
+def test_a_crash_during_bootstrap_leaves_no_unprotected_cluster(words, says, tmp_path, monkeypatch):
     """The node ends right after it has made its directory, and the command before it has an answer."""
     hosts = Hosts(tmp_path)
     alone, billing = hosts.seeds[0], hosts.certificates.client("billing")
@@ -369,7 +369,7 @@ def test_only_the_founder_acts_until_the_restore_has_ended(tmp_path):
         (1, True, "this needs 5"),
     ],
 )
-def test_no_cluster_is_founded_that_cannot_be_protected(level, restore, says, tmp_path):
+def test_a_cluster_that_cannot_be_protected_is_not_bootstrapped(level, restore, says, tmp_path):
     """Without certificates no host could join. At a low level the first map could not close the cluster."""
     hosts = Hosts(tmp_path)
     tls = {**hosts.files, "require_client_cert": level < 5}

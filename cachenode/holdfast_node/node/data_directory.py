@@ -141,7 +141,7 @@ class Identity(NamedTuple):
     incarnation: int
 
 
-class Founding(NamedTuple):
+class BootstrapOptions(NamedTuple):
     """The options with which a new node bootstraps its cluster.
 
     They are stored because the node may crash before the bootstrap is complete.
@@ -210,9 +210,9 @@ class DataDirectory:
         self._update(replicas=True, wal=wal_id)
 
     @property
-    def founding(self) -> Founding:
+    def bootstrap_options(self) -> BootstrapOptions:
         """The bootstrap options that `open` was given when it created the node."""
-        return Founding(**self._document.get("founding", {}))
+        return BootstrapOptions(**self._document.get("founding", {}))
 
     def mark_removed(self) -> RemovedError:
         """Durably records that the node was removed, and returns the error to raise.
@@ -292,10 +292,10 @@ class DataDirectory:
         return (_read(path / NODE) or {}).get("shape")
 
     @staticmethod
-    def peek_founding(path: Path) -> Founding | None:
+    def peek_bootstrap_options(path: Path) -> BootstrapOptions | None:
         """Returns the stored bootstrap options, or None if the directory has no node yet."""
         document = _read(path / NODE)
-        return None if document is None else Founding(**document.get("founding", {}))
+        return None if document is None else BootstrapOptions(**document.get("founding", {}))
 
     @staticmethod
     def restore_metadata(path: Path) -> bool:
@@ -356,7 +356,7 @@ class DataDirectory:
     @classmethod
     def open(
         cls, path: Path, *, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int = 0,
-        level: int = 0, founding: Founding | None = None,
+        level: int = 0, bootstrap_options: BootstrapOptions | None = None,
     ) -> DataDirectory:  # fmt: skip
         """Locks the directory and checks that it belongs to this node of this cluster.
 
@@ -368,7 +368,7 @@ class DataDirectory:
             init: Whether to turn an empty directory into a new node.
             incarnation: The incarnation of a new node, or 0 for a random one.
             level: The feature level of a new node.
-            founding: How a new node bootstraps its cluster.
+            bootstrap_options: How a new node bootstraps its cluster.
 
         Raises:
             DirectoryRefusedError: The directory cannot be used.
@@ -383,7 +383,9 @@ class DataDirectory:
             ) from None
         try:
             existing = _read(path / NODE)
-            document = existing or _make(path, cluster_id, node, shape, init, incarnation, level, founding)
+            document = existing or _make(
+                path, cluster_id, node, shape, init, incarnation, level, bootstrap_options
+            )
             _check_identity(path, document, cluster_id, node, shape)
             _keep_private(path)
             members = _read_members(path)
@@ -563,7 +565,7 @@ def new_incarnation() -> int:
 
 def _make(
     path: Path, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int, level: int,
-    founding: Founding | None,
+    bootstrap_options: BootstrapOptions | None,
 ) -> dict[str, Any]:  # fmt: skip
     if not init:
         raise DirectoryRefusedError(
@@ -580,8 +582,10 @@ def _make(
         "incarnation": f"{incarnation or new_incarnation():016x}",
         "shape": shape,
     }
-    if founding and any(founding):  # without the defaults: earlier releases know only some of the fields
-        document["founding"] = {name: value for name, value in founding._asdict().items() if value}
+    if bootstrap_options and any(
+        bootstrap_options
+    ):  # without the defaults: earlier releases know only some of the fields
+        document["founding"] = {name: value for name, value in bootstrap_options._asdict().items() if value}
     _write_durably(path / NODE, document)
     for folder in path.resolve().parents:  # their names must survive power loss too; any may be new
         if os.access(folder, os.R_OK | os.W_OK):

@@ -39,10 +39,10 @@ class InitialCluster:
     bootstrap: Bootstrap | None
 
 
-def as_founded(config: Config) -> Config:
+def as_bootstrapped(config: Config) -> Config:
     """Adjusts the configuration to yield the first map with which the cluster is bootstrapped."""
-    founding = DataDirectory.peek_founding(config.data_dir)
-    addresses = addresses_to_spread_over(config) if founding is None else tuple(founding.spread_over)
+    options = DataDirectory.peek_bootstrap_options(config.data_dir)
+    addresses = addresses_to_spread_over(config) if options is None else tuple(options.spread_over)
     return replace(config, spread_over=addresses)
 
 

@@ -49,10 +49,10 @@ from holdfast_node.network.listener import PortInUseError, bind
 from holdfast_node.network.server import SHARED, check_free
 from holdfast_node.node import initial_cluster, joining
 from holdfast_node.node.data_directory import (
+    BootstrapOptions,
     ClusterExistsError,
     DataDirectory,
     DirectoryRefusedError,
-    Founding,
     RemovedError,
     check_not_removed,
     shape_of,
@@ -255,7 +255,7 @@ async def _open_directory(
     check_not_removed(config.data_dir)
     config, joined = await waiting.settle(config, _check_usable, machine)
     if not config.join:
-        config = initial_cluster.as_founded(config)
+        config = initial_cluster.as_bootstrapped(config)
     shape = [] if config.join else shape_of(first_map(config))
     if config.seeds:  # seeds describe no shards, so they also suit a directory created with [[nodes]]
         shape = DataDirectory.peek_shape(config.data_dir) or shape
@@ -268,11 +268,15 @@ async def _open_directory(
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
             level=joined.news.level if joined is not None else config.initial_level,
-            founding=Founding(config.restore, config.bootstraps_with_access_control, config.spread_over),
+            bootstrap_options=BootstrapOptions(
+                config.restore, config.bootstraps_with_access_control, config.spread_over
+            ),
         )
     )
-    restore = config.restore or directory.founding.for_restore
-    config = replace(config, restore=restore, bootstraps_with_access_control=directory.founding.with_rights)
+    restore = config.restore or directory.bootstrap_options.for_restore
+    config = replace(
+        config, restore=restore, bootstraps_with_access_control=directory.bootstrap_options.with_rights
+    )
 
     @stack.push
     def undo_refused_start(_kind: object, error: BaseException | None, _trace: object) -> None:

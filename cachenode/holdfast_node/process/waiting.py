@@ -58,7 +58,7 @@ log = logging.getLogger(__name__)
 PAUSE_S: Final = 0.5
 """The pause between two rounds of queries to the seeds."""
 ANSWER_S: Final = 2.0
-FOUNDER: Final = "admin"
+BOOTSTRAP_USER: Final = "admin"
 """The user whose certificate may bootstrap a cluster. A node's may not."""
 _ADVICE: Final = (
     ". If this node had data, mount its disk and restart it. For a new cluster, run `holdfast cluster init`"
@@ -89,19 +89,19 @@ async def settle(
     elif joining.has_news(config.data_dir) or DataDirectory.restore_metadata(config.data_dir):
         return replace(config, node=known.node, join=config.seeds[0]), None
     elif shape := DataDirectory.peek_shape(config.data_dir):  # its cluster may not have its first map yet
-        if shape != shape_of(first_map(_as_founder(config))):
+        if shape != shape_of(first_map(_as_first_node(config))):
             raise DirectoryRefusedError(
                 f"data directory {config.data_dir} was made with a list [[nodes]], and has not heard from its"
                 " cluster yet: start it once more with that configuration"
             )
-        return _as_founder(config), None
+        return _as_first_node(config), None
     if check(config) and known is None:
         message = "was issued with --id, but the cluster chooses the id: issue one without"
         raise ConfigError("tls.cert_file", message)
     return await _Waiting(config, machine, is_empty=known is None).run()
 
 
-def _as_founder(config: Config) -> Config:
+def _as_first_node(config: Config) -> Config:
     own = NodeEntry(1, config.advertise, config.advertised_http, config.zone, config.advertised_peer_port)
     return replace(config, node=own.id, nodes=(own,))
 
@@ -149,12 +149,12 @@ class _Waiting:
             address=config.advertise,
             incarnation=new_incarnation(),
         )
-        (self._founding,) = methods_of(pb, "Placement", {"InitCluster": self._init})
+        (self._init_method,) = methods_of(pb, "Placement", {"InitCluster": self._init})
         (self._confirming,) = methods_of(pb, "Placement", {"JoinCluster": self._confirm})
-        self._method = self._founding  # the one that the port serves
+        self._method = self._init_method  # the one that the port serves
         self._server: Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._founded: asyncio.Future[Config] = asyncio.get_running_loop().create_future()
+        self._bootstrapped: asyncio.Future[Config] = asyncio.get_running_loop().create_future()
         self._why = "the node asks its seeds for its cluster"
 
     async def run(self) -> tuple[Config, joining.Joined | None]:
@@ -166,13 +166,13 @@ class _Waiting:
             await http.start(*split_address("http_address", self._config.http_address))
             if self._tls is not None:
                 stack.callback(asyncio.create_task(self._tls.follow_files(lambda: None)).cancel)
-            while not self._founded.done():
+            while not self._bootstrapped.done():
                 if (joined := await self._try_seeds()) is not None:
                     return joined
                 if not gc.isenabled():  # __main__.py disables the collector until the node is ready
                     gc.collect()
-                await asyncio.wait([self._founded], timeout=PAUSE_S)
-            return self._founded.result(), None
+                await asyncio.wait([self._bootstrapped], timeout=PAUSE_S)
+            return self._bootstrapped.result(), None
 
     async def join_once(self, check: Callable[[Config], list[int]]) -> tuple[Config, joining.Joined | None]:
         """Joins through the `join` address, and raises instead of waiting if the cluster refuses."""
@@ -197,7 +197,7 @@ class _Waiting:
         members = [seed for seed, why in silences.items() if not why]
         if not members:
             if self._may_bootstrap:
-                self._open_port(self._founding)
+                self._open_port(self._init_method)
             details = "; ".join(f"{seed}: {why}" for seed, why in silences.items()) or "it is the only one"
             advice = _ADVICE if self._may_bootstrap else ""
             if config.advertise not in config.seeds and not config.join:
@@ -208,7 +208,7 @@ class _Waiting:
             return None
         await self._close_port()  # clients would otherwise prefer it to the members
         refusals = []
-        for seed in () if self._founded.done() else members:
+        for seed in () if self._bootstrapped.done() else members:
             try:
                 return await self._join(replace(config, join=seed), lambda _: ())
             except joining.JoinRefusedError as refusal:
@@ -301,9 +301,11 @@ class _Waiting:
         has_permissions = config.tls_mode == "require"
         _check_can_protect(config, has_permissions=has_permissions, restore=request.restore)
         if not request.dry_run:
-            if self._tls is not None and (caller.claim.name not in (FOUNDER, LOCAL) or caller.claim.device):
+            if self._tls is not None and (
+                caller.claim.name not in (BOOTSTRAP_USER, LOCAL) or caller.claim.device
+            ):
                 message = (
-                    f"only the user {FOUNDER} may bootstrap a cluster, with its certificate or through"
+                    f"only the user {BOOTSTRAP_USER} may bootstrap a cluster, with its certificate or through"
                     " admin.sock"
                 )
                 raise error(Reason.PERMISSION_DENIED, message)
@@ -312,13 +314,13 @@ class _Waiting:
                     Reason.INVALID, f"only the first seed bootstraps the cluster: ask {config.seeds[0]}"
                 )
             await asyncio.gather(*(self._check_empty(seed, request.restore) for seed in config.seeds))
-        if self._founded.done() or self._server is None:
+        if self._bootstrapped.done() or self._server is None:
             raise error(Reason.CONDITION_FAILED, f"cluster {config.cluster_id!r} exists already")
         if not request.dry_run:
             log.info("node.founding cluster=%s restore=%s", config.cluster_id, request.restore)
-            founder = replace(_as_founder(config), init=True)
-            self._founded.set_result(
-                replace(founder, restore=request.restore, bootstraps_with_access_control=has_permissions)
+            first_node = replace(_as_first_node(config), init=True)
+            self._bootstrapped.set_result(
+                replace(first_node, restore=request.restore, bootstraps_with_access_control=has_permissions)
             )
         return self._own
 

@@ -73,12 +73,12 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
     It is safe to run again: it finishes an interrupted bootstrap, and otherwise leaves an existing cluster
     unchanged.
     """
-    founding = _Founding(options, wait_s, restore=restore, again=again or restore)
-    result = call_admin(options, founding.run, writes=True, continues=f"to finish, {founding.remedy()}")
+    bootstrap = _Bootstrap(options, wait_s, restore=restore, again=again or restore)
+    result = call_admin(options, bootstrap.run, writes=True, continues=f"to finish, {bootstrap.remedy()}")
     what = "is bootstrapped" if result.founded else "already exists"
     text = f"cluster {result.cluster_id} {what}; access control is {'on' if result.rights else 'off'}"
     print_result(options, result._asdict(), text)
-    if founding.awaits_restore:
+    if bootstrap.awaits_restore:
         print_notes(options, "It serves no keys yet. Next: holdfast backup restore")
         return
     if restore:
@@ -95,7 +95,7 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
         )
 
 
-class _Founding:
+class _Bootstrap:
     """Runs the steps of `holdfast cluster init`.
 
     Each step returns what it is still waiting for, or an empty string when it is done.
@@ -107,7 +107,7 @@ class _Founding:
         self._state = context_file.init_state(self._context) if self._context else ""
         self._deadline = time.monotonic() + wait_s
         self._restore, self._again = restore, again
-        self._has_founded = self.awaits_restore = False
+        self._has_bootstrapped = self.awaits_restore = False
         self._seeds: Sequence[str] = ()
 
     def remedy(self) -> str:
@@ -123,7 +123,7 @@ class _Founding:
         response = await admin.get_catalog(backup_pb2.GetCatalogRequest())
         self.awaits_restore = response.restore.whole_cluster
         self._remember("done")
-        return Result(response.catalog.cluster_id, self._has_founded, response.catalog.access_enabled)
+        return Result(response.catalog.cluster_id, self._has_bootstrapped, response.catalog.access_enabled)
 
     async def _repeat(self, step: Callable[[], Awaitable[str]]) -> None:
         said, quiet_until = "", time.monotonic() + 5
@@ -177,7 +177,7 @@ class _Founding:
             if error.outcome is Outcome.REFUSED:
                 self._remember(before)
             raise
-        self._has_founded = True
+        self._has_bootstrapped = True
         return ""
 
     async def _missing_replicas(self, admin: Connection) -> str:

@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import first_map, from_mapping
-from holdfast_node.node.data_directory import DataDirectory, Founding, shape_of
-from holdfast_node.node.initial_cluster import as_founded, bootstrap
+from holdfast_node.node.data_directory import BootstrapOptions, DataDirectory, shape_of
+from holdfast_node.node.initial_cluster import as_bootstrapped, bootstrap
 from holdfast_node.placement.state import PlacementState
 
 
@@ -53,7 +53,7 @@ def on_hosts(hosts, **settings):
 
 
 def first_groups(config):
-    first = bootstrap(as_founded(config))
+    first = bootstrap(as_bootstrapped(config))
     return [first.replicas, *(row.replicas for row in first.shards)]
 
 
@@ -72,12 +72,14 @@ def test_other_lists_keep_the_first_map_of_earlier_releases(hosts):
 
 @pytest.mark.parametrize(("level", "placement"), [(5, (1, 2, 3)), (6, (1, 3, 5))])
 def test_a_data_directory_keeps_its_first_map_when_nodes_change_their_hosts(tmp_path, level, placement):
-    first = as_founded(on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=level))
-    shape, founding = shape_of(first_map(first)), Founding(spread_over=first.spread_over)
-    with DataDirectory.open(tmp_path, cluster_id="c", node=1, shape=shape, init=True, founding=founding):
+    first = as_bootstrapped(on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=level))
+    shape, founding = shape_of(first_map(first)), BootstrapOptions(spread_over=first.spread_over)
+    with DataDirectory.open(
+        tmp_path, cluster_id="c", node=1, shape=shape, init=True, bootstrap_options=founding
+    ):
         pass
 
-    later = as_founded(on_hosts("abbacc", data_dir=str(tmp_path)))
+    later = as_bootstrapped(on_hosts("abbacc", data_dir=str(tmp_path)))
 
     assert shape_of(first_map(later)) == shape
     assert bootstrap(later).replicas == placement
@@ -86,7 +88,7 @@ def test_a_data_directory_keeps_its_first_map_when_nodes_change_their_hosts(tmp_
 def test_a_cluster_for_older_releases_starts_with_their_first_map(tmp_path):
     config = on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=5)
 
-    assert bootstrap(as_founded(config)).replicas == (1, 2, 3)
+    assert bootstrap(as_bootstrapped(config)).replicas == (1, 2, 3)
 
 
 def test_namespaces_keep_their_policies_and_cuts():
