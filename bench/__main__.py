@@ -76,12 +76,12 @@ def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
         began, stolen = time.monotonic(), StealMeter()
         together = [each for each in ROWS if each in rows and SHARED.get(each, each) == SHARED.get(row, row)]
         print(f"--- {', '.join(together)}", flush=True)
-        made = attempted(bench, together)
-        bench.keep([result for result in made if result.measures])  # a failure keeps earlier rounds
-        for result in made:
+        new_results = attempted(bench, together)
+        bench.keep([result for result in new_results if result.measures])  # a failure keeps earlier rounds
+        for result in new_results:
             print("\n".join(result.lines()), flush=True)
         print(f"    ({time.monotonic() - began:.0f} s, {stolen})", flush=True)
-        results += made
+        results += new_results
         done.update(together)
     return results
 
@@ -173,9 +173,9 @@ def main() -> None:
     if metadata["machine"]["filesystem"] == "tmpfs":
         sys.exit("the data would be on tmpfs, where fsync has no effect: choose a --folder on a disk")
     print(f"{metadata['commit']}; {metadata['machine']}; {metadata['versions']}", flush=True)
-    place = Path(tempfile.mkdtemp(prefix="bench-", dir=options.folder))
+    folder = Path(tempfile.mkdtemp(prefix="bench-", dir=options.folder))
     try:
-        bench = bench_of(options, place)
+        bench = bench_of(options, folder)
         if not options.smoke:
             bench = replace(bench, keep=evidence.Latest(metadata).keep)
         if options.before:
@@ -188,7 +188,7 @@ def main() -> None:
     except PeerAbsentError as error:
         sys.exit(f"{error}. The rows of the standard load need it: choose others with --rows")
     finally:
-        shutil.rmtree(place, ignore_errors=True)
+        shutil.rmtree(folder, ignore_errors=True)
     metadata["how"] = {
         "rounds": bench.rounds,
         "turns": bench.turns,

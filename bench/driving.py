@@ -120,24 +120,26 @@ class Generator:
 def parsed(line: str, event: str) -> dict[str, Any]:
     """Parses a generator's line. Raises GeneratorFailedError if it has another event."""
     try:
-        said = json.loads(line)
+        message = json.loads(line)
     except ValueError:
         raise GeneratorFailedError(f"not valid JSON: {line!r}") from None
-    if not isinstance(said, dict) or said.get("event") != event:
+    if not isinstance(message, dict) or message.get("event") != event:
         raise GeneratorFailedError(f"expected the event {event!r}, got {line!r}")
-    return said
+    return message
 
 
-def joined(said: Sequence[Mapping[str, Any]], samples: array[float], cpu_seconds: Mapping[str, float]) -> Run:
+def joined(
+    reports: Sequence[Mapping[str, Any]], samples: array[float], cpu_seconds: Mapping[str, float]
+) -> Run:
     """Combines the results of generators that ran at the same time."""
-    operations = sum(each["operations"] for each in said)
+    operations = sum(each["operations"] for each in reports)
     return Run(
         operations,
-        sum(each["errors"] for each in said),
-        max(each["seconds"] for each in said),
+        sum(each["errors"] for each in reports),
+        max(each["seconds"] for each in reports),
         samples,
         {name: seconds * 1e6 / operations for name, seconds in cpu_seconds.items()} if operations else {},
-        [dict(each) for each in said],
+        [dict(each) for each in reports],
     )
 
 
@@ -163,9 +165,9 @@ def added(turns: Sequence[Run]) -> Run:
 
 def ours(load: Load, generators: int) -> list[Load]:
     """Divides a load among generators."""
-    made, first = [], load.first
+    loads, first = [], load.first
     for number, callers in enumerate(shares(load.callers, generators)):
-        made.append(
+        loads.append(
             replace(
                 load,
                 callers=callers,
@@ -176,7 +178,7 @@ def ours(load: Load, generators: int) -> list[Load]:
             )
         )
         first += callers
-    return made
+    return loads
 
 
 def command(load: Load) -> list[str]:

@@ -36,13 +36,13 @@ class SdkSetup(NamedTuple):
 
 
 def _loads() -> dict[Setup | SdkSetup, dict[str, Load | GoLoad]]:
-    made: dict[Setup | SdkSetup, dict[str, Load | GoLoad]] = {}
+    loads: dict[Setup | SdkSetup, dict[str, Load | GoLoad]] = {}
     for name in standard_rows.in_order_of_loads([*standard_rows.ROWS]):
         row = standard_rows.ROWS[name]
-        made.setdefault(row.variant.setup, {})[name] = row.go_load
-    made[SdkSetup(1)] = {name: pairing.load for name, pairing in PAIRINGS.items()}
-    made[SdkSetup(growth_rows.SHARDS)] = {**growth_rows.SHARDED}
-    return made
+        loads.setdefault(row.variant.setup, {})[name] = row.go_load
+    loads[SdkSetup(1)] = {name: pairing.load for name, pairing in PAIRINGS.items()}
+    loads[SdkSetup(growth_rows.SHARDS)] = {**growth_rows.SHARDED}
+    return loads
 
 
 LOADS = _loads()

@@ -36,15 +36,15 @@ class Etcd:
 
     def _status(self, port: int) -> dict[str, Any]:
         request = urllib.request.Request(f"http://127.0.0.1:{port}/v3/maintenance/status", data=b"{}")
-        with urllib.request.urlopen(request, timeout=5) as answer:
-            said: dict[str, Any] = json.load(answer)
-            return said
+        with urllib.request.urlopen(request, timeout=5) as response:
+            status: dict[str, Any] = json.load(response)
+            return status
 
     def leader(self) -> int:
         """Returns the index of the member that leads."""
-        said = [self._status(port) for port in self._ports]
-        members = [each["header"]["member_id"] for each in said]
-        return members.index(said[0]["leader"])
+        statuses = [self._status(port) for port in self._ports]
+        members = [each["header"]["member_id"] for each in statuses]
+        return members.index(statuses[0]["leader"])
 
     def terms(self) -> dict[str, float]:
         return {"etcd": max(int(self._status(port)["raftTerm"]) for port in self._ports)}

@@ -99,14 +99,14 @@ class Stream:
         first = len(self._due) * FRAME_OPERATIONS_MAX + 1
         self._due.append(due)
         self._left.append(FRAME_OPERATIONS_MAX)
-        not_after = int(time.time() * 1000) + self._asked.timeout_ms
+        not_after_ms = int(time.time() * 1000) + self._asked.timeout_ms
         sequences = range(first, first + FRAME_OPERATIONS_MAX)
         keys = [b"device/%012d" % ((self._place + n * STRIDE) % self._asked.keys) for n in sequences]
         if self._as_columns:
-            kind = wire.put_many(keys, [self._kind] * len(keys), sequences, [not_after] * len(keys))
+            kind = wire.put_many(keys, [self._kind] * len(keys), sequences, [not_after_ms] * len(keys))
             parts = [wire.operation(first, b"", b"", kind)]
         else:
-            tail, kind = wire.not_after(not_after), wire.encoded(self._kind)
+            tail, kind = wire.not_after(not_after_ms), wire.encoded(self._kind)
             parts = [wire.operation(n, key, tail, kind) for n, key in zip(sequences, keys, strict=True)]
         answered_below = self._oldest * FRAME_OPERATIONS_MAX + 1
         self.frames.send(

@@ -85,6 +85,6 @@ def machine(folder: Path) -> dict[str, object]:
 
 def commit() -> str:
     """Returns the current commit, marked if files differ from it."""
-    said = asked("git", "rev-parse", "--short=12", "HEAD")
+    revision = asked("git", "rev-parse", "--short=12", "HEAD")
     changed = asked("git", "status", "--porcelain")
-    return f"{said}{' with changes' if changed else ''}"
+    return f"{revision}{' with changes' if changed else ''}"

@@ -57,12 +57,12 @@ def million(bench: Bench, rows: Iterable[str]) -> list[RowResult]:
         began = time.monotonic()
         side.run(replace(load, fill=True))
         bench.say(f"{keys:,} keys put in {time.monotonic() - began:.0f} s")
-        made = []
+        results = []
         if MEMORY in wanted:
-            made.append(memory(side, keys, empty))
+            results.append(memory(side, keys, empty))
         if STALL in wanted:
-            made.append(snapshot_stall(bench, side, load))
-        return made
+            results.append(snapshot_stall(bench, side, load))
+        return results
 
 
 def memory(side: Holdfast, keys: int, empty: list[int]) -> RowResult:

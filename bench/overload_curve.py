@@ -120,14 +120,14 @@ def overloaded(bench: Bench, side: Holdfast, peak: float, times: float) -> Figur
         ended = time.monotonic() + seconds
         probes.extend(asyncio.run(probe(side.endpoints, seconds + AFTER_S)))
 
-    said = flood(side, times * peak, seconds, meanwhile)
+    report = flood(side, times * peak, seconds, meanwhile)
     during = [each for each in probes if each.asked < ended]
     return {
         "peak_rate": peak,
         "asked_rate": times * peak,
-        "goodput": said["good"] / said["seconds"],
-        "goodput_of_peak": said["good"] / said["seconds"] / peak,
-        **refusals(said),
+        "goodput": report["good"] / report["seconds"],
+        "goodput_of_peak": report["good"] / report["seconds"] / peak,
+        **refusals(report),
         "rss_mb": max(peak_rss_bytes(node.pid) for node in side.nodes) / 1e6,
         "rss_before_mb": max(rss) / 1e6,
         "leader_changes": elections(terms, side.terms()),
@@ -137,16 +137,16 @@ def overloaded(bench: Bench, side: Holdfast, peak: float, times: float) -> Figur
     }
 
 
-def refusals(said: Said) -> Figures:
+def refusals(report: Said) -> Figures:
     """Summarizes how requests failed: the reasons, the delay of refusals, and the unsent requests."""
-    refused = said["refused_ms"]
+    refused = report["refused_ms"]
     return {
-        **{f"errors_{reason.lower()}": count for reason, count in said["reasons"].items()},
-        "errors": sum(said["reasons"].values()),
-        "unsent": said["unsent"],
-        "unanswered": said["unanswered"],
-        "took_p50_ms": said["took_ms"].get("p50", 0.0),
-        "took_p99_ms": said["took_ms"].get("p99", 0.0),
+        **{f"errors_{reason.lower()}": count for reason, count in report["reasons"].items()},
+        "errors": sum(report["reasons"].values()),
+        "unsent": report["unsent"],
+        "unanswered": report["unanswered"],
+        "took_p50_ms": report["took_ms"].get("p50", 0.0),
+        "took_p99_ms": report["took_ms"].get("p99", 0.0),
         "refused_p50_ms": refused.get("p50", 0.0),
         "refused_p99_ms": refused.get("p99", 0.0),
     }

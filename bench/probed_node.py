@@ -23,7 +23,7 @@ from pathlib import Path
 
 import uvloop
 from holdfast._shared import logs
-from holdfast_node.__main__ import _settled
+from holdfast_node.__main__ import _tune_gc
 from holdfast_node.config import load
 from holdfast_node.process.server import run
 
@@ -46,11 +46,11 @@ class Collections:
             self.seconds += time.perf_counter() - self._began
 
 
-async def look(place: Path) -> None:
+async def look(path: Path) -> None:
     """Appends the event loop's stalls to a file until it is cancelled."""
     statistics = os.open(f"/proc/self/task/{threading.get_native_id()}/schedstat", os.O_RDONLY)
     collections = Collections()
-    with place.open("a", buffering=1) as told:
+    with path.open("a", buffering=1) as log:
         while True:
             ran, waited = scheduled(statistics)
             collected = collections.seconds
@@ -59,7 +59,7 @@ async def look(place: Path) -> None:
             now = time.monotonic()
             if now - before - LOOK_S >= TOLD_MIN_S:
                 ran_since, waited_since = scheduled(statistics)
-                told.write(
+                log.write(
                     f"{now} {now - before - LOOK_S} {ran_since - ran} {waited_since - waited}"
                     f" {collections.seconds - collected}\n"
                 )
@@ -77,7 +77,7 @@ async def probed() -> None:
     logs.set_up(config.log_level, config.log_format)
     looking = asyncio.get_running_loop().create_task(look(config.data_dir.with_name("stalls")))
     try:
-        await run(config, ready=_settled)
+        await run(config, ready=_tune_gc)
     finally:
         looking.cancel()
 

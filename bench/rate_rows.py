@@ -100,12 +100,14 @@ def latencies(sides: dict[str, list[Run]]) -> dict[str, dict[str, float]]:
 
 def notes(runs: list[Run], who: str) -> list[str]:
     """Returns warnings about failed requests and elections in these runs."""
-    made = []
+    warnings = []
     if failed := [run for run in runs if run.errors]:
-        made.append(f"{who}: {sum(run.errors for run in failed)} requests failed: {failed[-1].last_error}")
+        warnings.append(
+            f"{who}: {sum(run.errors for run in failed)} requests failed: {failed[-1].last_error}"
+        )
     if elections := sum(run.elections for run in runs):
-        made.append(f"{who}: {elections} elections disturbed the measurement")
-    return made
+        warnings.append(f"{who}: {elections} elections disturbed the measurement")
+    return warnings
 
 
 def sessions(row: str, runs: Runs, skipped: str) -> RowResult:

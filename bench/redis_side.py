@@ -58,12 +58,12 @@ def is_installed() -> bool:
     return shutil.which("redis-server") is not None
 
 
-def start(place: Path, port: int, *flags: str) -> subprocess.Popen[bytes]:
+def start(folder: Path, port: int, *flags: str) -> subprocess.Popen[bytes]:
     """Starts one server. It keeps its data in the folder, unless the flags say otherwise."""
-    place.mkdir(parents=True, exist_ok=True)
-    command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(place), "--save", ""]
+    folder.mkdir(parents=True, exist_ok=True)
+    command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(folder), "--save", ""]
     command += ["--appendonly", "yes", "--appendfsync", "everysec", *flags]
-    with (place / "log").open("ab") as log:
+    with (folder / "log").open("ab") as log:
         return subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
 

@@ -132,8 +132,8 @@ async def one(placement: Placement, kind: str) -> tuple[float, float]:
         request = pb.MoveShardRequest(group=shards[0].group, from_node=held[-1], to_node=free)
         verb = "MoveShard"
     began = time.monotonic()
-    answer = await asyncio.to_thread(placement.patiently, verb, request)
-    await asyncio.to_thread(placement.finish, answer.plan.id)
+    response = await asyncio.to_thread(placement.patiently, verb, request)
+    await asyncio.to_thread(placement.finish, response.plan.id)
     return began, time.monotonic()
 
 

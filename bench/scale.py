@@ -168,8 +168,8 @@ def drawn(name: str, curve: Curve, record: Record) -> Figure:
     charts = [(plot, scale_record.series(record.points(name), plot.names)) for plot in curve.plots]
     charts = [(plot, series) for plot, series in charts if series]
     figure = Figure(figsize=(9, 3.2 * max(1, len(charts))), layout="constrained")
-    for place, (plot, series) in enumerate(charts, 1):
-        axes = figure.add_subplot(len(charts), 1, place)
+    for position, (plot, series) in enumerate(charts, 1):
+        axes = figure.add_subplot(len(charts), 1, position)
         plots.lines(axes, series, title=plot.title, xlabel=curve.across, ylabel=plot.unit)
     return figure
 
@@ -217,8 +217,8 @@ def main() -> None:
     exit_on_sigterm()
     options.folder.mkdir(parents=True, exist_ok=True)
     record = Record(options.out / "record.jsonl", machine.commit())
-    place = Path(tempfile.mkdtemp(prefix="scale-", dir=options.folder))
-    bench = Bench(place, seconds=options.seconds, warmup=options.warmup, generators=options.generators)
+    folder = Path(tempfile.mkdtemp(prefix="scale-", dir=options.folder))
+    bench = Bench(folder, seconds=options.seconds, warmup=options.warmup, generators=options.generators)
     only = {float(point) for point in options.points.split(",") if point}
     try:
         for name in [name for name in options.curves.split(",") if name] or CURVES:
@@ -234,7 +234,7 @@ def main() -> None:
                     print(f"FAILED: {name} {', '.join(map(amount, points))}", flush=True)
             (options.out / f"{name}.svg").write_text(plots.as_svg(drawn(name, curve, record)))
     finally:
-        shutil.rmtree(place, ignore_errors=True)
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 if __name__ == "__main__":

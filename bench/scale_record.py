@@ -47,22 +47,22 @@ class Record:
 
 def parsed(text: str) -> list[dict[str, Any]]:
     """Parses the lines of a record, skipping incomplete ones."""
-    made = []
+    lines = []
     for line in text.splitlines():
         try:
-            made.append(json.loads(line))
+            lines.append(json.loads(line))
         except ValueError:
             continue
-    return made
+    return lines
 
 
 def series(
     points: Sequence[tuple[float, Figures]], names: Mapping[str, str]
 ) -> dict[str, list[tuple[float, float]]]:
     """Returns the (x, y) points for each label of a chart, without missing or non-positive values."""
-    made = {}
+    lines = {}
     for shown, name in names.items():
         line = [(x, figures[name]) for x, figures in points if figures.get(name, 0) > 0]
         if line:
-            made[shown] = line
-    return made
+            lines[shown] = line
+    return lines

@@ -38,12 +38,12 @@ class Span(NamedTuple):
 
 def parsed(text: str) -> list[Stall]:
     """Parses the file of probed_node.py, without an incomplete last line."""
-    made = []
+    stalls = []
     for line in text.splitlines(keepends=True):
         words = line.split()
         if line.endswith("\n") and len(words) == len(Stall._fields):
-            made.append(Stall(*map(float, words)))
-    return made
+            stalls.append(Stall(*map(float, words)))
+    return stalls
 
 
 def within(stalls: Iterable[Stall], spans: Sequence[Span]) -> list[Stall]:

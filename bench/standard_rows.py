@@ -125,16 +125,16 @@ def in_order_of_loads(rows: Sequence[str]) -> list[str]:
 
 def entries(rows: Sequence[str]) -> dict[str, dict[str, Entry]]:
     """Returns the entries that take turns under each load: the rows and their baselines."""
-    made: dict[str, dict[str, Entry]] = {}
+    by_load: dict[str, dict[str, Entry]] = {}
     for row in (ROWS[name] for name in in_order_of_loads(rows)):
-        of_load = made.setdefault(row.load, {})
+        of_load = by_load.setdefault(row.load, {})
         for variant in filter(None, (row.variant, row.plain)):
             of_load[str(variant)] = Entry(str(variant.setup), row.go_load)
         if row.plain is None:
             of_load[ETCD] = Entry(ETCD, row.calls.through("etcd"))
         if row.has_redis:
             of_load[REDIS] = Entry(REDIS, row.calls.through("redis"))
-    return made
+    return by_load
 
 
 def beside_peers(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
@@ -220,7 +220,7 @@ def _measures(name: str, ours: list[Run], baseline: list[Run], redis: list[Run])
     if all(run.put_samples for run in (*ours, *baseline)):
         figures |= FIGURES_OF_PUTS
     peer = "plain" if row.plain else machine.etcd()
-    made = [compared(what, figure, baseline, peer) for what, figure in figures.items()]
+    measures = [compared(what, figure, baseline, peer) for what, figure in figures.items()]
     if redis:
-        made += [compared(beside_redis(what), FIGURES[what], redis, REDIS) for what in (main, "p99")]
-    return made
+        measures += [compared(beside_redis(what), FIGURES[what], redis, REDIS) for what in (main, "p99")]
+    return measures

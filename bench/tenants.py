@@ -136,11 +136,11 @@ def flood(
         for generator in generators:
             generator.expect("warm")
         result = meanwhile(lambda: [generator.go() for generator in generators])
-        said = [generator.expect("measured") for generator in generators]
+        reports = [generator.expect("measured") for generator in generators]
     finally:
         for generator in generators:
             generator.close()
-    return [each["good"] / each["seconds"] for each in said], result
+    return [each["good"] / each["seconds"] for each in reports], result
 
 
 class Trial:

@@ -122,10 +122,10 @@ def _run(config: Config, reporter: Reporter) -> None:
         uvloop = None  # type: ignore[assignment]
     with asyncio.Runner(loop_factory=uvloop.new_event_loop if uvloop is not None else None) as runner:
         gc.disable()  # each collection would scan all loaded data again
-        runner.run(run(config, ready=_settled, machine=Machine(reporter=reporter)))
+        runner.run(run(config, ready=_tune_gc, machine=Machine(reporter=reporter)))
 
 
-def _settled() -> None:
+def _tune_gc() -> None:
     """Excludes everything loaded so far from garbage collection, and makes later collections rare.
 
     Objects of a frame are freed by reference counting. With the default thresholds, the search for cycles

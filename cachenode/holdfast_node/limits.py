@@ -73,7 +73,7 @@ NODE_RECEIVED_BYTES_MAX: Final = 96 * MIB
 NODE_RECEIVED_BYTES_RESERVE: Final = 16 * MIB
 SMALL_REQUEST_BYTES: Final = 256 * KIB
 # The total size of responses that clients have not read. Above it, the connection with the most is closed.
-NODE_UNTAKEN_BYTES_MAX: Final = 192 * MIB
+NODE_UNREAD_BYTES_MAX: Final = 192 * MIB
 
 # ---- one operation (refused INVALID, the field is named) ---------------------------------------------
 
@@ -260,7 +260,7 @@ EVENT_OVERHEAD_BYTES: Final = 128
 # several entries share the work, and none of them stalls the node.
 HISTORY_TRIM_MAX: Final = 4 * ENTRY_KEYS_MAX
 # Inherited events that an entry filters after a split. Takes about 0.5 ms.
-SIFTED_AN_ENTRY: Final = 2048
+FILTERED_EVENTS_PER_ENTRY: Final = 2048
 # A chunk with a single large value may exceed this size.
 CHUNK_BYTES_MAX: Final = 256 * KIB
 

@@ -307,7 +307,7 @@ class Run:
             recorder,
             requests,
             clients=options.clients,
-            hands=options.hands,
+            in_flight=options.hands,
             rate=options.rate,
             timeout_s=options.deadline,
             groups_are_fixed=not MOVES_SHARDS & set(options.nemeses),

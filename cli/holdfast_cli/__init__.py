@@ -42,7 +42,7 @@ def _command_name(arguments: list[str]) -> str:
     return ""
 
 
-def _print_defect(_kind: object, error: BaseException, _trace: object) -> None:
+def _print_redacted_traceback(_kind: object, error: BaseException, _trace: object) -> None:
     import traceback
 
     from holdfast._redaction import redact
@@ -62,7 +62,7 @@ def main() -> None:
             signal.SIGUSR1,
         ):  # log rotation tools send these signals, even during startup
             signal.signal(number, signal.SIG_IGN)
-    sys.excepthook = _print_defect
+    sys.excepthook = _print_redacted_traceback
     atexit.register(gc.freeze)  # skips the final garbage collection over all loaded modules
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # None if it is closed

@@ -28,8 +28,8 @@ from holdfast_cli.commands import (
     EXIT_ERROR,
     WORDS,
     CommandError,
+    CommandGroup,
     InterruptedCommandError,
-    Noun,
     cluster_options,
     note,
 )
@@ -122,7 +122,7 @@ COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.it
 HIDDEN = {"op": plan}
 
 
-class Root(Noun):
+class Root(CommandGroup):
     """The root group. It loads each command's module on first use, as click's docs describe."""
 
     def main(

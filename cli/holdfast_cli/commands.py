@@ -1,6 +1,6 @@
 """Declares and runs commands, and defines their common options and exit codes.
 
-`subcommand` and `noun` register commands and groups. Each needs examples for its help page, and registering one
+`subcommand` and `command_group` register commands and groups. Each needs examples for its help page, and registering one
 without examples fails. As in kubectl, each example starts by saying what it does.
 
 `Options` holds --endpoints, --tls-*, --timeout and --output, which may come before or after the subcommand.
@@ -104,7 +104,7 @@ class Subcommand(ExamplesMixin, click.Command):
             raise click.UsageError(text, ctx) from None
 
 
-class Noun(ExamplesMixin, click.Group):
+class CommandGroup(ExamplesMixin, click.Group):
     """A group of commands about one thing, such as `shard`."""
 
     command_class = Subcommand
@@ -144,9 +144,9 @@ def subcommand(group: click.Group, name: str, examples: str) -> Callable[[Callab
     return register
 
 
-def noun(parent: click.Group, name: str, text: str, examples: str) -> Noun:
+def command_group(parent: click.Group, name: str, text: str, examples: str) -> CommandGroup:
     """Registers a group of commands under `parent`."""
-    group = Noun(name, help=text)
+    group = CommandGroup(name, help=text)
     group.examples = _check_examples(name, examples)
     parent.add_command(group)
     return group

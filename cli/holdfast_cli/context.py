@@ -13,9 +13,9 @@ from holdfast.errors import HoldfastError
 from holdfast_cli import context_file
 from holdfast_cli.commands import (
     Options,
+    command_group,
     complete_context,
     note,
-    noun,
     output_option,
     subcommand,
     tls_options,
@@ -84,7 +84,9 @@ $ holdfast context rename prod eu-prod
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "context", "Manages contexts: saved connection settings for clusters.", EXAMPLES)
+    group = command_group(
+        root, "context", "Manages contexts: saved connection settings for clusters.", EXAMPLES
+    )
     subcommand(group, "add", _ADD)(add)
     subcommand(group, "list", _LIST)(list_contexts)
     subcommand(group, "use", _USE)(use)
@@ -205,8 +207,8 @@ def list_contexts(options: Options) -> None:
         " ": lambda row: "*" if row["current"] else " ", "NAME": "name", "ENDPOINTS": "endpoints",
         "NAMESPACE": "namespace", "TIMEOUT": "timeout",
     }  # fmt: skip
-    none = "no contexts; to add one: holdfast context add NAME --endpoints HOST:PORT[,...]"
-    print_rows(options, rows, columns, empty=none)
+    empty_text = "no contexts; to add one: holdfast context add NAME --endpoints HOST:PORT[,...]"
+    print_rows(options, rows, columns, empty=empty_text)
     if rows and not options.is_json:
         _warn_of_environment(options)
 

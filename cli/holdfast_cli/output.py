@@ -64,7 +64,7 @@ def parse_bytes(text: str) -> bytes:
         ) from None
 
 
-def steers_terminal(data: bytes) -> bool:
+def is_unsafe_for_terminal(data: bytes) -> bool:
     """Returns whether printing the data could control a terminal, such as by moving its cursor."""
     text = text_of(data)
     return text is None or _CONTROLS.search(text) is not None

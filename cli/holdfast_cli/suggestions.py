@@ -74,8 +74,8 @@ def hint(group: click.Group, ctx: click.Context, typed: str) -> str:
         return f"Did you mean `{ctx.command_path} {word}`?"
     if ctx is root:
         likely = [name for name, others in _COMMANDS.items() if word in others.split()]
-        nouns = [name for name, command in own.items() if word in _visible(command, ctx)]
-        likely += [f"{name} {word}" for name in nouns] if len(nouns) <= LIKELY_MAX else []
+        groups = [name for name, command in own.items() if word in _visible(command, ctx)]
+        likely += [f"{name} {word}" for name in groups] if len(groups) <= LIKELY_MAX else []
         before, otherwise = "", f"`{root.command_path} --help` lists the commands."
     else:
         before, otherwise = f"{group.name} ", f"`{ctx.command_path}` has: {', '.join(own)}."
@@ -137,11 +137,11 @@ def with_separator(command: click.Command, ctx: click.Context, words: Sequence[s
             parsed, _, _ = reader.make_parser(ctx).parse_args(list(own))
             break
         except click.NoSuchOption as error:
-            place = next((i for i, word in enumerate(own) if word.startswith(error.option_name)), None)
-            if place is None:
+            index = next((i for i, word in enumerate(own) if word.startswith(error.option_name)), None)
+            if index is None:
                 return ""
             placeholder = _Word(f"value {len(values)}")
-            values[placeholder], own[place] = own[place], placeholder
+            values[placeholder], own[index] = own[index], placeholder
         except click.UsageError:
             return ""
     positions = {id(word) for word in parsed["values"]}

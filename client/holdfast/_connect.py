@@ -145,7 +145,7 @@ def connect(
         settings = check_settings(
             endpoints, namespace, level, timeout_s, session, name, tls, api_token, direct, near_cache
         )
-        return await open_client(settings, wait=waits(wait, by_default))
+        return await open_client(settings, wait=resolve_wait(wait, by_default))
 
     by_default = waits_by_default.get()  # read now, because the result may be awaited elsewhere
     make.__qualname__ = "holdfast.connect"  # for "... was never awaited"
@@ -234,7 +234,7 @@ async def open_client(settings: Settings, *, wait: bool) -> Client:
     return client
 
 
-def waits(given: bool | None, by_default: bool) -> bool:
+def resolve_wait(given: bool | None, by_default: bool) -> bool:
     """Validates the `wait` argument and applies its default."""
     if given is not None and not isinstance(given, bool):
         raise wrong_type("wait", "True or False", given)

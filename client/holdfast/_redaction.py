@@ -22,7 +22,7 @@ _VALUE: Final = r"""(?:"[^"\n]{1,4096}"|'[^'\n]{1,4096}'|(?!\*\*\*)[^\s&'"]+)"""
 _PORT: Final = r"(?:\d{1,5}|PORT)(?![^\s/,;:'\"`).?])"
 _HOLDFAST_FORM: Final = r"(?i)(holdfast_[0-9a-f]{16}_)[0-9a-f]{8,}"  # an API token; its id is no secret
 # The first group of each pattern is kept and the rest is hidden. A message may contain a truncated secret.
-_FORMS: Final = (
+_PATTERNS: Final = (
     r"(-----BEGIN[ A-Z']{0,20} '?PRIVATE[ ']{1,3}KEY-----)(?s:.+?)(?=-----END|\Z)",
     _HOLDFAST_FORM,
     r"(?i)([0-9a-f]{16}_|holdfast_)[0-9a-f]{48,}",
@@ -52,7 +52,7 @@ def redact(text: str, *, guess: bool = True) -> str:
     With `guess`, long random-looking words are hidden too. Turn it off where such a word is more likely to be
     a key or a name.
     """
-    for form in _FORMS if _PREFILTER.search(text.lower()) else ():  # compiled at their first use
+    for form in _PATTERNS if _PREFILTER.search(text.lower()) else ():  # compiled at their first use
         text = re.sub(form, rf"\1{HIDDEN}", text)
     if guess and max(map(len, text.split()), default=0) >= _RANDOM_CHARS:
         text = _HALF_A_TOKEN.sub(HIDDEN, _RANDOM.sub(_unless_a_path, text))

@@ -193,7 +193,7 @@ class WatchSubscriptions:
             for part in list(watch.parts):
                 self._resubscribe(part, watch, failure)
         elif retry.is_final(failure.reason) or (
-            retry.is_of_limit(failure) and any(map(_is_new, watch.parts))
+            retry.is_rate_limited(failure) and any(map(_is_new, watch.parts))
         ):
             watch.fail(failure)
 
@@ -277,7 +277,7 @@ class WatchSubscriptions:
             jitter=0.5,
             policy=retry.PERSISTENT,
         )
-        if isinstance(decision, retry.GiveUp) or (_is_new(part) and retry.is_of_limit(failure)):
+        if isinstance(decision, retry.GiveUp) or (_is_new(part) and retry.is_rate_limited(failure)):
             watch.fail(failure)
         elif self._has_moved(part, watch):
             part.attempts = part.tried = 0
@@ -298,11 +298,11 @@ class WatchSubscriptions:
         if self._session.closed or not parts:
             return
         self._session.refresh_map()  # the node may have left the cluster
-        self._session.log.watches_moved(stream.node, stream.why)
+        self._session.log.watches_moved(stream.node, stream.end_reason)
         for part in parts:
             watch = part.held()
             if watch is not None:
-                self._resubscribe(part, watch, error(Reason.STOPPED, stream.why))
+                self._resubscribe(part, watch, error(Reason.STOPPED, stream.end_reason))
 
     def ask_for_proofs(self, now_ms: float, timeout_ms: float) -> None:
         """Asks the replicas to prove that they are up to date, which advances each part's `proven_ms`.
@@ -407,7 +407,7 @@ class WatchStream:
 
     def __init__(self, address: str, node: int, session: Session, owner: WatchSubscriptions) -> None:
         self.node = node
-        self.why = "closed by the node"
+        self.end_reason = "closed by the node"
         self.incarnation = session.token.incarnation
         self.address = address
         self._session = session
@@ -495,15 +495,15 @@ class WatchStream:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise
-            self.why = "the node does not answer"
+            self.end_reason = "the node does not answer"
         except HoldfastError as unreached:
-            self.why = str(unreached)
+            self.end_reason = str(unreached)
         except TimeoutError:
-            self.why = f"no message for {MESSAGE_TIMEOUT_S:g} s"
+            self.end_reason = f"no message for {MESSAGE_TIMEOUT_S:g} s"
             self._session.streams.rebalance(self.address)  # a replica without a leader sends no progress
         except Exception as exc:  # noqa: BLE001 - after any failure the parts are subscribed elsewhere
-            self.why = describe(exc)
-            self._session.record_connection_failure(f"{self.address}: watch: {self.why}")
+            self.end_reason = describe(exc)
+            self._session.record_connection_failure(f"{self.address}: watch: {self.end_reason}")
         finally:
             await self._end(writer)
 

@@ -65,11 +65,11 @@ def _single(
     @wraps(method)
     def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         here = self._in_this_process()
-        if here._unlooped is None or running_loop() is not None:
+        if here._own_thread_client is None or running_loop() is not None:
             return here._thread.run(method(here._client, *args, **kwargs))
-        here._thread.birth.check()
+        here._thread.owner_process.check()
         try:
-            method(here._unlooped, *args, **kwargs).send(None)
+            method(here._own_thread_client, *args, **kwargs).send(None)
         except StopIteration as end:
             result: T = end.value
             return result
@@ -104,12 +104,12 @@ class BlockingClient(Adapter[Client]):
     def __init__(self, thread: LoopThread, client: Client, own_thread: Any = None) -> None:
         super().__init__(thread, client)
         self._client = client
-        self._unlooped: Client | None = None
-        self._close_lines: Callable[[], object] = lambda: None
+        self._own_thread_client: Client | None = None
+        self._close_connections: Callable[[], object] = lambda: None
         if own_thread is not None:
-            self._unlooped = copy.copy(client)
-            self._unlooped._backend, self._unlooped._home = own_thread, NoLoop()
-            self._close_lines = weakref.finalize(self, own_thread.close)
+            self._own_thread_client = copy.copy(client)
+            self._own_thread_client._backend, self._own_thread_client._home = own_thread, NoLoop()
+            self._close_connections = weakref.finalize(self, own_thread.close)
         self._finalizer = weakref.finalize(self, thread.stop_soon, weakref.ref(client), client._backend.close)
         self._finalizer.atexit = False
 
@@ -177,7 +177,7 @@ class BlockingClient(Adapter[Client]):
 
     def close(self) -> None:
         """Closes the client and ends its background thread. May be called more than once."""
-        if self._thread.birth.is_inherited:
+        if self._thread.owner_process.is_inherited:
             return
         self._finalizer.detach()
         try:
@@ -185,7 +185,7 @@ class BlockingClient(Adapter[Client]):
         except RuntimeError:
             return
         self._thread.stop()
-        self._close_lines()
+        self._close_connections()
 
     def __enter__(self) -> Self:
         return self
@@ -213,7 +213,7 @@ class _ClientPerProcess(BlockingClient):
     """The client for `wait=False`. It starts a separate client in each process, on the first call there."""
 
     def __init__(self, start: Callable[[], BlockingClient], namespace: str) -> None:
-        self._birth = fork_guard.OwnerProcess()  # refuses to be pickled
+        self._owner_process = fork_guard.OwnerProcess()  # refuses to be pickled
         self._start = start
         self._namespace = namespace
         self._is_closed = False
@@ -285,9 +285,9 @@ def connect_blocking(
     """
     # These load gRPC, which the blocking fake does not need.
     from holdfast._blocking.own_thread import OwnThread
-    from holdfast._connect import check_settings, open_client, waits
+    from holdfast._connect import check_settings, open_client, resolve_wait
 
-    wait = waits(wait, waits_by_default.get())
+    wait = resolve_wait(wait, waits_by_default.get())
     settings = check_settings(
         endpoints, namespace, level, timeout_s, session, name, tls, api_token, direct, near_cache
     )

@@ -267,7 +267,7 @@ class Watch:
         if point is not None and part.point is not None and _order(point) < _order(part.point):
             events = [event for event in events if event.kind is EventKind.SNAPSHOT]
             point = point if caught_up else None  # already received before
-        news = [event for event in events if event.kind is not EventKind.SNAPSHOT]
+        changes = [event for event in events if event.kind is not EventKind.SNAPSHOT]
         snapshot = [event for event in events if event.kind is EventKind.SNAPSHOT]
         if (snapshot or caught_up) and not part.in_snapshot:
             part.in_snapshot = True
@@ -278,28 +278,28 @@ class Watch:
             point = part.here(point)
             if part.point is None and not self.or_snapshot:
                 # The caller may stop at an item of another part, and must then resume this one at its start.
-                part.has_seen(point._replace(revision=news[0].revision - 1) if news else point)
+                part.has_seen(point._replace(revision=changes[0].revision - 1) if changes else point)
         if caught_up:
             part.in_snapshot = False
-            base = None if news else point
+            base = None if changes else point
             self._mark(part, MarkKind.CAUGHT_UP, base)
             part.point = part.point if base is None else base
-        news = [event for event in news if _is_new(event, part.point, point)]
-        self._append(part, news, point)
-        part.buffered += len(snapshot) + len(news)
+        changes = [event for event in changes if _is_new(event, part.point, point)]
+        self._append(part, changes, point)
+        part.buffered += len(snapshot) + len(changes)
         if point is not None and not part.in_snapshot:
             part.point = point
         self._notify()
 
-    def _append(self, part: WatchPart, news: list[Event], point: WatchPoint | None) -> None:
+    def _append(self, part: WatchPart, changes: list[Event], point: WatchPoint | None) -> None:
         """Buffers changes in order. The last event of a revision carries the point of that revision."""
-        for at, event in enumerate(news):
-            last = at + 1 == len(news) or news[at + 1].revision != event.revision
+        for at, event in enumerate(changes):
+            last = at + 1 == len(changes) or changes[at + 1].revision != event.revision
             seen = None
             if last and point is not None:
-                seen = point._replace(revision=event.revision) if at + 1 < len(news) else point
+                seen = point._replace(revision=event.revision) if at + 1 < len(changes) else point
             self._items.append((event, part, seen))
-        if not news and point is not None and not part.in_snapshot:
+        if not changes and point is not None and not part.in_snapshot:
             if self._items and self._items[-1][0] is None and self._items[-1][1] is part:
                 self._items.pop()  # keep only the latest progress point while the caller does not read
             self._items.append((None, part, point))

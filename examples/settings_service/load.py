@@ -62,11 +62,11 @@ async def measure(port: int, devices: int, rate: int, seconds: int) -> list[Seco
 
     async def ask(request: str, body: str = "") -> bytes:
         connection = await idle.get()
-        status, answer = await exchange(connection, request, body)
+        status, response_body = await exchange(connection, request, body)
         if status != 200:
             raise OSError(f"{request}: status {status}")
         idle.put_nowait(connection)
-        return answer
+        return response_body
 
     async def timed(due: float, second: int, *request: str) -> None:
         await ask(*request)

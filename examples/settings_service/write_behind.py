@@ -27,8 +27,10 @@ def holdfast(command: str) -> None:
     """Runs a `holdfast` command, and prints the command and its output."""
     print(f"$ holdfast {command}", flush=True)
     words = [sys.executable, "-m", "holdfast.cli", *shlex.split(command)]
-    ended = subprocess.run(words, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    print(textwrap.indent(ended.stdout.rstrip(), "    "), flush=True)
+    completed = subprocess.run(
+        words, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
+    print(textwrap.indent(completed.stdout.rstrip(), "    "), flush=True)
 
 
 async def ask(port: int, request: str, body: object = "") -> tuple[int, bytes]:
@@ -50,13 +52,13 @@ class Fleet:
 
     async def report(self, phase: str, times: int, query: str = "") -> None:
         """Sends `times` evenly spread reports from every device, and prints how many were accepted."""
-        answers: Counter[int] = Counter()
+        status_counts: Counter[int] = Counter()
 
         async def one(device: int) -> None:
             await asyncio.sleep(REPORT_EVERY_S * device / self.devices)
             status = {"battery": 100 - device % 100, "uptime": self._uptime}
             code, _ = await ask(self.port, f"PUT /devices/{device}/status{query}", status)
-            answers[code] += 1
+            status_counts[code] += 1
             if code == 200:
                 self.accepted[device] = self._uptime
 
@@ -64,7 +66,8 @@ class Fleet:
             self._uptime += 1
             await asyncio.gather(*map(one, range(self.devices)))
         print(
-            f"{phase}: {answers[200]} reports accepted, {answers.total() - answers[200]} failed", flush=True
+            f"{phase}: {status_counts[200]} reports accepted, {status_counts.total() - status_counts[200]} failed",
+            flush=True,
         )
 
     def rows_behind(self, engine: sql.Engine) -> int:

@@ -37,7 +37,7 @@ def test_the_noise_covers_the_true_ratio_in_95_of_100_comparisons(rounds):
     assert 930 <= sum(ratio().may_be(2) for _ in range(1000)) <= 970
 
 
-def test_a_difference_within_the_noise_is_called_so():
+def test_a_difference_within_the_noise_is_reported_as_noise():
     assert str(spread.of_ratios([1.0, 1.02, 1.04], [1.0] * 3)) == "1.020 ± 5.0 %, within the noise"
     assert str(spread.of_ratios([1.10, 1.12, 1.14], [1.0] * 3)) == "1.120 ± 4.5 %"
 

@@ -177,7 +177,7 @@ def test_an_outage_bypasses_the_cache_and_invalidations_follow(
 
 
 @packages
-def test_a_rate_limit_is_no_outage(cache, connect, database):
+def test_a_rate_limit_is_not_treated_as_an_outage(cache, connect, database):
     database.rows["1"] = 1
     read(cache(connect(namespace="slow")))
     client = cache(connect(namespace="slow", outage_timeout_ms=1000))

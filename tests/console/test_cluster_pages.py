@@ -78,7 +78,7 @@ def test_a_namespace_under_load_shows_its_hot_key_and_slow_operations(page, clus
     expect(page.locator("td button:focus")).to_have_count(1)
 
 
-def test_plans_have_their_reasons(page, cluster):
+def test_plans_are_shown_with_their_reasons(page, cluster):
     """A split that has ended, and the state of each policy."""
     cluster.run(f"shard split {cluster.run('shard list')[0]['group']} --at m")
     page.goto(cluster.url("plans"))
@@ -88,7 +88,7 @@ def test_plans_have_their_reasons(page, cluster):
     expect(page.get_by_role("row", name="Split by size")).to_contain_text("No shard is larger than")
 
 
-def test_the_overview_opens_with_the_past(page, cluster):
+def test_the_overview_shows_past_events_when_it_opens(page, cluster):
     """Later events do not hide three crashes. Texts stay text, and a node without events is named."""
     crash = {"kind": "node-crashed", "text": f"crash {ODD}", "timeMs": 1000, "lastMs": 13_000, "node": 3}
     later = [{"kind": "election", "text": "e", "timeMs": 20_000 + n, "count": 1} for n in range(9)]
@@ -130,7 +130,7 @@ def test_a_plan_shows_only_what_is_known_of_it(page, cluster):
     expect(cells(page, "Plans", "Change")).to_have_text(["Move shard 2 from node 1 to node 2"])
 
 
-def test_the_lead_of_a_killed_node_is_seen_to_move(page, cluster):
+def test_pages_show_leadership_moving_away_from_a_killed_node(page, cluster):
     """Then the majority is lost: the pages say so, and recover without a reload."""
     shard = cluster.run("shard list")[0]
     victim = shard["leader"]

@@ -124,7 +124,7 @@ def test_the_lock_closes_by_itself(page, cluster):
     assert cluster.run("device show lamp -n fleet")["desired"] == {"brightness": 55}
 
 
-def test_the_keyboard_is_enough(page, cluster):
+def test_the_console_is_usable_by_keyboard_alone(page, cluster):
     """For the dialog, which returns the focus, for the menu of a phone, and for sorting, which lasts."""
     page.set_viewport_size(PHONE)
     page.goto(cluster.url())

@@ -98,7 +98,7 @@ def test_the_tables_of_djangos_auth_are_not_refused(site):
     ("refusal", "is_lost", "rules"),
     [("", False, set()), ("", True, {"row"}), ("FOREIGN KEY constraint failed", True, {"refused", "row"})],
 )
-def test_the_judge_excuses_no_ordinary_write(tmp_path, refusal, is_lost, rules):
+def test_the_checker_fails_a_job_that_refuses_ordinary_writes(tmp_path, refusal, is_lost, rules):
     """A job that refuses everything does not pass."""
     program, database, result = Program(SQLITE, 0), Sqlite(tmp_path / "rows.db"), Result(SQLITE, 0)
     database.reset(program.setup)

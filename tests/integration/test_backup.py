@@ -26,7 +26,7 @@ def content(client):
     return {item.key: item.value for item in client.scan(prefix="")}
 
 
-def test_a_lost_cluster_returns_on_more_nodes(tmp_path):
+def test_a_lost_cluster_can_be_restored_onto_more_nodes(tmp_path):
     """With keys, times to live, policies and users. A running client never sees it empty, and goes on."""
     with secured(tmp_path / "old", 1) as old:
         old.run("namespace create fleet --hashed --shards 3 --noevict --budget 8MiB --max-keys 1M")
@@ -148,7 +148,7 @@ def test_shards_may_change_during_a_backup(cluster, tmp_path, monkeypatch):
 
 def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch):
     """A node that was paused may forward them after the command has repeated them elsewhere."""
-    send, sent = restore.repeatable, []
+    send, sent = restore.call_idempotent, []
 
     async def repeating(client, method, request):
         sent.append((method, request))
@@ -156,7 +156,7 @@ def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch)
             await send(client, *earlier)
         return await send(client, method, request)
 
-    monkeypatch.setattr(restore, "repeatable", repeating)
+    monkeypatch.setattr(restore, "call_idempotent", repeating)
     command(cluster, f"backup restore {cluster.backup} -n default --as twice")
 
     assert content_of(cluster, "twice") == KEYS

@@ -123,7 +123,7 @@ async def unread(node, count):
     ],
 )
 @beside_another_caller
-async def test_what_is_not_http2_is_closed(node, first, answer, codes):
+async def test_a_connection_that_is_not_http2_is_closed(node, first, answer, codes):
     """Whoever speaks a protocol is told so in it."""
     client = await node.connect(first)
     await client.until()
@@ -457,7 +457,7 @@ async def test_repeated_headers_do_not_admit_a_caller_that_was_shut_out_meanwhil
     client = await node.connect()
     await assert_served(client)
     connection = node.connection_of(client)
-    connection.credentials = connection.credentials._replace(holder=Holder(is_shut_out=True))
+    connection.credentials = connection.credentials._replace(holder=Holder(is_blocked=True))
     response = await client.response(client.start(call_block(GET), GET_SMALL))
     assert response.status == Code.UNAUTHENTICATED
 
@@ -582,7 +582,7 @@ async def test_a_frame_of_the_direct_path_is_counted_and_may_not_stop(node):
 
 
 @beside_another_caller
-async def test_a_turn_answers_the_reads_that_a_turn_can_bring(node):
+async def test_one_loop_turn_answers_as_many_reads_as_it_can_receive(node):
     """Otherwise a queue grows, in which other callers wait behind a flood."""
     await node.stub.Put(pb.PutRequest(key={"key": b"medium"}, put={"value": bytes(7 * KIB)}))
     client, body = await node.connect(h2.preface(window=0)), get_of(b"medium")
@@ -612,9 +612,9 @@ async def test_a_response_is_cancelled_only_if_the_client_reads_none_of_it(node)
 
 
 @beside_another_caller
-async def test_the_connection_with_the_most_untaken_responses_is_closed(node, monkeypatch):
+async def test_the_connection_with_the_most_unread_responses_is_closed(node, monkeypatch):
     """Others keep theirs."""
-    monkeypatch.setattr(limits, "NODE_UNTAKEN_BYTES_MAX", 4 * MIB)
+    monkeypatch.setattr(limits, "NODE_UNREAD_BYTES_MAX", 4 * MIB)
     modest, greedy = [await node.connect(h2.preface(window=0)) for _ in range(2)]
     number = modest.start(call_block(GET), GET_LARGE)
     for _ in range(4):
@@ -625,7 +625,7 @@ async def test_the_connection_with_the_most_untaken_responses_is_closed(node, mo
 
 
 @beside_another_caller
-async def test_a_client_that_does_not_read_is_not_read(node):
+async def test_the_node_stops_reading_from_a_client_that_reads_no_responses(node):
     """Otherwise the answers to its frames would pile up without a limit. It continues when it reads."""
     client, connection, numbers = await unread(node, 12)
     client.send(frame(h2.PING, payload=bytes(8)))
@@ -657,7 +657,7 @@ async def test_a_slow_reader_is_alive_until_it_stops(node):
 
 
 @beside_another_caller
-async def test_a_goodbye_has_two_steps_and_fails_no_call(node):
+async def test_a_graceful_close_sends_two_goaways_and_fails_no_call(node):
     """A call that crosses the first GOAWAY is served. The second follows the client's pong."""
     client = await node.connect()
     client.answers = False

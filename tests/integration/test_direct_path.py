@@ -287,7 +287,7 @@ def test_a_signal_handler_may_write_during_a_write(cluster):
 
 def test_a_write_that_close_has_refused_is_not_sent(cluster, client, monkeypatch):
     """Another thread closes the session while this one opens its connection."""
-    line_to = OwnThread._line_to
+    line_to = OwnThread._connection_to
 
     def closing(self, stream, call):
         line = line_to(self, stream, call)
@@ -296,7 +296,7 @@ def test_a_write_that_close_has_refused_is_not_sent(cluster, client, monkeypatch
 
     with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as closed:
         eventually(lambda: closed.get("refused").served.path == "direct", "the direct path")
-        monkeypatch.setattr(OwnThread, "_line_to", closing)
+        monkeypatch.setattr(OwnThread, "_connection_to", closing)
         with pytest.raises(holdfast.RefusedError):
             closed.put("refused", "landed")
         monkeypatch.undo()

@@ -32,7 +32,7 @@ def test_a_finding_and_the_rates_are_kept_although_nobody_looks(tmp_path, monkey
 
     A start that fails on a damaged WAL counts as a crash.
     """
-    for name, value in {"TICK_S": 0.1, "LOOK_S_MIN": 0.2, "LOOK_FACTOR": 0, "STEP_MS": 500}.items():
+    for name, value in {"TICK_S": 0.1, "CHECK_S_MIN": 0.2, "CHECK_FACTOR": 0, "STEP_MS": 500}.items():
         monkeypatch.setattr(recorder, name, value)
     monkeypatch.setattr(service, "SHARED_S_MIN", 0)
     config, key = config_of(tmp_path), {"namespace": "tiny", "key": b"k"}

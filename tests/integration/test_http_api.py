@@ -272,7 +272,7 @@ def test_a_repeated_write_takes_effect_once(cluster, web):
     assert web.key("PUT", "once", b"other", headers).error["reason"] == "REASON_SEQUENCE_REUSED"
 
 
-def test_a_write_in_doubt_says_so_by_its_deadline(cluster, web):
+def test_a_write_with_an_unknown_outcome_is_reported_by_its_deadline(cluster, web):
     """It is never 503, which proxies and clients repeat by themselves. Its id makes the repeat safe."""
     session, until_ms = request_id(web)
     headers = {"Holdfast-Request-Id": f"{session.hex()}:1:{until_ms}", "If-None-Match": "*"}
@@ -299,7 +299,7 @@ def test_a_write_in_doubt_says_so_by_its_deadline(cluster, web):
     assert web.key("PUT", "doubt", b"1", {**headers, **PATIENT}).status == 201
 
 
-def test_a_tenant_over_its_limit_is_told_when_to_return(cluster, web):
+def test_a_tenant_over_its_limit_is_told_when_to_retry(cluster, web):
     """At the plain paths and at the methods."""
     command(cluster, "namespace create slow --replicas 1 --max-rate 3")
     brief = {"Connect-Timeout-Ms": "100"}

@@ -185,7 +185,7 @@ def test_tls_is_verified(start, tmp_path):
     assert "mismatch" in load(f"rediss://localhost:{port}?ssl_ca_certs={cert}")[0].stderr
 
 
-def test_only_the_url_turns_verification_off_and_that_is_said(start, tmp_path):
+def test_only_the_url_turns_verification_off_and_this_is_reported(start, tmp_path):
     cert, port, lines = with_tls(tmp_path, "IP:127.0.0.1")
     fill(start(*lines), 1)
     url = f"rediss://localhost:{port}?"

@@ -68,7 +68,7 @@ def test_a_node_that_starts_waits_for_the_rights(cluster):
     cluster.wait_ready()
 
 
-def test_a_node_that_was_paused_serves_only_those_who_still_may(cluster):
+def test_a_resumed_node_serves_only_callers_that_are_still_authorized(cluster):
     """Calls have waited in its sockets, and a watch was open. The other caller notices nothing."""
     revoked, kept = certificate_of(cluster, "bob"), certificate_of(cluster, "eve")
     node = cluster.nodes[3]

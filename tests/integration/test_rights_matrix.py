@@ -204,7 +204,7 @@ def routed(reason):
 
 
 @pytest.mark.parametrize("caller", MAY)
-def test_operations_on_keys(cluster, caller):
+def test_permissions_of_key_operations(cluster, caller):
     """Nothing leaks, and nothing allowed is refused."""
     wrong = []
     for node, (channel, options) in enumerate(ways(cluster, caller), 1):
@@ -380,7 +380,7 @@ def test_each_row_needs_its_own_right(cluster, caller):
 
 
 @pytest.mark.parametrize("caller", MAY)
-def test_changes(cluster, caller):
+def test_permissions_of_change_queue_methods(cluster, caller):
     """Take and Confirm need `consume`, and are no operations of a stream. Wait needs any right to its key."""
     refusal = "UNAUTHENTICATED" if MAY[caller] is None else "PERMISSION_DENIED"
     is_admin = caller in ("admin", "owner")

@@ -325,7 +325,7 @@ def test_deleting_a_device_that_is_not_cached_removes_its_row(client):
     assert client.devices.sync("lamp").full
 
 
-def test_a_wait_ends_with_the_fate_of_the_write(client):
+def test_a_wait_ends_with_the_outcome_of_the_write(client):
     """It is stored, refused, still queued, or of a key that nobody stores."""
     storing(client, "a/")
     good, bad = client.put("a/good", "v"), client.put("a/bad", "v")

@@ -90,9 +90,9 @@ def test_a_client_with_an_expiring_certificate_is_a_warning_even_after_it_has_le
     assert "followed by" not in shown.stderr
 
 
-def test_only_a_caller_starts_a_gathering(tmp_path, monkeypatch):
+def test_status_is_collected_only_on_request(tmp_path, monkeypatch):
     """Ten callers share it, and none follows when they are gone. A lone node has no finding."""
-    monkeypatch.setattr(recorder, "LOOK_S_MIN", 3600)  # it is a caller too
+    monkeypatch.setattr(recorder, "CHECK_S_MIN", 3600)  # it is a caller too
     gatherings, gather = [], Gatherer._gather
     monkeypatch.setattr(Gatherer, "_gather", lambda self: gatherings.append(1) or gather(self))
 
@@ -115,7 +115,7 @@ def test_only_a_caller_starts_a_gathering(tmp_path, monkeypatch):
     asyncio.run(main())
 
 
-def test_a_moment_without_a_leader_is_no_finding(tmp_path, monkeypatch):
+def test_a_brief_absence_of_a_leader_is_not_a_finding(tmp_path, monkeypatch):
     """In its first answer the node has no replica of the shard, as when a split has just ended."""
     own_report, reports = Gatherer._own_report, []
 

@@ -51,7 +51,7 @@ def test_only_a_variable_that_python_reads_at_its_start_needs_a_new_interpreter(
     assert said(code, env=os.environ | {"PYTHONPATH": "elsewhere"}) == "False"
 
 
-def test_families_order_sets_differently():
+def test_process_families_have_different_hash_seeds():
     """Otherwise all replicas would agree on an order that they must not rely on."""
     first, second = (said("print(hash('key'))", family=family) for family in (1, 2))
 

@@ -185,7 +185,7 @@ def test_refused_writes_are_listed_tried_again_and_discarded(site):
     ]  # fmt: skip
 
 
-def test_a_write_that_is_only_put_off_is_not_discarded(site):
+def test_a_deferred_write_is_not_discarded(site):
     """Whoever waits for it would take it for stored."""
     with site.client("soon") as client:
         site.run("write-behind create soon -n soon --to nowhere --table soon --no-wait")
@@ -679,7 +679,7 @@ def test_a_wait_does_not_vouch_for_a_write_that_left_the_cache_before_the_job(si
             client.changes.wait(key)
 
 
-def test_a_removal_needs_no_word_from_a_job_without_changes(site):
+def test_a_removal_does_not_wait_for_an_idle_job(site):
     """An idle job writes no notes, and neither does a paused one."""
     create = family(site, "quiet")
     with site.client("quiet") as client:
@@ -799,15 +799,15 @@ def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site):
 
     async def act(run):
         client, job = run.client, write_behind.WriteBehind(run)
-        hand_in = job._hand_in
+        submit = job._submit
 
-        async def hand_in_and_write(page):
-            reasons = await hand_in(page)
+        async def submit_and_write(page):
+            reasons = await submit(page)
             if reasons:
                 await client.put("parent", "parent")
             return reasons
 
-        job._hand_in = hand_in_and_write
+        job._submit = submit_and_write
         await client.put("child", "parent")
         async with running(job):
             await client.changes.wait("child", timeout_s=20)
@@ -822,10 +822,10 @@ def test_a_child_that_is_put_off_protects_its_parent_from_a_later_removal(site):
 
     async def act(run):
         client, job, has_page = run.client, write_behind.WriteBehind(run), asyncio.Event()
-        hand_in, retry_put_off = job._hand_in, job._delivery.retry_put_off
+        submit, retry_put_off = job._submit, job._delivery.retry_put_off
 
-        async def hand_in_first(page):
-            reasons = await hand_in(page)
+        async def submit_first(page):
+            reasons = await submit(page)
             has_page.set()
             return reasons
 
@@ -833,7 +833,7 @@ def test_a_child_that_is_put_off_protects_its_parent_from_a_later_removal(site):
             await has_page.wait()
             await retry_put_off()
 
-        job._hand_in, job._delivery.retry_put_off = hand_in_first, retry_later
+        job._submit, job._delivery.retry_put_off = submit_first, retry_later
         await client.put("child", "a")
         await client.changes.confirm(await client.changes.take(run.job.consumer), {b"child": "not yet: busy"})
         await client.remove("a")
@@ -867,14 +867,14 @@ def test_a_rate_limit_does_not_hold_up_the_removals_of_a_tree(site):
     assert site.sql("SELECT * FROM slowed") == []
 
 
-def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
+def test_a_retried_refused_write_never_overwrites_a_later_write(site):
     """The later one is made just after the refused one was taken."""
 
     async def act(run):
         client, handed_in = run.client, asyncio.Event()
         await client.put("k", "older")
         job = write_behind.WriteBehind(run)
-        take, hand_in = job._changes.take, job._hand_in
+        take, submit = job._changes.take, job._submit
         await client.changes.confirm(await take(run.job.consumer), {b"k": "not yet: refused once"})
 
         async def take_and_write(*arguments, **options):
@@ -882,12 +882,12 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
             if page.changes and options.get("refused") and math.isfinite(job._works_at):  # after the claim
                 await client.put("k", "newer")
                 await handed_in.wait()
-                if not job._delivery.turn.locked():
+                if not job._delivery.lock.locked():
                     await client.changes.wait("k")
             return page
 
         job._delivery._changes.take = take_and_write
-        job._hand_in = lambda page: handed_in.set() or hand_in(page)
+        job._submit = lambda page: handed_in.set() or submit(page)
         job._claim.record_round = lambda _: False  # a checkpoint needs the turn, and would hold up the page
         async with running(job):
             # A run does not announce its count, so this polls.

@@ -68,11 +68,11 @@ RESHAPE_BUGS = (
         (
             Edit(
                 "holdfast_node.placement.plan_steps",
-                "        decides = source is plan.decider\n        return Next(\n",
+                "        decides = source is plan.decider\n        return NextSteps(\n",
                 "        decides = source is plan.decider\n"
                 "        if decides and any(known.applied for known in _reports_of(source, status)):\n"
-                '            return Next((Advance(Phase.RETIRE),), "sealed")\n'
-                "        return Next(\n",
+                '            return NextSteps((Advance(Phase.RETIRE),), "sealed")\n'
+                "        return NextSteps(\n",
             ),
         ),
     ),

@@ -24,7 +24,7 @@ from google.protobuf.text_format import MessageToString
 from holdfast._fake_store import FakeStore
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import EventKind, Outcome
 from holdfast.v1 import cache_pb2 as pb
@@ -326,7 +326,7 @@ def has_reached_its_shard(asked: Asked, *, has_faults: bool) -> bool:
     """Whether the call is to be put in order. Checks the answer of one that is not."""
     ending = asked.ending
     reason = ending.reason if isinstance(ending, HoldfastError) else None
-    has_failed = reason is not None and may_pass(reason)
+    has_failed = reason is not None and is_transient(reason)
     if asked.timeout_s >= PATIENT_S and (has_failed or is_unknown(ending)):
         assert has_faults, f"it has failed without a fault: {asked}"
         assert reason is not Reason.DEADLINE, f"it has failed by the deadline of another call: {asked}"

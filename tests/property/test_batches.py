@@ -22,7 +22,7 @@ FINDINGS = {
 }
 
 
-def test_the_calls_of_one_turn_give_what_they_give_one_by_one() -> None:
+def test_batched_calls_give_the_same_results_as_single_calls() -> None:
     """Whatever their users, request ids and deadlines. The runs must reach every kind of ending."""
     endings = sum(map(run, range(SEEDS)), Counter())
 

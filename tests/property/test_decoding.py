@@ -83,7 +83,7 @@ def outcome(data: bytes, units: Units | None) -> Op | tuple[str, str]:
 )
 @example(data=pb.Operation(sequence=1, key=b"k", get=pb.Get()).SerializeToString(), units=None)
 @given(wires, UNITS)
-def test_both_ways_decode_an_operation_alike(data: bytes, units: Units | None) -> None:
+def test_both_decoders_give_the_same_operation(data: bytes, units: Units | None) -> None:
     short = decoding.decode(data, units)
 
     alone = outcome(data, units)
@@ -184,7 +184,7 @@ def test_a_damaged_get_request_is_decoded_as_by_protobuf(key) -> None:
         assert meaning(unary.get_of, data) == meaning(unary._parse_get, data), data
 
 
-def test_a_put_beyond_the_largest_value_is_left_to_the_general_way() -> None:
+def test_a_put_with_an_oversized_value_is_left_to_the_general_decoder() -> None:
     def put_of(size_bytes: int) -> bytes:
         return pb.Operation(
             sequence=1, key=b"k", not_after_ms=1, put={"value": bytes(size_bytes)}

@@ -40,7 +40,7 @@ def compare(rng, taken):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_both_paths_give_the_same(seed):
+def test_both_paths_give_the_same_responses_and_stored_bytes(seed):
     """Answers and stored bytes, over random patches."""
     rng, taken = random.Random(seed), Counter()
     for _ in range(40):

@@ -131,7 +131,7 @@ def test_trimming_of_a_part_depends_only_on_the_log(
         source.apply(entry)
     seal(source)
     for keys in (KeyRange(b"", at), KeyRange(at, b"")):
-        with mock.patch.object(history, "SIFTED_AN_ENTRY", 1):
+        with mock.patch.object(history, "FILTERED_EVENTS_PER_ENTRY", 1):
             lived, hasty = source.cut(*keys, 4), source.cut(*keys, 4)
             hasty._space.history._sift_all()
             copied = None

@@ -40,7 +40,7 @@ def test_a_plan_ends_completely_or_is_undone_completely(kind: Kind) -> None:
 
 def _flips_by_itself(plan: Any, facts: Any) -> Any:
     """Broken rule: placement decides itself instead of waiting for an applied Seal."""
-    return plan_steps.Next((plan_steps.Advance(Phase.RETIRE),), "sealed")
+    return plan_steps.NextSteps((plan_steps.Advance(Phase.RETIRE),), "sealed")
 
 
 def _forgets_without_proof(plan: Any, source: Any, facts: Any) -> bool:
@@ -49,7 +49,7 @@ def _forgets_without_proof(plan: Any, source: Any, facts: Any) -> bool:
 
 
 def _retires_early(plan: Any, facts: Any) -> Any:
-    return plan_steps.Next((plan_steps.Advance(Phase.DONE),), "done")
+    return plan_steps.NextSteps((plan_steps.Advance(Phase.DONE),), "done")
 
 
 def _releases_without_proof(plan: Any, facts: Any) -> Any:
@@ -62,7 +62,7 @@ def _releases_without_proof(plan: Any, facts: Any) -> Any:
                 facts,
                 plan_steps.AskUnseal if source is not plan.decider else plan_steps.AskAbort,
             )
-    return plan_steps.Next((plan_steps.Advance(Phase.CANCELLED),), "taken back")
+    return plan_steps.NextSteps((plan_steps.Advance(Phase.CANCELLED),), "taken back")
 
 
 @pytest.mark.parametrize(

@@ -129,7 +129,7 @@ async def test_devices_that_were_heard_last_come_first(world):
 
 
 @in_world
-async def test_devices_that_report_the_value_are_no_canary(world):
+async def test_devices_that_already_report_the_value_are_not_chosen_as_canaries(world):
     """They would succeed without trying anything. They do not get it beyond the canary either."""
     await fleet(world, 12, react=lambda settings: {})
     for name in list(world.history)[:9]:

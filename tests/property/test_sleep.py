@@ -116,9 +116,9 @@ def test_a_leader_sleeps_while_a_minority_is_down_and_feeds_it_when_it_returns(n
         node.kill()
     leader.group().propose(b"missed", None, leader.monotonic() + 1, lambda _: None)
     cluster.world.run_for(2)
-    nap = leader.driver.naps(0.1)[GROUP]
+    nap = leader.driver.idle_periods(0.1)[GROUP]
     cluster.world.run_for(2)
-    assert leader.driver.naps(0.1)[GROUP] is nap
+    assert leader.driver.idle_periods(0.1)[GROUP] is nap
 
     for node in down:
         node.start()
@@ -156,14 +156,14 @@ def test_a_sleeping_group_proves_reads_without_waking(is_at_leader: bool) -> Non
     leader = cluster.elect(GROUP)
     cluster.world.run_for(2)
     node = leader if is_at_leader else cluster.others(leader)[0]
-    naps = [each.driver.naps(1)[GROUP] for each in cluster.nodes.values()]
+    naps = [each.driver.idle_periods(1)[GROUP] for each in cluster.nodes.values()]
 
     node.group().join_round(Reads(node.monotonic() + 1, seen.append))
     cluster.world.run_for(0.2)
 
     assert seen == [leader.group().commit_index]
     for each, nap in zip(cluster.nodes.values(), naps, strict=True):
-        assert each.driver.naps(1)[GROUP] is nap
+        assert each.driver.idle_periods(1)[GROUP] is nap
 
 
 @pytest.mark.parametrize("is_at_leader", [True, False])

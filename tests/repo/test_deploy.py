@@ -192,7 +192,7 @@ def test_alerts_fire_as_their_cases_say():
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_systemd_never_gives_a_node_up():
+def test_systemd_never_stops_restarting_a_node():
     """Neither after an end by SIGHUP, nor if its address is missing for a while after the boot."""
     lines = (DEPLOY / "holdfast.service").read_text().splitlines()
 

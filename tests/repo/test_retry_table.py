@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast.errors import Reason
 
 from tests.repo.sources import nodes, package_files, shown
@@ -16,7 +16,7 @@ MAY_LIST = {
     "client/holdfast/_session/router.py": "which failures make it forget a leader; it decides no retry",
     "cachenode/holdfast_node/monitoring/namespace_traffic.py": "which errors are refusals in metrics",
 }
-PASSING = {f"Reason.{reason.name}" for reason in Reason if may_pass(reason)}
+PASSING = {f"Reason.{reason.name}" for reason in Reason if is_transient(reason)}
 
 
 def lists_of_passing_reasons(path: Path) -> list[str]:

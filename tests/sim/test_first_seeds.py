@@ -21,7 +21,7 @@ BEYOND_THE_SLOW_TESTS = 1000
     ],
     ids=lambda chunk: chunk.profile or "faults",
 )
-def test_every_schedule_does_enough_and_breaks_no_rule(chunk: Chunk) -> None:
+def test_every_schedule_has_enough_activity_and_breaks_no_rule(chunk: Chunk) -> None:
     """The rules are in violation.py."""
     total = run_chunk(chunk)
 

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import holdfast
 import pytest
 from holdfast._admin import survey
-from holdfast._admin.clients import admin_of, pin_of, pinned, staying
+from holdfast._admin.clients import admin_of, bound_to_cluster, pin_of, pinned
 from holdfast._admin.connection import Connection
 from holdfast._admin.failures import UnreachableError
 from holdfast._admin.identity import Pin
@@ -162,7 +162,7 @@ async def test_the_client_of_a_command_that_writes_does_not_follow_a_recreated_c
     client = await cluster.client(timeout_s=5)
     await rebuild(cluster)
 
-    with staying(client), pytest.raises(holdfast.HoldfastError, match="was replaced"):
+    with bound_to_cluster(client), pytest.raises(holdfast.HoldfastError, match="was replaced"):
         await client.put("k", "v")
 
     assert not await (await cluster.client()).get("k")

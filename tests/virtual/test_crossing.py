@@ -43,7 +43,7 @@ async def test_a_lease_does_not_touch_the_lock_of_the_same_revision_in_a_new_clu
         if first_step != "release":
             assert not await client.txn([lease.fence], [Step.put("job", "ours")])
         claim.end()
-        await claim.given_back(None)
+        await claim.wait_released(None)
 
     found = await theirs.get("job")
     assert (found.value, found.ttl_ms <= 100_000, claim.was_lost) == (b"theirs", True, True)

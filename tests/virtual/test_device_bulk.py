@@ -9,7 +9,7 @@ from tests.virtual.test_puts import hold_nothing
 @with_cluster()
 async def test_a_frame_that_takes_longer_than_its_timeout_succeeds(cluster, contexts, monkeypatch):
     monkeypatch.setattr("holdfast_node.requests.admission.BATCH_MAX", 1)
-    monkeypatch.setattr("holdfast_node.requests.admission.FEW", 0)
+    monkeypatch.setattr("holdfast_node.requests.admission.JOINABLE_BATCH_SIZE", 0)
     monkeypatch.setattr("holdfast_node.rpc.cache.relay.AT_DEVICES_MAX", 4)
     await fleet(cluster)
     stream = Stream(cluster, 1, "bare")

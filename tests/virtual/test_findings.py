@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 
-from holdfast_node.status.events.recorder import LOOK_S_MIN
+from holdfast_node.status.events.recorder import CHECK_S_MIN
 
 from tests.virtual.scenarios import with_cluster
 
@@ -13,7 +13,7 @@ from tests.virtual.scenarios import with_cluster
 @with_cluster()
 async def test_a_finding_is_a_metric_for_as_long_as_it_lasts(cluster):
     async def exported():
-        await asyncio.sleep(LOOK_S_MIN + 2)
+        await asyncio.sleep(CHECK_S_MIN + 2)
         return set(re.findall(r'holdfast_findings{kind="(.*)"} 1', await cluster.metrics(1)))
 
     node = cluster.nodes[3]

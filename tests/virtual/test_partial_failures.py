@@ -63,7 +63,7 @@ async def test_leaders_stay_at_the_node_that_reaches_all_and_spread_again_when_t
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["kill", "pause", "lose_power"])
 @with_cluster(5, splits=SPLITS)
-async def test_a_node_that_all_miss_moves_no_leadership_of_another(cluster, end):
+async def test_unreachable_node_does_not_trigger_other_leader_transfers(cluster, end):
     getattr(cluster.nodes[5], end)()
     await asyncio.sleep(6)
     assert "node.hands_over" not in "".join(cluster.world.log)

@@ -117,7 +117,7 @@ async def test_a_deposed_leader_decides_nothing_by_its_stale_copy(cluster, seen)
         report("a", 1), report("b", 0, first_attempt=True), report("c", 1, if_version=2), timeout_ms=1000
     )
 
-    assert [retry.may_pass(each.error.reason) for each in results] == [True] * 3
+    assert [retry.is_transient(each.error.reason) for each in results] == [True] * 3
     assert seen == {"prepared": 1, "ended": 1}
 
 
@@ -313,7 +313,7 @@ async def send_until_done(cluster, streams, rng, model, operations):
             if not result.HasField("error"):
                 model.add(operation, result, least)
                 continue
-            assert retry.may_pass(result.error.reason), result
+            assert retry.is_transient(result.error.reason), result
             if result.error.outcome == types_pb2.OUTCOME_UNKNOWN or "waited_ms" in str(operation):
                 operation["update_device"]["waited_ms"] = 1 + int(1000 * (cluster.world.now - began))
             failed.append(operation)

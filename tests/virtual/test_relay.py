@@ -368,7 +368,7 @@ async def test_a_client_that_does_not_read_holds_little_memory_and_later_gets_al
 
 
 @with_cluster()
-async def test_operations_that_give_up_behind_a_patient_one_do_not_pile_up(cluster, contexts):
+async def test_operations_that_time_out_behind_a_long_timeout_one_do_not_pile_up(cluster, contexts):
     await cluster.lead(1, FIRST_GROUP)
     stream, (context,) = Bare(cluster, 1), [each for each in contexts if each.node == 1]
     await stream.ask(put(b"k"))

@@ -217,7 +217,7 @@ async def writer_of(cluster):
 
 @pytest.mark.slow
 @with_cluster(4, splits=["m"])
-async def test_all_nodes_give_the_same_and_recognise_each_others_repeats(cluster, contexts):
+async def test_all_nodes_give_the_same_results_and_deduplicate_each_others_retries(cluster, contexts):
     """With four nodes, each shard has one without a replica. A second namespace makes writes queue."""
     calls = Calls(cluster, contexts)
     outcomes, successes = await compare(cluster, calls, "default")
@@ -233,7 +233,7 @@ async def test_all_nodes_give_the_same_and_recognise_each_others_repeats(cluster
 
 @pytest.mark.usefixtures("_permissions_without_tls")
 @with_cluster()
-async def test_all_nodes_deny_the_same(cluster, contexts):
+async def test_all_nodes_deny_the_same_writes(cluster, contexts):
     """The writes are those whose outcome does not depend on the key's value."""
 
     def is_blind(write):

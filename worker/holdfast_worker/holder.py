@@ -117,7 +117,7 @@ class Holder:
         Returns when the job or its lease ends, when `leave` is called, or at once if another worker claims
         the job first.
         """
-        await self._rest(after_s)
+        await self._sleep(after_s)
         if self._leaving.is_set() or not await self._claim():
             return
         self.claimed_at = time.monotonic()
@@ -197,10 +197,10 @@ class Holder:
                 self._enter("stopped" if failure else "done", str(failure or ""))
                 return
             self._fail(failure)
-            if now_ms() - self._since_ms >= 1000 * HAND_OVER_S and await self._has_stand_in():
+            if now_ms() - self._since_ms >= 1000 * HAND_OVER_S and await self._has_other_worker():
                 self.leave("it keeps failing here, so another worker may try")
             pause_s = PAUSE_FIRST_S if has_worked else min(2 * pause_s, PAUSE_LAST_S)
-            await self._rest(pause_s * random.uniform(0.75, 1))
+            await self._sleep(pause_s * random.uniform(0.75, 1))
 
     async def _attempt(self) -> None:
         # An import can take longer than a lease has left.
@@ -232,14 +232,14 @@ class Holder:
         else:
             self._enter("retrying", f"{type(failure).__name__}: {failure}", failure)
 
-    async def _has_stand_in(self) -> bool:
+    async def _has_other_worker(self) -> bool:
         try:
             workers = await self._jobs.workers()
         except HoldfastError:
             return False
         return any(each.name != self._worker and not obstacle(self.job, each) for each in workers)
 
-    async def _rest(self, seconds: float) -> None:
+    async def _sleep(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._leaving.wait()

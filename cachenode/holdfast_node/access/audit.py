@@ -53,7 +53,7 @@ class AuditLog:
         self._config = config
         self._node = node
         self._waiting: list[Record] = []
-        self._left_out: Counter[str] = Counter()  # unreported omissions, by event
+        self._omitted: Counter[str] = Counter()  # unreported omissions, by event
         self._second = 0
         self._refusals: Counter[str | None] = Counter()  # per user in `_second`; None is the total
         self._has_work = asyncio.Event()
@@ -82,7 +82,7 @@ class AuditLog:
             self._waiting.append((system.wall(), event, fields))
         else:
             self.dropped += 1
-            self._left_out[event] += 1
+            self._omitted[event] += 1
 
     def record_refusal(self, fields: dict[str, Any]) -> None:
         """Queues a record of a refused call, or only counts it if there are too many."""
@@ -92,7 +92,7 @@ class AuditLog:
             counts.clear()
         is_flood = counts[user] >= REFUSALS_A_SECOND or counts[None] >= 10 * REFUSALS_A_SECOND
         if is_flood or len(self._waiting) > WAITING_MAX // 4:
-            self._left_out["refused"] += 1
+            self._omitted["refused"] += 1
             self._has_work.set()
         else:
             counts.update((user, None))
@@ -113,9 +113,9 @@ class AuditLog:
         self._has_work.set()
 
     async def _flush(self) -> None:
-        if self._left_out and not self.write_error:
-            self._waiting.append((system.wall(), "left_out", {"counts": dict(self._left_out)}))
-            self._left_out.clear()
+        if self._omitted and not self.write_error:
+            self._waiting.append((system.wall(), "left_out", {"counts": dict(self._omitted)}))
+            self._omitted.clear()
         records = self._waiting[: 100 if self.write_error else None]
         if not records:
             return
@@ -130,7 +130,7 @@ class AuditLog:
                 log.info("audit.resumed file=%s", self._config.file)
             self.write_error = ""
             del self._waiting[: len(records)]
-        if self._waiting or self._left_out:
+        if self._waiting or self._omitted:
             self._has_work.set()
 
     def _append(self, records: list[Record]) -> None:
@@ -159,20 +159,23 @@ class AuditLog:
         when = datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds")
         if event != "write":  # in a write, the caller chooses only the keys
             # The names in a successful action are real names, however random they look.
-            fields = _shown(fields, guess=fields.get("result") != "OK")
-        return json.dumps({"time": when, "node": self._node, "event": event, **fields}, default=_text) + "\n"
+            fields = _redacted(fields, guess=fields.get("result") != "OK")
+        return (
+            json.dumps({"time": when, "node": self._node, "event": event, **fields}, default=_format_key)
+            + "\n"
+        )
 
 
-def _shown(value: Any, *, guess: bool) -> Any:
+def _redacted(value: Any, *, guess: bool) -> Any:
     """Returns the value with secrets redacted from all of its strings."""
     if isinstance(value, dict):
-        return {_shown(name, guess=guess): _shown(each, guess=guess) for name, each in value.items()}
+        return {_redacted(name, guess=guess): _redacted(each, guess=guess) for name, each in value.items()}
     if isinstance(value, list | tuple):
-        return [_shown(each, guess=guess) for each in value]
+        return [_redacted(each, guess=guess) for each in value]
     return redact(value, guess=guess) if isinstance(value, str) else value
 
 
-def _text(data: bytes) -> str:
+def _format_key(data: bytes) -> str:
     """Formats a key as the command line accepts it, with secrets redacted."""
     with contextlib.suppress(UnicodeDecodeError):
         if not data.startswith(b"base64:"):

@@ -296,7 +296,7 @@ class Change:
         secret = f"holdfast_{token.id}_{secrets.token_hex(24)}"
         token.sha256 = hashlib.sha256(secret.encode()).digest()  # random, so a slow hash would add nothing
         self._put(TOKEN, token.id, token)
-        return {"token": listed(token), "secret": secret}
+        return {"token": without_hash(token), "secret": secret}
 
     def _for_key(self, token: pb.ApiToken, public_key: bytes) -> dict[str, Any]:
         if len(public_key) != PUBLIC_KEY_BYTES:
@@ -315,7 +315,7 @@ class Change:
             )
             token.extended_ms = known.extended_ms if token.expires_ms == known.expires_ms else self._now_ms
         self._put(TOKEN, token.id, token)
-        return {"token": listed(token)}
+        return {"token": without_hash(token)}
 
     def revoke_token(self, request: pb.RevokeTokenRequest) -> dict[str, Any]:
         token, device = existing(self._table, TOKEN, request.id), request.device
@@ -336,7 +336,7 @@ class Change:
             for each in self._table.each(REVOKED):
                 if each.name.startswith(f"token {token.id} of "):
                     self.rows[REVOKED + each.key] = b""
-        return {"token": listed(token)}
+        return {"token": without_hash(token)}
 
     def _revoke(self, key: str, name: str, earlier_than: pb.IssuedCertificate | None = None) -> pb.Revocation:
         name = name.encode()[:DESCRIPTION_BYTES_MAX].decode(errors="ignore")
@@ -395,7 +395,7 @@ def existing(table: AccessTable, kind: str, name: str) -> Any:
     return message
 
 
-def listed(token: pb.ApiToken) -> pb.ApiToken:
+def without_hash(token: pb.ApiToken) -> pb.ApiToken:
     """Clears the token's hash so that it can be shown to a caller, and returns the token."""
     token.ClearField("sha256")
     return token

@@ -32,11 +32,11 @@ from holdfast_node.listeners import Listeners
 # No user can have these names.
 NODE, JOINING, LOCAL, ANONYMOUS = "(node)", "(joining)", "(local)", "(anonymous)"
 STALE_S: Final = 2.0
-REMEMBERED_MAX: Final = 50_000
-LASTING_MS: Final = 30 * 86_400_000  # a token created or last extended for less is meant to expire
+CACHED_IDENTITIES_MAX: Final = 50_000
+LONG_LIVED_MS: Final = 30 * 86_400_000  # a token created or last extended for less is meant to expire
 JUST_EXPIRED_MS: Final = 86_400_000
 _TOKEN_ID: Final = re.compile(r"holdfast_([0-9a-f]{16})_")
-_USUAL: Final = pb.NamespaceAccess()
+_DEFAULT_SETTINGS: Final = pb.NamespaceAccess()
 
 
 class Claim(NamedTuple):
@@ -60,12 +60,12 @@ class Claim(NamedTuple):
         secret = value.strip().rpartition(" ")[2]
         id_match = _TOKEN_ID.match(secret)  # no part of any other text may reach the audit log
         token_id, signed = id_match[1] if id_match else "?", SignedToken.parse(secret)
-        if signed is not None and _is_genuine(signed):
+        if signed is not None and _has_valid_signature(signed):
             return cls(ANONYMOUS, token_id, hashlib.sha256(signed.public_key).digest(), signed.device)
         return cls(ANONYMOUS, token_id, hashlib.sha256(secret.encode(errors="replace")).digest())
 
 
-def _is_genuine(token: SignedToken) -> bool:
+def _has_valid_signature(token: SignedToken) -> bool:
     """Returns whether the token's signature is valid.
 
     The check needs no access table, so a connection pays for it once, and not again when permissions change.
@@ -89,7 +89,7 @@ class Identity(NamedTuple):
         grants: The caller's permissions, or None if the claim is rejected, in which case `error_message` says why.
         until: When the identity expires, in Unix time.
         device: The device that the credential names.
-        is_shut_out: Whether the caller's certificate is revoked.
+        is_blocked: Whether the caller's certificate is revoked.
         since: When the token expired. If the clock is set back to before this time, the claim is checked
             again.
     """
@@ -99,7 +99,7 @@ class Identity(NamedTuple):
     error_message: str = ""
     until: float = math.inf
     device: str = ""
-    is_shut_out: bool = False
+    is_blocked: bool = False
     since: float = -math.inf
 
 
@@ -112,7 +112,7 @@ class Authorizer:
         revoked_version: The latest table version that may have added a revocation, or 0 if none has.
         is_active: Whether operations need to consult the authorizer at all.
         heard_at: When the placement leader last confirmed the table, in monotonic seconds.
-        sure_until: The monotonic time from which the copy is in doubt, unless `trust_until` is called again.
+        trusted_until: The monotonic time from which the copy is in doubt, unless `trust_until` is called again.
         listeners: Callbacks that run when permissions may have changed, including through the passage of
             time.
         version_of: Returns the table version of the node with the given proof, or None if this node cannot
@@ -124,7 +124,7 @@ class Authorizer:
         self.audit = audit
         self.is_known = asyncio.Event()
         self.heard_at = -math.inf
-        self.sure_until = math.inf
+        self.trusted_until = math.inf
         self._has_settled = asyncio.Event()
         self.listeners = Listeners()
         self.version_of: Callable[[bytes], int | None] = lambda _: None
@@ -174,7 +174,7 @@ class Authorizer:
             self._expiries = {
                 ("devices" if token.signs or token.device else "users", token.expires_ms)
                 for token in self.table.each(TOKEN)
-                if token.expires_ms - (token.extended_ms or token.created_ms) >= LASTING_MS
+                if token.expires_ms - (token.extended_ms or token.created_ms) >= LONG_LIVED_MS
             }
         from_ms = 1000 * system.wall() - JUST_EXPIRED_MS
         return {of: at_ms / 1000 for of, at_ms in sorted(self._expiries, reverse=True) if at_ms > from_ms}
@@ -186,7 +186,7 @@ class Authorizer:
 
         This is true immediately after a pause of the process, before any timer has run.
         """
-        return system.monotonic() >= self.sure_until
+        return system.monotonic() >= self.trusted_until
 
     @property
     def awaits_leader(self) -> bool:
@@ -194,7 +194,7 @@ class Authorizer:
 
         A timer that is merely late does not count, so it does not make the node unready.
         """
-        return self.sure_until == -math.inf
+        return self.trusted_until == -math.inf
 
     async def settled(self) -> None:
         """Waits until the copy is no longer in doubt and the listeners have run.
@@ -207,7 +207,7 @@ class Authorizer:
 
     def trust_until(self, when: float) -> None:
         """Trusts the copy until the given monotonic time, and wakes the callers of `settled`."""
-        self.sure_until = when
+        self.trusted_until = when
         self._has_settled.set()
 
     @property
@@ -232,7 +232,7 @@ class Authorizer:
         """Returns the identity behind a claim. While access control is off, everybody may do everything."""
         identity = self._identities.get(claim)
         if identity is None or not identity.since <= system.wall() < identity.until:
-            if len(self._identities) >= REMEMBERED_MAX:
+            if len(self._identities) >= CACHED_IDENTITIES_MAX:
                 self._identities.clear()
             identity = self._identities[claim] = self._checked(claim)
         self._next_expiry = min(self._next_expiry, identity.until)
@@ -242,7 +242,7 @@ class Authorizer:
         identity = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
         if key := self.revoked.find(claim.keys.split(",")):
             message = f"the certificate is revoked (key {key}): connect with another one"
-            return identity._replace(grants=None, error_message=message, is_shut_out=True)
+            return identity._replace(grants=None, error_message=message, is_blocked=True)
         return identity if self.enabled else identity._replace(grants=EVERYTHING)
 
     def _by_name(self, name: str, device: str) -> Identity:
@@ -287,7 +287,7 @@ class Authorizer:
         message = f"user {name} of device {device!r} lacks the device permission: ask an administrator"
         return Identity(name, None, message, device=device)
 
-    def _is_shown(self, token: pb.ApiToken, claim: Claim) -> bool:
+    def _is_proven(self, token: pb.ApiToken, claim: Claim) -> bool:
         """Returns whether the claim proves possession of the token and is not revoked."""
         if claim.sha256 is not None and not hmac.compare_digest(claim.sha256, token.sha256):
             return False
@@ -298,7 +298,7 @@ class Authorizer:
 
     def _by_token(self, claim: Claim) -> Identity:
         token = self.table.get(TOKEN, claim.token_id)
-        if token is None or not self._is_shown(token, claim):
+        if token is None or not self._is_proven(token, claim):
             return Identity(
                 ANONYMOUS, None, "the API token is unknown or revoked: ask an administrator for one"
             )
@@ -312,7 +312,7 @@ class Authorizer:
     # ---- namespaces ----
 
     def settings_of(self, namespace: str) -> pb.NamespaceAccess:
-        settings: pb.NamespaceAccess = self._settings.get(namespace, _USUAL)
+        settings: pb.NamespaceAccess = self._settings.get(namespace, _DEFAULT_SETTINGS)
         return settings
 
     @property

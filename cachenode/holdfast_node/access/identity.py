@@ -57,7 +57,7 @@ class Holder(NamedTuple):
     Attributes:
         name: A user name, NODE or ANONYMOUS, or JOINING for a node certificate that matches no member.
         error_message: Why the holder is neither a user nor a node, phrased to follow the words "the certificate".
-        is_shut_out: Whether all calls are refused, regardless of access control and of any token. A JOINING
+        is_blocked: Whether all calls are refused, regardless of access control and of any token. A JOINING
             holder may still ask for its id.
         device: The device that the certificate names. If `name` is ANONYMOUS, the device belongs to the user
             that covers its name.
@@ -65,7 +65,7 @@ class Holder(NamedTuple):
 
     name: str = ANONYMOUS
     error_message: str = ""
-    is_shut_out: bool = False
+    is_blocked: bool = False
     device: str = ""
 
 
@@ -105,14 +105,14 @@ class Trust(NamedTuple):
             keys=keys_of(chain),
             common_name=common[-1] if common else "",
             hosts=(*dns, *addresses),
-            valid_until=min(map(self.end_of, chain)),
+            valid_until=min(map(self.expiry_of, chain)),
             ids=self._ids([*common[-1:], *dns]),
             why_no_node=why_no_node,
             why_no_user=why_no_user,
             device_uris=tuple(uri for kind, uri in others if kind == "URI" and uri.startswith(URI_START)),
         )
 
-    def end_of(self, fields: Fields) -> float:
+    def expiry_of(self, fields: Fields) -> float:
         """Returns when a certificate expires.
 
         A CA that was renewed with the same key lasts as long as its latest certificate.
@@ -135,13 +135,13 @@ class Trust(NamedTuple):
 def identify(certificate: Certificate, members: Mapping[int, str], revoked: Revoked) -> Holder:
     """Returns the holder of a certificate. `members` maps node ids to their advertised addresses."""
     if key := revoked.find(certificate.keys):
-        return Holder(error_message=f"is revoked (key {key}): get one with a new key", is_shut_out=True)
+        return Holder(error_message=f"is revoked (key {key}): get one with a new key", is_blocked=True)
     if system.wall() > certificate.valid_until:
-        return Holder(error_message="or its CA has expired: renew it", is_shut_out=True)
+        return Holder(error_message="or its CA has expired: renew it", is_blocked=True)
     if certificate.ids and not certificate.why_no_node:
         return _as_node(certificate, members)
     if certificate.why_no_user:
-        return Holder(error_message=certificate.why_no_user, is_shut_out=True)
+        return Holder(error_message=certificate.why_no_user, is_blocked=True)
     if certificate.device_uris:
         return _as_device(certificate.device_uris)
     return _as_named(certificate.common_name)
@@ -178,7 +178,7 @@ def _as_node(certificate: Certificate, members: Mapping[int, str]) -> Holder:
         message = (
             f"belongs to node {max(ids)}, which is not a member of the cluster: use a client certificate"
         )
-        return Holder(JOINING, message, is_shut_out=True)
+        return Holder(JOINING, message, is_blocked=True)
     hosts = " or ".join(sorted({repr(host_of(address)) for address in addresses})[:3])
     return Holder(JOINING, f"is not valid for {hosts}, the host that the node advertises: issue one for it")
 

@@ -54,11 +54,11 @@ class KeyPermissions(NamedTuple):
             elif kind == PUT and not op.return_previous:
                 if not op.key.startswith(write, skip):
                     return False
-            elif self.lacking(op, skip):
+            elif self.missing_permission(op, skip):
                 return False
         return True
 
-    def lacking(self, op: Op, skip: int) -> str:
+    def missing_permission(self, op: Op, skip: int) -> str:
         """Returns the permission that is missing for the operation: "read", "write" or "".
 
         `skip` is the number of bytes that precede the key in a place.
@@ -67,7 +67,9 @@ class KeyPermissions(NamedTuple):
             compares, then, otherwise = op.txn
             if not all(compare.key.startswith(self.read, skip) for compare in compares):
                 return "read"
-            return next(filter(None, (self.lacking(step, skip) for step in (*then, *otherwise))), "")
+            return next(
+                filter(None, (self.missing_permission(step, skip) for step in (*then, *otherwise))), ""
+            )
         if op.many is not None:
             needed, prefixes = ("write", self.write) if op.is_write else ("read", self.read)
             return "" if all(key.startswith(prefixes, skip) for key in op.many.keys) else needed

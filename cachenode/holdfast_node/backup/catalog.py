@@ -42,7 +42,7 @@ from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert
 from holdfast_node.rpc.placement.access_service import AccessWriter
-from holdfast_node.rpc.placement.leader import Act, Leading
+from holdfast_node.rpc.placement.leader import LeaderAction, Leading
 
 ALL_NODES_S = 3.0
 """How long a step waits for all nodes. For nodes that are up, it waits until the caller's deadline."""
@@ -53,7 +53,7 @@ ROW_BYTES_MAX = 256 << 10
 _SAVED = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE, t.REVOKED)
 
 
-def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
+def require_restore(table: AccessTable, restore_id: int) -> pb.Restore:
     """Returns the restore in progress, or raises HoldfastError if none has this id."""
     restore: pb.Restore | None = table.get(RESTORE)
     if restore is None or not restore_id or restore.id != restore_id:
@@ -107,7 +107,7 @@ class CatalogCalls:
 
     def handlers(self) -> dict[str, Handler]:
         """Returns the handlers by method name."""
-        acts: dict[str, Act] = {
+        acts: dict[str, LeaderAction] = {
             "BeginRestore": self._begin, "StageNamespace": self._stage, "EndRestore": self._end,
         }  # fmt: skip
         handlers = {name: self._writer.leader.handler(act) for name, act in acts.items()}
@@ -175,8 +175,8 @@ class CatalogCalls:
             if leading.state.access.rows.get(RESTORED, b"").startswith(b"%d " % request.id):
                 raise error(Reason.CONDITION_FAILED, "this restore has ended", field="id")
             restore = leading.state.access.get(RESTORE) or pb.Restore()
-            if left := sorted(set(restore.staged) - names):
-                message = f"a restore of {', '.join(left)} is unfinished: retry it, or run"
+            if unfinished := sorted(set(restore.staged) - names):
+                message = f"a restore of {', '.join(unfinished)} is unfinished: retry it, or run"
                 message += " `holdfast backup restore --abort`"
                 raise error(Reason.CONDITION_FAILED, message)
             for name in sorted((names - set(restore.staged)) & leading.state.namespaces.keys()):
@@ -196,7 +196,7 @@ class CatalogCalls:
             namespace = namespace._replace(mirror=mirror, home=request.namespace.home)
         namespace = namespace._replace(consumers=tuple(map(Consumer.of, request.namespace.consumers)))
         async with self._writer.lock:
-            restore = own_restore(leading.state.access, request.id)
+            restore = require_restore(leading.state.access, request.id)
             if namespace.name not in restore.namespaces:
                 raise invalid("namespace", "was not named in BeginRestore")
             if namespace.name in restore.replaced:
@@ -233,7 +233,7 @@ class CatalogCalls:
         async with self._writer.lock:
             if leading.state.access.rows.get(RESTORED) == ended:
                 return pb.EndRestoreResponse()
-            restore = own_restore(leading.state.access, request.id)
+            restore = require_restore(leading.state.access, request.id)
             if request.abort and set(restore.staged).difference(request.emptied):
                 raise error(Reason.CONDITION_FAILED, "the restore has begun to load keys: abort it again")
             if restore.staged:

@@ -15,7 +15,7 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_raft.errors import RaftError
 
-from holdfast_node.backup.catalog import CatalogCalls, formed_for, own_restore
+from holdfast_node.backup.catalog import CatalogCalls, formed_for, require_restore
 from holdfast_node.backup.times import BackupTimes
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
 from holdfast_node.cache.encoding.snapshot import Image
@@ -130,20 +130,22 @@ class BackupService:
             authorize(call.caller, "Backup/ReadShard", request)  # access may have been revoked
             response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
             await asyncio.sleep(
-                0 if self._is_pressed(image, HIGH_SHARE) else rest * (system.thread_cpu() - began)
+                0
+                if self._is_under_memory_pressure(image, HIGH_SHARE)
+                else rest * (system.thread_cpu() - began)
             )
             async with asyncio.timeout(STALLED_S):
                 await call.send(response)
             began = system.thread_cpu()
 
-    def _is_pressed(self, image: Image, used_share: float) -> bool:
+    def _is_under_memory_pressure(self, image: Image, used_share: float) -> bool:
         """Returns whether memory use exceeds `used_share` and the image pins a large part of it."""
         memory = self._core.agent.memory
         is_high = memory.used_bytes > used_share * memory.limit_bytes
         return is_high and image.pinned_bytes > memory.limit_bytes * PINNED_SHARE
 
     async def _end_when_full(self, image: Image, sending: asyncio.Timeout) -> None:
-        while not self._is_pressed(image, CRITICAL_SHARE):  # noqa: ASYNC110 - reports wake nobody
+        while not self._is_under_memory_pressure(image, CRITICAL_SHARE):  # noqa: ASYNC110 - reports wake nobody
             await asyncio.sleep(MEMORY_CHECK_S)
         sending.reschedule(0)
 
@@ -192,7 +194,7 @@ class BackupService:
 
     def _check_write(self, shard: Shard, request: pb.WriteRecordsRequest, keys: RestoredKeys) -> None:
         entry, state = shard.entry, shard.state
-        restore = own_restore(self._context.authorizer.table, request.id)
+        restore = require_restore(self._context.authorizer.table, request.id)
         if entry.namespace not in (restore.staged if request.revision else restore.namespaces):
             raise messages.invalid("group", f"is of namespace {entry.namespace}, which is not being restored")
         try:

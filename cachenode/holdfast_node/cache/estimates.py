@@ -102,17 +102,15 @@ def _values(steps: Iterable[Op]) -> list[tuple[bytes, bytes]]:
     ]
 
 
-def answers_values(op: Op) -> bool:
+def returns_values(op: Op) -> bool:
     """Returns whether the response to a write can contain values."""
     return op.return_previous or op.kind == TXN
 
 
 def too_large(size_bytes: int) -> str:
     """Returns the error message for a response that is too large for a gRPC message."""
-    most = limits.ANSWER_BYTES_MAX
-    return (
-        f"the answer would have {size_bytes} bytes, and {most} are allowed; read fewer keys in one operation"
-    )
+    bytes_max = limits.ANSWER_BYTES_MAX
+    return f"the answer would have {size_bytes} bytes, and {bytes_max} are allowed; read fewer keys in one operation"
 
 
 def answer_bytes(space: Keyspace, op: Op) -> int:

@@ -72,7 +72,7 @@ def _apply_in_order(
         else:
             check = idempotent_check(op, keyed[len(results)]) if is_keyed else op.check
             may_be_retry = op.sequence < session.mark or op.sequence in session.applied
-            if may_be_retry and (recorded := session.answer(op, check, stamp_ms)):
+            if may_be_retry and (recorded := session.retry_result(op, check, stamp_ms)):
                 result = recorded
             elif sessions.byte_count >= table_bytes_max:
                 result = _table_full(is_keyed=is_keyed)

@@ -170,7 +170,7 @@ class Session:
             self.shared = OWN
         return self.applied
 
-    def answer(self, op: Op, check: int, stamp_ms: int) -> OpResult | None:
+    def retry_result(self, op: Op, check: int, stamp_ms: int) -> OpResult | None:
         """Returns the result for a retried operation, or None if the operation is new."""
         if op.sequence < self.mark:
             return OpResult(

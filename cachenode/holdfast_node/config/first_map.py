@@ -50,7 +50,7 @@ def addresses_to_spread_over(config: Config) -> tuple[str, ...]:
     """
     addresses = dict(sorted((entry.id, entry.address) for entry in config.nodes))
     hosts = HostRule(addresses, addresses)
-    is_crowded = any(hosts.excess(order[:REPLICAS_PER_SHARD]) for order in _turns(list(addresses)))
+    is_crowded = any(hosts.excess(order[:REPLICAS_PER_SHARD]) for order in _rotations(list(addresses)))
     return tuple(addresses.values()) if is_crowded and config.initial_level >= SPREAD_FIRST_MAP_LEVEL else ()
 
 
@@ -58,12 +58,14 @@ def _rotation(config: Config) -> list[tuple[int, ...]]:
     """Returns, for each node, the replicas of a shard that the node leads."""
     nodes = sorted(entry.id for entry in config.nodes)
     if len(config.spread_over) != len(nodes):  # unset, or from another node list, which fails the start
-        return [tuple(order[:REPLICAS_PER_SHARD]) for order in _turns(nodes)]
+        return [tuple(order[:REPLICAS_PER_SHARD]) for order in _rotations(nodes)]
     hosts = HostRule(dict(zip(nodes, config.spread_over, strict=True)), nodes)
-    return [tuple(hosts.trimmed(order, REPLICAS_PER_SHARD)) for order in _turns(_alternating(hosts, nodes))]
+    return [
+        tuple(hosts.trimmed(order, REPLICAS_PER_SHARD)) for order in _rotations(_alternating(hosts, nodes))
+    ]
 
 
-def _turns(nodes: list[int]) -> list[list[int]]:
+def _rotations(nodes: list[int]) -> list[list[int]]:
     return [nodes[turn:] + nodes[:turn] for turn in range(len(nodes))]
 
 

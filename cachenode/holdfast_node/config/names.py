@@ -18,8 +18,8 @@ _HEADINGS = {**{name: f"[{name}]" for name in TABLES}, **{name: f"[[{name}]]" fo
 
 def nearest(name: str, known: Iterable[str], similarity: float = 0.5) -> str | None:
     """Returns the most similar known name or None, ignoring case and treating - as _."""
-    plain = {_plain(other): other for other in known}
-    matches = difflib.get_close_matches(_plain(name), plain, 1, similarity)
+    plain = {_normalize(other): other for other in known}
+    matches = difflib.get_close_matches(_normalize(name), plain, 1, similarity)
     return plain[matches[0]] if matches else None
 
 
@@ -36,7 +36,7 @@ def unknown_key(where: str, name: str, value: Any, known: Collection[str]) -> Co
     if is_table(value):
         table = nearest(name, _HEADINGS)
         return ConfigError(key, f"no such table{f'; did you mean {_HEADINGS[table]}?' if table else ''}")
-    elsewhere = _heading_with(_plain(name)) if _plain(name) not in known else None
+    elsewhere = _heading_with(_normalize(name)) if _normalize(name) not in known else None
     if elsewhere is not None:
         return ConfigError(key, f"no such setting here; {elsewhere}")
     suggestion = nearest(name, known)
@@ -68,5 +68,5 @@ def _fields(table: str) -> Collection[str]:
     return settings_of(f"{table}." if table in TABLES else f"{table}[].")
 
 
-def _plain(name: str) -> str:
+def _normalize(name: str) -> str:
     return name.strip().lower().replace("-", "_").replace(" ", "_")

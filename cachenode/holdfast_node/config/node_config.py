@@ -174,7 +174,7 @@ class Config:
         }
 
     @property
-    def admits_strangers(self) -> bool:
+    def allows_remote_without_certificate(self) -> bool:
         """Whether other machines can connect without a certificate. Only access control then stops them."""
         if self.tls is None or self.tls.mode != "require":
             return bool(self.exposed())

@@ -11,7 +11,7 @@ from holdfast_node.config.problems import ConfigError
 
 def of_host(config: Config) -> list[Config]:
     """Returns one configuration per process, or raises ConfigError if their ports overlap."""
-    nodes = [config, *(_further(config, above) for above in range(1, config.processes))]
+    nodes = [config, *(_extra_node_config(config, above) for above in range(1, config.processes))]
     used = {config.shared_port}
     listed = {entry.address for entry in config.nodes} | set(config.seeds)
     for node in nodes:
@@ -29,12 +29,12 @@ def of_host(config: Config) -> list[Config]:
     return nodes
 
 
-def _further(first: Config, above: int) -> Config:
+def _extra_node_config(first: Config, offset: int) -> Config:
     def moved(address: str) -> str:
         host, _, port = address.rpartition(":")
-        return f"{host}:{int(port) + above}"
+        return f"{host}:{int(port) + offset}"
 
-    name, audit = f"process-{above + 1}", first.audit.file
+    name, audit = f"process-{offset + 1}", first.audit.file
     folder = first.data_dir / name
     audit = audit.with_stem(f"{audit.stem}-{name}") if first.audit.always else folder / audit.name
     return replace(
@@ -49,9 +49,9 @@ def _further(first: Config, above: int) -> Config:
         address=moved(first.address),
         advertise=moved(first.advertise),
         http_address=moved(first.http_address),
-        peer_port=first.peer_port and first.peer_port + above,
-        advertised_peer_port=first.advertised_peer_port and first.advertised_peer_port + above,
-        direct_port=first.direct_port and first.direct_port + above,
-        device_port=first.device_port and first.device_port + above,
+        peer_port=first.peer_port and first.peer_port + offset,
+        advertised_peer_port=first.advertised_peer_port and first.advertised_peer_port + offset,
+        direct_port=first.direct_port and first.direct_port + offset,
+        device_port=first.device_port and first.device_port + offset,
         audit=replace(first.audit, file=audit),
     )

@@ -18,7 +18,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.methods import Handler
 
 CHANGES_DEFAULT, CHANGES_MAX = 100, 1000
-WRITES_A_TURN: Final = 20
+WRITES_PER_TURN: Final = 20
 
 
 async def device_history(
@@ -37,18 +37,18 @@ async def device_history(
     stamped = {name: _stamped(getattr(current.document, name)) for name in sections}
     key = cache.Key(namespace=request.namespace, key=request.device.encode())
     kept = await key_history(cache.HistoryRequest(key=key, limit=history.WRITES_MAX), call)
-    answer, size = pb.DevicesHistoryResponse(), 0
+    response, size = pb.DevicesHistoryResponse(), 0
     for count, changes in enumerate(history.rows(request.device, [*map(_write, kept.changes)], stamped), 1):
         for change in changes:
             if request.section not in ("", change["section"]):
                 continue
-            if len(answer.changes) >= (request.limit or CHANGES_DEFAULT) or size >= MIB:
-                answer.more = True
-                return answer
+            if len(response.changes) >= (request.limit or CHANGES_DEFAULT) or size >= MIB:
+                response.more = True
+                return response
             texts = {name: patches.dumps(change[name]) for name in ("value", "previous") if name in change}
-            size += answer.changes.add(**change | texts).ByteSize()
-        await (store.make_way(0) if count % WRITES_A_TURN else store.take_turn())
-    return answer
+            size += response.changes.add(**change | texts).ByteSize()
+        await (store.make_way(0) if count % WRITES_PER_TURN else store.take_turn())
+    return response
 
 
 def _stamped(section: pb.DeviceSection) -> history.Stamped:

@@ -30,12 +30,12 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     if is_permitted:
         return False
     is_own = name == grants.device and grants.is_device_in(namespace)
-    field = _beyond_a_device(method, request) if is_own else "device"
+    field = _field_denied_to_device(method, request) if is_own else "device"
     if not field:
         return True
-    what = f"{field} of {name!r}" if field != "device" else repr(name) if name else "all devices"
+    target = f"{field} of {name!r}" if field != "device" else repr(name) if name else "all devices"
     refusal = caller.denied(
-        f"call {act} for {what} in namespace {namespace[:80]!r}",
+        f"call {act} for {target} in namespace {namespace[:80]!r}",
         {"act": act, "namespace": namespace[:80], "keys": [name.encode()]},
     )
     refusal.field = field
@@ -49,7 +49,7 @@ def only_observes(caller: Caller, namespace: str, device: str) -> bool:
     return may_read and not may_write and not grants.is_device_in(namespace)
 
 
-def _beyond_a_device(method: str, request: Any) -> str:
+def _field_denied_to_device(method: str, request: Any) -> str:
     """Returns the part of the request that a device may not use, or '' if there is none."""
     if method == "Update" and request.HasField("connection"):
         return "connection"

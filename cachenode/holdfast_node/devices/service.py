@@ -115,7 +115,7 @@ class DevicesService:
         async def serve(request: pb.DevicesHistoryRequest, call: Call) -> pb.DevicesHistoryResponse:
             await self._context.formed()
             self._check(call.caller, "History", request)
-            self._clear(call, "History", request)
+            self._authorize(call, "History", request)
             return await device_history(request, call, self.store(request.namespace, call), key_history)
 
         return methods_of(pb, "Devices", {"History": serve})
@@ -171,7 +171,7 @@ class DevicesService:
                 " `holdfast namespace create fleet --hashed --noevict`, or use `namespace set --noevict`",
             )
 
-    def _clear(self, call: Call, method: str, request: Any) -> bool:
+    def _authorize(self, call: Call, method: str, request: Any) -> bool:
         """Authorizes a call, and returns whether the caller is admitted only as the device.
 
         The permissions are checked again if they change during the call.
@@ -184,7 +184,7 @@ class DevicesService:
     async def _set_schema(self, request: Any, call: Call) -> Any:
         await self._context.formed()
         self._check(call.caller, "SetSchema", request)
-        self._clear(call, "SetSchema", request)
+        self._authorize(call, "SetSchema", request)
         is_recorded = self._context.authorizer.enabled
         with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
             response = await methods.set_schema(self.store(request.namespace, call), request)
@@ -246,7 +246,7 @@ class DevicesService:
         try:
             # Check again, because a permission may have been revoked while the call waited.
             call, namespace = ticket.call, request.namespace
-            is_device = self._clear(call, method, request)
+            is_device = self._authorize(call, method, request)
             store = self.store(namespace, call)
             if is_device and method == "Get":
                 request.fetch = True

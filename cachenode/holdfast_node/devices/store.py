@@ -166,7 +166,7 @@ class ClusterStore:
             Token(self._context.cluster_id, [origin.token_entry], self._context.incarnation)
         )
 
-    def _answered(self, key: bytes, origin: Origin, *, is_primary: bool) -> None:
+    def _record_origin(self, key: bytes, origin: Origin, *, is_primary: bool) -> None:
         self._is_admitted = True
         self.now_ms, self._answered_at = origin.stamp_ms or self._context.wall_ms(), self._context.now()
         if self._followed and key == self._followed:
@@ -192,7 +192,9 @@ class ClusterStore:
         finally:
             step.end()
         origin, result = answer.origin, answer.raw
-        self._answered(key, origin, is_primary=is_from_primary(origin, options.operation.get.level, mirror))
+        self._record_origin(
+            key, origin, is_primary=is_from_primary(origin, options.operation.get.level, mirror)
+        )
         value, self.found_tombstone = result.value or b"", bool(result.deleted)
         await self.make_way(len(value))
         return value, result.revision
@@ -221,7 +223,7 @@ class ClusterStore:
         finally:
             step.end()
         origin, result = answer.origin, answer.result
-        self._answered(operation.key, origin, is_primary=origin.level <= Level.LINEARIZABLE)
+        self._record_origin(operation.key, origin, is_primary=origin.level <= Level.LINEARIZABLE)
         if operation.HasField("scan"):
             await self.make_way(result.ByteSize())
         elif self._is_large:

@@ -108,7 +108,7 @@ class EvictionDriver:
         self._samples: dict[bytes, None] = {}
         self._evictor: Evictor | None = None
         self._failed_policy = ""
-        self._hit_sampler, self._overwrite_sampler = Sampler(), Sampler(uses_an_eviction=0)
+        self._hit_sampler, self._overwrite_sampler = Sampler(), Sampler(uses_per_eviction=0)
         self._miss_sampler = Sampler()
         self.hits: list[bytes] = []  # the samples for an evictor
         self.misses: list[bytes] = []

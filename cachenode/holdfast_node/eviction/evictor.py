@@ -31,9 +31,9 @@ from holdfast_node.eviction.policies import POLICIES
 
 # A policy takes about 0.4 us to record a use. It records this many reads and this many overwrites per second.
 # While keys are being evicted it records more reads: all of them, up to a hit ratio of 94 %.
-USES_A_SECOND, USES_AN_EVICTION = 20_000, 16
+USES_PER_SECOND, USES_PER_EVICTION = 20_000, 16
 # Unused allowance accumulates up to a burst of this size, plus two uses per key.
-USES_A_BURST, USES_A_KEY = 20_000, 2
+USES_PER_BURST, USES_PER_KEY = 20_000, 2
 # The number of keys that one step adopts, in about 1 ms.
 _ADOPTED_KEYS = 256
 # The adoption steps that precede the choice of victims in a shard that is over its budget. They cover twice
@@ -51,8 +51,8 @@ _NO_VICTIMS = Victims([], [], is_all=True)
 class Sampler:
     """Limits the time that a replica spends recording which keys are used."""
 
-    def __init__(self, uses_an_eviction: int = USES_AN_EVICTION) -> None:
-        self._uses_an_eviction = uses_an_eviction
+    def __init__(self, uses_per_eviction: int = USES_PER_EVICTION) -> None:
+        self._uses_per_eviction = uses_per_eviction
         self._spent = 0.0
         self._at = 0.0
         self._evicted = 0
@@ -60,9 +60,11 @@ class Sampler:
     def sample(self, keys: list[bytes], state: State, now: float) -> list[bytes]:
         """Returns as many of the keys as the allowance permits, dropping repeated keys first."""
         evicted = state.removals()[0]
-        earned = (now - self._at) * USES_A_SECOND + max(0, evicted - self._evicted) * self._uses_an_eviction
+        earned = (now - self._at) * USES_PER_SECOND + max(
+            0, evicted - self._evicted
+        ) * self._uses_per_eviction
         self._spent, self._at, self._evicted = max(0.0, self._spent - earned), now, evicted
-        allowed = max(0, int(USES_A_BURST + USES_A_KEY * state.key_count - self._spent))
+        allowed = max(0, int(USES_PER_BURST + USES_PER_KEY * state.key_count - self._spent))
         if len(keys) > allowed:
             keys = list(dict.fromkeys(keys))[:allowed]
         self._spent += len(keys)

@@ -28,7 +28,7 @@ from holdfast_node.eviction.queues import Ghosts, Queues
 # A policy measures time in accesses. Its clock ticks this many times while as many keys are added as it
 # holds.
 _TICKS = 128
-_READS_AN_ADD = 8
+_READS_PER_ADD = 8
 _START = 1024
 _TIME_MAX = 2**31
 # Times are even. In a key's number the lowest bit means that it has been read.
@@ -59,7 +59,7 @@ class Lru:
     def add(self, key: bytes, size: int) -> None:
         """Adds a newly stored key of `size` bytes. A key that is already known is ignored."""
         self._keys.push(_PROBATION, key, size, self._now, self._now)
-        self._count(_READS_AN_ADD)
+        self._count(_READS_PER_ADD)
 
     def adopt(self, key: bytes, size: int, age: float) -> None:
         """Adds a key that is older than the policy.
@@ -107,7 +107,7 @@ class Lru:
 
     def _count(self, accesses: int) -> None:
         self._accesses += accesses
-        if self._accesses * _TICKS >= _READS_AN_ADD * self._keys.count:
+        if self._accesses * _TICKS >= _READS_PER_ADD * self._keys.count:
             self._accesses = 0
             self._now += 2
 
@@ -232,7 +232,7 @@ class Adaptive(Lru):
     # How many evicted keys are remembered per cached key: in total, and in the margin of each queue.
     _GHOSTS, _MARGINS = 1.5, (0.125, 0.125, 0.5)
     # How many misses are remembered until their keys are stored: a base number, plus a number per key.
-    _MISSES, _MISSES_A_KEY = 1024, 1 / 128
+    _MISSES, _MISSES_PER_KEY = 1024, 1 / 128
     _LOAD_TIME = 16  # After this time, a missed key that was not stored counts as lost.
 
     def __init__(self) -> None:
@@ -253,7 +253,7 @@ class Adaptive(Lru):
             self._add_missed(key, size, used)
         else:
             self._keys.push(_WAITING, key, size, self._now, self._now)
-        self._count(_READS_AN_ADD)
+        self._count(_READS_PER_ADD)
         self._has_grown = True
 
     def adopt(self, key: bytes, size: int, age: float) -> None:
@@ -278,7 +278,7 @@ class Adaptive(Lru):
         while loading and loading[0][0] < now - self._LOAD_TIME:
             if misses.get(loading.popleft()[1]):
                 self._enlarge_probation(self._STEP_KEYS_IF_LOST)
-        while len(misses) > self._MISSES + self._MISSES_A_KEY * len(self):
+        while len(misses) > self._MISSES + self._MISSES_PER_KEY * len(self):
             misses.popitem(last=False)
 
     def overwrite(self, keys: Sequence[bytes]) -> None:

@@ -25,7 +25,7 @@ from zlib import crc32
 _QUEUES = 3
 _SERIALS_IN_LABELS = 256 // _QUEUES
 _CHUNK_KEYS_MAX, _CHUNK_BYTES_MAX = 256, 4096
-_REMOVALS_A_TIDYING = 16
+_REMOVALS_PER_CLEANUP = 16
 # Larger groups of cells take longer to search, smaller ones more memory.
 _GROUP_CELLS_MAX = 64
 _HASH = struct.Struct("<I")
@@ -175,7 +175,10 @@ class Queues:
         self.sizes[group[at + _LABEL_AT] % _QUEUES] -= _SIZES[group[at + _SIZE_AT]]
         del group[at : at + self._width]
         self._left_over += 1
-        if self._left_over > _CHUNK_KEYS_MAX + self.count // 8 and not self._left_over % _REMOVALS_A_TIDYING:
+        if (
+            self._left_over > _CHUNK_KEYS_MAX + self.count // 8
+            and not self._left_over % _REMOVALS_PER_CLEANUP
+        ):
             visited = 0
             while visited < _CHUNK_KEYS_MAX and self._left_over:
                 visited += 1 + self._tidy()

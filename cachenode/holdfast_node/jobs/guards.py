@@ -78,7 +78,7 @@ class JobGuards:
         name, removed = request.namespace.name, 0
         if name == JOBS_NAMESPACE:
             await self._context.formed()
-            request = _creation(request, self._context.feature_level)
+            request = _jobs_namespace_request(request, self._context.feature_level)
         elif NAMESPACE.match(name) and not call.is_forwarded:
             trial = deepcopy(request)
             trial.dry_run = True
@@ -171,7 +171,7 @@ class JobGuards:
             while not is_ready:
                 leftovers = await self._leftovers(space.name, call)
                 is_ready = await self._remove(
-                    [each for each in leftovers if not _is_of(each.job, space)], call
+                    [each for each in leftovers if not _belongs_to(each.job, space)], call
                 )
         return await proceed(request, call)
 
@@ -226,7 +226,7 @@ def _closes_jobs(restore: backup_pb2.Restore | None) -> bool:
     return restore is not None and (restore.whole_cluster or JOBS_NAMESPACE in restore.namespaces)
 
 
-def _is_of(job: Job, saved: pb.Namespace) -> bool:
+def _belongs_to(job: Job, saved: pb.Namespace) -> bool:
     """Returns whether a job is known to belong to this namespace of a backup.
 
     The job may have been restored before its namespace.
@@ -274,7 +274,7 @@ def _unreadable(risk: str, exc: HoldfastError) -> HoldfastError:
     return error(Reason.CONDITION_FAILED, message, field="jobs")
 
 
-def _creation(request: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespaceRequest:
+def _jobs_namespace_request(request: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespaceRequest:
     """Builds the request that creates the jobs namespace.
 
     The settings are fixed, because the administrator of any namespace may create it.

@@ -13,7 +13,7 @@ from holdfast_node.loading.tickets import Ticket
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, RequestSpec, for_gets
+from holdfast_node.requests.request import RequestSpec, Success, for_gets
 
 _LINEARIZABLE: Final = pb.Get(level=LEVEL_LINEARIZABLE)
 
@@ -47,14 +47,14 @@ class CachedKey:
         stored = self._context.stored
         return any(name == self.namespace and self.key.startswith(prefix) for name, prefix in stored)
 
-    def ticket_for(self, marker: Answered) -> str:
+    def ticket_for(self, marker: Success) -> str:
         ticket = Ticket(self._context.incarnation, marker.origin.group, marker.raw.revision)
         return ticket.encode(self.namespace, self.key)
 
-    async def read(self) -> Answered:
+    async def read(self) -> Success:
         return await self._ask(for_gets(self.namespace, _LINEARIZABLE), self.key)
 
-    async def replace(self, revision: int, value: bytes, ttl_ms: int) -> Answered | None:
+    async def replace(self, revision: int, value: bytes, ttl_ms: int) -> Success | None:
         """Writes a value that write-behind ignores. Returns None if the key has another revision."""
         has_queues = self._context.feature_level >= QUEUES_LEVEL
         put = pb.Put(value=value, ttl_ms=ttl_ms, if_revision=revision, cached=has_queues)
@@ -71,13 +71,13 @@ class CachedKey:
         )
         return (await self._ask(RequestSpec(self.namespace, pb.Operation(txn=txn)))).result.txn.succeeded
 
-    async def _write(self, operation: pb.Operation) -> Answered | None:
+    async def _write(self, operation: pb.Operation) -> Success | None:
         try:
             return await self._ask(RequestSpec(self.namespace, operation))
         except ConditionFailedError:
             return None
 
-    async def _ask(self, request: RequestSpec, key: bytes = b"") -> Answered:
+    async def _ask(self, request: RequestSpec, key: bytes = b"") -> Success:
         step = Step(self.call, self.call.caller, self._context.now())
         if step.deadline <= step.began:
             raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")

@@ -15,7 +15,7 @@ from holdfast._shared.cached_values import LOADING, is_claim
 from holdfast.errors import HoldfastError, PermissionDeniedError, UnauthenticatedError
 
 from holdfast_node.loading.cached_key import CachedKey
-from holdfast_node.requests.request import Answered
+from holdfast_node.requests.request import Success
 
 POLL_S: Final = 0.04
 """The interval at which a marker is polled.
@@ -32,7 +32,7 @@ class Claims:
     """The markers that this node is writing or polling."""
 
     def __init__(self) -> None:
-        self._writes: dict[_Name, asyncio.Task[Answered | None]] = {}
+        self._writes: dict[_Name, asyncio.Task[Success | None]] = {}
         self._polls: dict[_Name, asyncio.Task[None]] = {}
         self._waiters: Counter[asyncio.Task[None]] = Counter()
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -42,7 +42,7 @@ class Claims:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def mark(self, key: CachedKey, revision: int, ttl_ms: int) -> Answered | None:
+    async def mark(self, key: CachedKey, revision: int, ttl_ms: int) -> Success | None:
         """Writes the marker. Returns None if another call was faster. Raises HoldfastError."""
         name = key.namespace, key.key
         if other := self._writes.get(name):
@@ -97,7 +97,7 @@ async def _poll(key: CachedKey) -> None:
                 return
 
 
-async def _undo(key: CachedKey, write: asyncio.Task[Answered | None]) -> None:
+async def _undo(key: CachedKey, write: asyncio.Task[Success | None]) -> None:
     """Deletes a marker whose caller has gone, so that nobody waits for a load that never began."""
     with contextlib.suppress(HoldfastError):
         if marker := await write:

@@ -32,7 +32,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Method, methods_of
-from holdfast_node.requests.request import Answered
+from holdfast_node.requests.request import Success
 from holdfast_node.rpc.cache.shard_calls import PAUSE_S
 from holdfast_node.rpc.cache.unary import key_of
 from holdfast_node.rpc.text import add_text
@@ -79,7 +79,7 @@ class LoadingService:
         return response
 
     async def _miss(
-        self, key: CachedKey, current: Answered, request: pb.LoadRequest, until: float
+        self, key: CachedKey, current: Success, request: pb.LoadRequest, until: float
     ) -> pb.LoadResponse | None:
         """Decides who loads. Returns None if the key must be read again."""
         if current.origin.level > Level.LINEARIZABLE:
@@ -194,7 +194,7 @@ class LoadingService:
         return pb.FillResponse(reason=reason)
 
 
-def _hit(current: Answered, request: pb.LoadRequest) -> pb.LoadResponse | None:
+def _hit(current: Success, request: pb.LoadRequest) -> pb.LoadResponse | None:
     """Returns the response for a cache hit, or None if the key must be loaded.
 
     Raises WRONG_TYPE for a value that only Python can read.

@@ -36,7 +36,7 @@ from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert
 from holdfast_node.rpc.placement.admin import check_not_restoring, new_home
 from holdfast_node.rpc.placement.confirmation import confirm_settings
-from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
+from holdfast_node.rpc.placement.leader import LeaderAction, LeaderCalls, Leading
 
 PEER_BYTES_MAX: Final = 256
 SILENCE_MS: Final = range(1000, 3_600_001)
@@ -69,13 +69,13 @@ class RoleCalls:
 
     def handlers(self) -> dict[str, Handler]:
         """Returns the handlers by method name."""
-        acts: dict[str, Act] = {
+        acts: dict[str, LeaderAction] = {
             "Follow": self._follow, "Status": self._status, "Promote": self._promote,
             "SetSuccessor": self._set_successor,
         }  # fmt: skip
         return {name: partial(self._at_leader, act) for name, act in acts.items()}
 
-    async def _at_leader(self, act: Act, request: Any, call: Call) -> Any:
+    async def _at_leader(self, act: LeaderAction, request: Any, call: Call) -> Any:
         await self._context.formed()
         if self._context.feature_level < MIRRORS_LEVEL:
             message = f"mirrors need feature level {MIRRORS_LEVEL}: see `holdfast cluster upgrade`"

@@ -24,7 +24,7 @@ from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.cache.shard_calls import PAUSE_S
 from holdfast_node.rpc.placement.leader import LeaderCalls
 
-NEWS_S: Final = 1.0
+ROLE_CHANGE_WAIT_S: Final = 1.0
 """How long this node may take to learn of a change of role."""
 LONG_AGO_MS: Final = 1
 Step = cache_pb2.MirrorStep
@@ -105,7 +105,7 @@ class MirrorsService:
         """
         await self._context.formed()
         mirror = partial(self._mirror, namespace := namespace_of(request), role, source)
-        until = call.began + min(NEWS_S, (call.deadline - call.began) / 2)
+        until = call.began + min(ROLE_CHANGE_WAIT_S, (call.deadline - call.began) / 2)
         while True:
             try:
                 mirror()

@@ -35,14 +35,14 @@ _NO_LIMIT: Final = 1 << 62
 T = TypeVar("T")
 
 
-class Use(NamedTuple):
+class MemoryUsage(NamedTuple):
     """A limit, and the memory that counts towards it."""
 
     used_bytes: int
     limit_bytes: int
 
 
-def nearest_limit(root: Path = Path("/"), setting_bytes: int = 0) -> Use | None:
+def nearest_limit(root: Path = Path("/"), setting_bytes: int = 0) -> MemoryUsage | None:
     """Returns the limit with the highest utilization, or None if no limit is known.
 
     The candidates are the limits of the machine, the control groups, the process and the configuration.
@@ -53,7 +53,7 @@ def nearest_limit(root: Path = Path("/"), setting_bytes: int = 0) -> Use | None:
 
 def own_limit(
     root: Path = Path("/"), setting_bytes: int = 0, nodes: int = 1, least_bytes: int = 0
-) -> Use | None:
+) -> MemoryUsage | None:
     """Returns this process's memory use and the most that it may use, or None if unknown.
 
     Under the limit of a machine or control group, the process may keep what it has, and shares what is free
@@ -63,12 +63,12 @@ def own_limit(
     for used, limit in _read(_of_process(root)):
         heap_trim.map_large_blocks()  # here, because a limit can be set at any time
         # These limits count the gaps in the heap, of which about half can be used again.
-        usages.append(Use(used - (heap_trim.free_bytes() // 2 if 4 * used > 3 * limit else 0), limit))
+        usages.append(MemoryUsage(used - (heap_trim.free_bytes() // 2 if 4 * used > 3 * limit else 0), limit))
     for own in _read(_resident(root)):
         for used, limit in _read(_of_machine(root), _of_groups(root)):
             share = max(1 / nodes, min(1, own / max(used, 1)))
             most = max(own + int(share * (limit - used)), least_bytes)
-            usages.append(Use(own, min(most, limit)))
+            usages.append(MemoryUsage(own, min(most, limit)))
     return min(usages, key=lambda use: use.limit_bytes - use.used_bytes, default=None)
 
 
@@ -96,23 +96,23 @@ def _resident(root: Path) -> Iterator[int]:
     yield (int(resident) - int(of_files)) * mmap.PAGESIZE
 
 
-def _of_setting(root: Path, setting_bytes: int) -> Iterator[Use]:
+def _of_setting(root: Path, setting_bytes: int) -> Iterator[MemoryUsage]:
     if setting_bytes:
-        yield Use(_number(root / "proc/self/status", "VmRSS:") << 10, setting_bytes)
+        yield MemoryUsage(_number(root / "proc/self/status", "VmRSS:") << 10, setting_bytes)
 
 
-def _of_process(root: Path) -> Iterator[Use]:
+def _of_process(root: Path) -> Iterator[MemoryUsage]:
     for kind, name in ((resource.RLIMIT_DATA, "VmData:"), (resource.RLIMIT_AS, "VmSize:")):
         if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
-            yield Use(_number(root / "proc/self/status", name) << 10, limit)
+            yield MemoryUsage(_number(root / "proc/self/status", name) << 10, limit)
 
 
-def _of_machine(root: Path) -> Iterator[Use]:
+def _of_machine(root: Path) -> Iterator[MemoryUsage]:
     total, available = (_number(root / "proc/meminfo", name) << 10 for name in ("MemTotal:", "MemAvailable:"))
-    yield Use(total - available, total)
+    yield MemoryUsage(total - available, total)
 
 
-def _of_groups(root: Path) -> Iterator[Use]:
+def _of_groups(root: Path) -> Iterator[MemoryUsage]:
     """Yields the memory use and limit of each of this process's control groups.
 
     Only memory that the kernel cannot reclaim counts, so cached files, names and inodes do not. Source:
@@ -128,7 +128,7 @@ def _of_groups(root: Path) -> Iterator[Use]:
             is_lowest = False
 
 
-def _of_version_1(folder: Path, *, is_lowest: bool) -> Iterator[Use]:
+def _of_version_1(folder: Path, *, is_lowest: bool) -> Iterator[MemoryUsage]:
     """Yields the memory use and limit of a version 1 control group, if it has a limit.
 
     The memory.stat of the lowest group also reflects the limits of groups that a container cannot see. Kernel
@@ -138,15 +138,17 @@ def _of_version_1(folder: Path, *, is_lowest: bool) -> Iterator[Use]:
     if is_lowest or limit < _NO_LIMIT:
         stat = _stat(folder)
         if (limit := min(limit, stat.get("hierarchical_memory_limit", limit))) < _NO_LIMIT:
-            yield Use(stat["total_rss"] + stat.get("total_shmem", 0), limit)
+            yield MemoryUsage(stat["total_rss"] + stat.get("total_shmem", 0), limit)
 
 
-def _of_version_2(folder: Path) -> Iterator[Use]:
+def _of_version_2(folder: Path) -> Iterator[MemoryUsage]:
     if limits := [*_limits(folder / "memory.max"), *_limits(folder / "memory.high")]:
         stat = _stat(folder)
         parts = sum(stat.get(name, 0) for name in ("kernel_stack", "pagetables", "percpu", "vmalloc", "slab"))
         kernel = stat.get("kernel", parts) - stat.get("slab_reclaimable", 0)  # older kernels lack the sum
-        yield Use(stat["anon"] + stat.get("shmem", 0) + stat.get("sock", 0) + max(0, kernel), min(limits))
+        yield MemoryUsage(
+            stat["anon"] + stat.get("shmem", 0) + stat.get("sock", 0) + max(0, kernel), min(limits)
+        )
 
 
 def _limits(file: Path) -> Iterator[int]:

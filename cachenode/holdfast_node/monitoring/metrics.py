@@ -30,7 +30,7 @@ from holdfast_node.monitoring.namespace_traffic import Namespaces
 from holdfast_node.run_in_slices import collect_in_slices
 
 
-class Described(NamedTuple):
+class MetricSpec(NamedTuple):
     """One metric: name, kind (counter, gauge, histogram), label names and help text."""
 
     name: str
@@ -39,403 +39,405 @@ class Described(NamedTuple):
     text: str
 
 
-METRICS: tuple[Described, ...] = (
-    Described(
+METRICS: tuple[MetricSpec, ...] = (
+    MetricSpec(
         "holdfast_operations",
         "counter",
         ("kind",),
         "Operations answered on streams and unary calls, by kind: read, write.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_operation_errors",
         "counter",
         ("reason",),
         "Operations answered with an error, by reason.",
     ),
-    Described("holdfast_frames", "counter", (), "Frames received on streams."),
-    Described(
+    MetricSpec("holdfast_frames", "counter", (), "Frames received on streams."),
+    MetricSpec(
         "holdfast_frame_seconds", "histogram", (), "Time from the receipt of a frame to its last result."
     ),
-    Described("holdfast_call_seconds", "histogram", ("method",), "Duration of unary calls."),
-    Described("holdfast_connections", "gauge", (), "Open connections on the ports for clients and devices."),
-    Described(
+    MetricSpec("holdfast_call_seconds", "histogram", ("method",), "Duration of unary calls."),
+    MetricSpec("holdfast_connections", "gauge", (), "Open connections on the ports for clients and devices."),
+    MetricSpec(
         "holdfast_connections_limit",
         "gauge",
         (),
         "The setting `connections_max`, or less if the limit on open files does not allow that many.",
     ),
-    Described("holdfast_streams", "gauge", (), "Open Cache.Stream calls."),
-    Described(
+    MetricSpec("holdfast_streams", "gauge", (), "Open Cache.Stream calls."),
+    MetricSpec(
         "holdfast_direct_streams", "gauge", (), "Open streams that use the direct path instead of gRPC."
     ),
-    Described(
+    MetricSpec(
         "holdfast_direct_frames", "counter", (), "Frames received over the direct path instead of gRPC."
     ),
-    Described("holdfast_watches", "gauge", (), "Open watches."),
-    Described("holdfast_in_flight_bytes", "gauge", (), "Bytes of frames that are not fully answered yet."),
-    Described("holdfast_in_flight_operations", "gauge", (), "Operations received that have no result yet."),
-    Described("holdfast_forwarded", "counter", (), "Unary calls forwarded to another node."),
-    Described(
+    MetricSpec("holdfast_watches", "gauge", (), "Open watches."),
+    MetricSpec("holdfast_in_flight_bytes", "gauge", (), "Bytes of frames that are not fully answered yet."),
+    MetricSpec("holdfast_in_flight_operations", "gauge", (), "Operations received that have no result yet."),
+    MetricSpec("holdfast_forwarded", "counter", (), "Unary calls forwarded to another node."),
+    MetricSpec(
         "holdfast_namespace_operations",
         "counter",
         ("namespace", "kind"),
         "Operations that shards on this node have executed, by kind: read, write.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_operation_seconds",
         "histogram",
         ("namespace", "kind"),
         "Latency of an operation, from its arrival at the node that serves it to its result.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_traffic_bytes",
         "counter",
         ("namespace", "kind"),
         "Bytes of read results and of write requests, by kind.",
     ),
-    Described("holdfast_namespace_hits", "counter", ("namespace",), "Gets that found their key."),
-    Described("holdfast_namespace_misses", "counter", ("namespace",), "Gets that found no key."),
-    Described(
+    MetricSpec("holdfast_namespace_hits", "counter", ("namespace",), "Gets that found their key."),
+    MetricSpec("holdfast_namespace_misses", "counter", ("namespace",), "Gets that found no key."),
+    MetricSpec(
         "holdfast_namespace_lease_reads",
         "counter",
         ("namespace",),
         "Reads that this node served under a read lease, without asking a quorum.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_evictions",
         "counter",
         ("namespace",),
         "Keys evicted while this node led their shard.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_expiries",
         "counter",
         ("namespace",),
         "Keys that expired while this node led their shard.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_refusals",
         "counter",
         ("namespace", "reason", "limit"),
         "Failed operations of this node's clients, by reason and by the quota or rate limit reached, if any.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_shards", "gauge", ("namespace",), "Shards of the namespace in the whole cluster."
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_led_shards",
         "gauge",
         ("namespace",),
         "Shards of the namespace that this node leads. While this is 0, the node exports no series for the"
         " namespace's size, budget and change queues.",
     ),
-    Described("holdfast_namespace_keys", "gauge", ("namespace",), "Keys of the shards that this node leads."),
-    Described(
+    MetricSpec(
+        "holdfast_namespace_keys", "gauge", ("namespace",), "Keys of the shards that this node leads."
+    ),
+    MetricSpec(
         "holdfast_namespace_bytes", "gauge", ("namespace",), "Bytes of the shards that this node leads."
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_memory_bytes",
         "gauge",
         ("namespace",),
         "Estimated memory of the keys and queues of the shards that this node leads, after compression.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_budget_bytes",
         "gauge",
         ("namespace",),
         "The sum of the budgets of the shards that this node leads.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_evicts",
         "gauge",
         ("namespace",),
         "1 if the namespace evicts keys when it is full, 0 if it refuses writes.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_mirror_age_seconds",
         "gauge",
         ("namespace",),
         "Upper bound on the replication lag of the mirror's shards that this node leads. +Inf while a copy"
         " is incomplete.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_limit",
         "gauge",
         ("namespace", "limit"),
         "The namespace's cluster-wide limit on bytes, keys, operations_per_s, bytes_per_s or watches. Absent"
         " if the limit is not set.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_namespace_watches", "gauge", ("namespace",), "Watches that clients have open on this node."
     ),
-    Described(
+    MetricSpec(
         "holdfast_queue_keys",
         "gauge",
         ("namespace", "consumer"),
         "Changes queued for the consumer, in the shards that this node leads.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_queue_bytes",
         "gauge",
         ("namespace", "consumer"),
         "Size of the consumer's queued and refused changes, in the shards that this node leads.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_queue_refused_keys",
         "gauge",
         ("namespace", "consumer"),
         "Changes that the consumer has refused (dead letters), in the shards that this node leads.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_queue_oldest_seconds",
         "gauge",
         ("namespace", "consumer"),
         "Upper bound on the age of the oldest queued change, in the shards that this node leads. It can be"
         " too high by the time that the consumer needs for two rounds over all shards.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_queue_fullness",
         "gauge",
         ("namespace", "consumer"),
         "Fill ratio of the consumer's fullest queue among the shards that this node leads. At 1, writes are"
         " refused or the consumer starts over.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_queue_uncopied_keys",
         "gauge",
         ("namespace", "consumer"),
         "Keys that the consumer's initial copy has not reached yet, in the shards that this node leads.",
     ),
-    Described("holdfast_shard_keys", "gauge", ("shard",), "Keys of the shard on this node."),
-    Described(
+    MetricSpec("holdfast_shard_keys", "gauge", ("shard",), "Keys of the shard on this node."),
+    MetricSpec(
         "holdfast_shard_bytes",
         "gauge",
         ("shard",),
         "Bytes of the shard, each key counted as key + value + 64.",
     ),
-    Described("holdfast_shard_budget_bytes", "gauge", ("shard",), "Maximum size of the shard."),
-    Described(
+    MetricSpec("holdfast_shard_budget_bytes", "gauge", ("shard",), "Maximum size of the shard."),
+    MetricSpec(
         "holdfast_shard_evicts",
         "gauge",
         ("shard",),
         "1 if the shard evicts keys when it reaches its budget, 0 if it refuses writes.",
     ),
-    Described("holdfast_shard_revision", "gauge", ("shard",), "Mutations the shard has applied."),
-    Described("holdfast_shard_hits", "counter", ("shard",), "Gets that found their key, since start."),
-    Described("holdfast_shard_misses", "counter", ("shard",), "Gets that found no key, since start."),
-    Described(
+    MetricSpec("holdfast_shard_revision", "gauge", ("shard",), "Mutations the shard has applied."),
+    MetricSpec("holdfast_shard_hits", "counter", ("shard",), "Gets that found their key, since start."),
+    MetricSpec("holdfast_shard_misses", "counter", ("shard",), "Gets that found no key, since start."),
+    MetricSpec(
         "holdfast_shard_evictions",
         "counter",
         ("shard",),
         "Keys evicted to stay within the budget, since start.",
     ),
-    Described("holdfast_shard_expiries", "counter", ("shard",), "Keys that expired, since start."),
-    Described("holdfast_shard_leading", "gauge", ("shard",), "1 if this node leads the shard."),
-    Described(
+    MetricSpec("holdfast_shard_expiries", "counter", ("shard",), "Keys that expired, since start."),
+    MetricSpec("holdfast_shard_leading", "gauge", ("shard",), "1 if this node leads the shard."),
+    MetricSpec(
         "holdfast_shard_quorum",
         "gauge",
         ("shard",),
         "1 if a quorum has confirmed the leader of the shard.",
     ),
-    Described("holdfast_shard_term", "gauge", ("shard",), "Raft term of the shard."),
-    Described("holdfast_shard_leader_changes", "counter", ("shard",), "Changes of the leader since start."),
-    Described("holdfast_shard_commit_index", "gauge", ("shard",), "Commit index of the shard."),
-    Described(
+    MetricSpec("holdfast_shard_term", "gauge", ("shard",), "Raft term of the shard."),
+    MetricSpec("holdfast_shard_leader_changes", "counter", ("shard",), "Changes of the leader since start."),
+    MetricSpec("holdfast_shard_commit_index", "gauge", ("shard",), "Commit index of the shard."),
+    MetricSpec(
         "holdfast_shard_lag_entries",
         "gauge",
         ("shard",),
         "Committed entries that this replica has not applied yet. While there is no leader, it is absent"
         " rather than 0.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_shard_staleness_seconds",
         "gauge",
         ("shard",),
         "Upper bound on the age of this replica's state. Absent if unknown.",
     ),
-    Described("holdfast_shard_log_bytes", "gauge", ("shard",), "Bytes of the shard's log held in memory."),
-    Described(
+    MetricSpec("holdfast_shard_log_bytes", "gauge", ("shard",), "Bytes of the shard's log held in memory."),
+    MetricSpec(
         "holdfast_replicas_compared_timestamp_seconds",
         "gauge",
         ("shard",),
         "When this node last compared all replicas of the shard. 0 if it leads the shard but has not"
         " compared them yet.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_replica_differs_at_index",
         "gauge",
         ("shard", "node"),
         "The log index at which the replica on that node differed from the others. Absent once they agree.",
     ),
-    Described("holdfast_placement_leading", "gauge", (), "1 if this node leads the placement group."),
-    Described(
+    MetricSpec("holdfast_placement_leading", "gauge", (), "1 if this node leads the placement group."),
+    MetricSpec(
         "holdfast_placement_quorum",
         "gauge",
         (),
         "1 while this node is in contact with a placement leader that has a quorum.",
     ),
-    Described("holdfast_placement_replicas", "gauge", (), "Replicas of the placement group."),
-    Described(
+    MetricSpec("holdfast_placement_replicas", "gauge", (), "Replicas of the placement group."),
+    MetricSpec(
         "holdfast_placement_replicas_connected",
         "gauge",
         (),
         "Replicas of the placement group that are on this node or on a node connected to it.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_shards_short_of_replicas",
         "gauge",
         (),
         "Under-replicated shards: shards with fewer replicas on cluster members than their namespace"
         " specifies.",
     ),
-    Described("holdfast_wal_sync_seconds", "histogram", (), "Duration of WAL syncs."),
-    Described(
+    MetricSpec("holdfast_wal_sync_seconds", "histogram", (), "Duration of WAL syncs."),
+    MetricSpec(
         "holdfast_wal_disk_full",
         "gauge",
         (),
         "1 while writes are refused because the data disk is full, or has no space for more keys.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_disk_fault",
         "gauge",
         (),
         "1 while a disk write has been hanging for 8 s, or the data directory is missing, replaced or"
         " read-only.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_disk_limit_bytes",
         "gauge",
         (),
         "Disk space available to the node: the size of its files plus the free space.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_disk_free_bytes", "gauge", (), "Free space on the data disk. Absent while the disk hangs."
     ),
-    Described(
+    MetricSpec(
         "holdfast_disk_needed_bytes",
         "gauge",
         (),
         "Disk space that the WAL and snapshots need. When it reaches holdfast_disk_limit_bytes, shards that"
         " do not evict refuse to grow.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_backup_timestamp_seconds",
         "gauge",
         (),
         "When the latest backup of the whole cluster finished. 0 if this node knows of none.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_backup_partial_timestamp_seconds",
         "gauge",
         (),
         "When the latest backup of selected namespaces (-n) finished. 0 if this node knows of none.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_jobs_running", "gauge", (), "Jobs in the phase `running`. Only one node exports this."
     ),
-    Described(
+    MetricSpec(
         "holdfast_job_unheld",
         "gauge",
         ("namespace", "name", "phase"),
         "1 for each job that no worker holds, by phase: waiting, stopped, paused. Only one node exports"
         " this.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_rollout_aborted",
         "gauge",
         ("namespace", "name"),
         "1 for each rollout that has aborted automatically, until you run `rollout undo` or `rollout abort`."
         " Only one node exports this.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_findings",
         "gauge",
         ("kind",),
         "Findings of the whole cluster, as `holdfast cluster health` reports them. Up to three nodes export"
         " this, so take the maximum. A kind without findings is absent.",
     ),
-    Described("holdfast_build_info", "gauge", ("version",), "Always 1. The label is the Holdfast version."),
-    Described("holdfast_uptime_seconds", "gauge", (), "Time since this process started."),
-    Described(
+    MetricSpec("holdfast_build_info", "gauge", ("version",), "Always 1. The label is the Holdfast version."),
+    MetricSpec("holdfast_uptime_seconds", "gauge", (), "Time since this process started."),
+    MetricSpec(
         "holdfast_restarts",
         "counter",
         (),
         "Restarts of the node since its first start. The count persists across restarts.",
     ),
-    Described("holdfast_recent_crashes", "gauge", (), "Crashes of the node in the last hour."),
-    Described("holdfast_replicas_stopped", "gauge", (), "Replicas on this node that a fault has stopped."),
-    Described(
+    MetricSpec("holdfast_recent_crashes", "gauge", (), "Crashes of the node in the last hour."),
+    MetricSpec("holdfast_replicas_stopped", "gauge", (), "Replicas on this node that a fault has stopped."),
+    MetricSpec(
         "holdfast_memory_limit_bytes",
         "gauge",
         (),
         "The tightest memory limit, whether it comes from the configuration, the process, a cgroup or the"
         " machine.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_memory_used_bytes",
         "gauge",
         (),
         "Memory that counts towards holdfast_memory_limit_bytes, excluding cached files.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_memory_resident_bytes",
         "gauge",
         (),
         "Resident memory of the process, excluding mapped files.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_memory_keys_bytes",
         "gauge",
         (),
         "Estimated memory used by the keys of all replicas on this node.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_memory_keys_limit_bytes",
         "gauge",
         (),
         "Memory available for keys on this node. Once it is used up, caches evict even if their budgets have"
         " room.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_memory_full",
         "gauge",
         (),
         "1 if shards that do not evict refuse to grow because this node's memory is full.",
     ),
-    Described("holdfast_feature_level", "gauge", (), "The active feature level, as this node knows it."),
-    Described(
+    MetricSpec("holdfast_feature_level", "gauge", (), "The active feature level, as this node knows it."),
+    MetricSpec(
         "holdfast_insecure",
         "gauge",
         (),
         "1 if other machines can use this node in plaintext, or without a certificate while access control"
         " is disabled.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_tls_expiry_timestamp_seconds",
         "gauge",
         (),
         "The earliest expiry of the node's certificate, its CA and the client CA. Absent without TLS.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_tls_reload_failed",
         "gauge",
         (),
         "1 while the certificate files are unusable, so that the node keeps using the previous ones. Absent"
         " without TLS.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_auth_enabled",
         "gauge",
         (),
         "1 while access control is enabled. Absent until the node knows.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_auth_stale",
         "gauge",
         (),
         "1 while access control is enabled and revocations are not reaching this node.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_token_expiry_timestamp_seconds",
         "gauge",
         ("of",),
@@ -443,23 +445,23 @@ METRICS: tuple[Described, ...] = (
         " extended for 30 days or more. An expired token still counts for one day. Absent while access"
         " control is disabled.",
     ),
-    Described("holdfast_audit_failing", "gauge", (), "1 while the audit log cannot be written."),
-    Described("holdfast_audit_dropped_records", "gauge", (), "Audit records lost since the node started."),
-    Described(
+    MetricSpec("holdfast_audit_failing", "gauge", (), "1 while the audit log cannot be written."),
+    MetricSpec("holdfast_audit_dropped_records", "gauge", (), "Audit records lost since the node started."),
+    MetricSpec(
         "holdfast_other_cluster_nodes",
         "gauge",
         (),
         "Nodes of another cluster with the same name that this node has met in the last 10 s.",
     ),
-    Described("holdfast_peer_connected", "gauge", ("node",), "1 while the other node is connected."),
-    Described(
+    MetricSpec("holdfast_peer_connected", "gauge", ("node",), "1 while the other node is connected."),
+    MetricSpec(
         "holdfast_clock_offset_seconds",
         "gauge",
         (),
         "Offset of this node's wall clock from the median of all nodes. Absent while it has no contact with"
         " another node.",
     ),
-    Described(
+    MetricSpec(
         "holdfast_loop_stall_seconds",
         "histogram",
         (),
@@ -467,9 +469,9 @@ METRICS: tuple[Described, ...] = (
     ),
 )
 
-SAMPLES_A_PART = 24
+SAMPLES_PER_PART = 24
 """The number of lines after which a part of the page ends, once the current metric is complete."""
-SHARDS_A_STEP = 8
+SHARDS_PER_STEP = 8
 MANY_FILES = 5000
 MANY_FILES_INTERVAL_S = 300
 """How often open files are counted on a node that has many of them.
@@ -612,7 +614,7 @@ class Metrics:
                 continue
             batch.append(family)
             size += 1 + len(family.samples)
-            if size >= SAMPLES_A_PART:
+            if size >= SAMPLES_PER_PART:
                 yield b""
                 yield generate_latest(_Families(*batch))
                 batch, size = [], 0
@@ -682,7 +684,7 @@ class Metrics:
             for name, value in stats.items():
                 if value is not None:
                     samples[prefix + name].append((group, value))
-            if count % SHARDS_A_STEP == 0:
+            if count % SHARDS_PER_STEP == 0:
                 yield None
         for name, values in samples.items():
             family = _family(name)

@@ -93,7 +93,9 @@ class NodeCertificates:
             # A resumed session would skip the check of the certificate.
             context.verify_mode, context.num_tickets = ssl.CERT_REQUIRED, 0
             context.options |= ssl.OP_NO_TICKET
-        trust = Trust(self.settings.node_names, _ends(pem.ca), _ends(pem.client_ca or pem.ca))
+        trust = Trust(
+            self.settings.node_names, _expiries_by_key(pem.ca), _expiries_by_key(pem.client_ca or pem.ca)
+        )
         try:
             chain = try_openssl(credentials.client_context, for_peers, host)
         except ssl.SSLError as error:
@@ -101,7 +103,7 @@ class NodeCertificates:
         own = trust.read(chain.decoded, _fields_of(chain))
         if own is None or (objection := self._mismatch(own, config.node, config.advertise)):
             raise CredentialsError("cert", f"{name} {objection if own else _UNREADABLE}")
-        ends = {"cert": min(own.valid_until, _end_above(x509.fields_of(chain.encoded[-1]), pem))}
+        ends = {"cert": min(own.valid_until, _expiry_above(x509.fields_of(chain.encoded[-1]), pem))}
         if pem.client_ca and self.settings.require_client_cert:
             ends["client_ca"] = max(trust.client_cas.values(), default=0)
             if ends["client_ca"] < system.wall():
@@ -262,13 +264,13 @@ def _fields_of(chain: Chain) -> list[x509.Fields]:
         return []
 
 
-def _ends(bundle: bytes | None) -> dict[str, float]:
+def _expiries_by_key(bundle: bytes | None) -> dict[str, float]:
     """Returns the latest expiry for each key in a certificate bundle."""
     expiries = sorted((fields.valid_until, fields.key) for _, fields in x509.fields_in(bundle or b""))
     return {key: until for until, key in expiries}
 
 
-def _end_above(anchor: x509.Fields, pem: Pem) -> float:
+def _expiry_above(anchor: x509.Fields, pem: Pem) -> float:
     """Returns the earliest expiry of the CAs above the anchor. Clients may trust only one of those CAs."""
     rest, until = [fields for _, fields in x509.fields_in(pem.ca or b"")], float("inf")
     while anchor.issuer != anchor.subject and (issuers := [ca for ca in rest if ca.subject == anchor.issuer]):

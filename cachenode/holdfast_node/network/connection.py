@@ -196,13 +196,13 @@ class Connection(asyncio.BufferedProtocol):
         elif first.startswith(PREFACE_START):
             self.grpc = GrpcConnection(self, port)
             self.grpc.receive(first)
-        elif first[0] == 0 and port.direct and not self.credentials.holder.is_shut_out:  # a short length
+        elif first[0] == 0 and port.direct and not self.credentials.holder.is_blocked:  # a short length
             self.direct = AcceptedDirect(self, self._transport, port)
             self.direct.receive(first)
         elif first[:3].isalpha() and port.serves_web:
             self.http1 = Http1Connection(self, self._transport, port)
             # It may answer immediately, so it must know now whether that response is its last.
-            self.http1.framing.is_leaving = self._is_leaving or self.credentials.holder.is_shut_out
+            self.http1.framing.is_leaving = self._is_leaving or self.credentials.holder.is_blocked
             self._discarded_bytes_max = DISCARDED_UPLOAD_BYTES_MAX
             self.http1.receive(first)
         else:
@@ -247,7 +247,7 @@ class Connection(asyncio.BufferedProtocol):
     def _report_certificate(self) -> None:
         """Records whether a client's certificate is about to expire. Nodes warn about their own."""
         certificate, holder = self.credentials.certificate, self.credentials.holder
-        if certificate is None or holder.name == NODE or holder.is_shut_out:
+        if certificate is None or holder.name == NODE or holder.is_blocked:
             return
         name = holder.device or certificate.common_name
         now = system.wall()
@@ -303,7 +303,7 @@ class Connection(asyncio.BufferedProtocol):
         if self.direct is not None:
             self.direct.resume_writing()
         elif self.http1 is not None:
-            self.http1.go_on_soon()
+            self.http1.continue_soon()
         elif self.grpc is not None:
             self.grpc.flush_soon()
             if not self._waiting:
@@ -328,7 +328,7 @@ class Connection(asyncio.BufferedProtocol):
             self._check_activity()
 
     def _check_activity(self) -> None:
-        if self.credentials.holder.is_shut_out and self.grpc is not None and not self.is_busy:
+        if self.credentials.holder.is_blocked and self.grpc is not None and not self.is_busy:
             self.close()
         elif self.direct is not None:
             self.direct.check()  # the kernel's keepalives find a lost host
@@ -389,8 +389,8 @@ class Connection(asyncio.BufferedProtocol):
     def say_goodbye(self) -> None:
         """Asks the client to use another connection: now, or after its first bytes."""
         self._is_leaving = True
-        if (speaker := self.grpc or self.direct or self.http1) is not None:
-            speaker.say_goodbye()
+        if (protocol := self.grpc or self.direct or self.http1) is not None:
+            protocol.say_goodbye()
 
     def close(self) -> None:
         """Ends the output, and waits for the client to close.
@@ -435,11 +435,11 @@ class Connection(asyncio.BufferedProtocol):
 
     def _release(self) -> None:
         self._is_closed, self.is_full = True, False
-        speaker = self.grpc or self.direct or self.http1
+        protocol = self.grpc or self.direct or self.http1
         self.grpc = self.direct = self.http1 = self._tls = None  # breaks reference cycles
         self.backlog.close()
-        if speaker is not None:
-            speaker.on_lost()
+        if protocol is not None:
+            protocol.on_lost()
 
 
 def _peer(address: Any) -> str:

@@ -39,17 +39,17 @@ PONG_S: Final = 0.005
 grpc-go pings after nearly every response.
 """
 _GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web, and no other encoding
-_TO_JOIN: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/JoinCluster")
+_JOIN_METHODS: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/JoinCluster")
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
 _WITH, _IDEMPOTENCY, _NAMESPACE = WITH_KEY.encode(), IDEMPOTENCY_KEY.encode(), NAMESPACE_KEY.encode()
 _MAJORITY = MAJORITY_METADATA.encode()
-_OF_ONE_CALL: Final = frozenset((
+_PER_CALL_HEADERS: Final = frozenset((
     _NODE, _FORWARDED, _NAMESPACE, _MAJORITY, b"traceparent", b"grpc-encoding", b"grpc-previous-rpc-attempts",
 ))  # fmt: skip
-"""Headers that are never remembered. Add every header that `_describe` looks for, or it is ignored."""
+"""Headers that are never remembered. Add every header that `_apply_optional_headers` looks for, or it is ignored."""
 
 
-class _Checked(NamedTuple):
+class _CachedHeaders(NamedTuple):
     """The validated headers of a unary call, with the method and caller that they identify.
 
     The timeout and the idempotency key are left out.
@@ -97,7 +97,7 @@ class GrpcConnection:
         # Only the identity of the latest caller is cached. Its permissions are looked up for each call.
         self._authorization: bytes | None = None
         self._caller = port.caller_of(socket.credentials)
-        self._repeated: dict[bytes | None, _Checked] = {}  # by path
+        self._repeated: dict[bytes | None, _CachedHeaders] = {}  # by path
         self.flush_soon()
 
     @property
@@ -150,7 +150,7 @@ class GrpcConnection:
             or (key is not None and not _is_only_key(key, headers))
             or is_last
             or port.calls.open >= limits.NODE_CALLS_MAX
-            or self.socket.credentials.holder.is_shut_out
+            or self.socket.credentials.holder.is_blocked
         ):
             self._accept_new(number, headers, is_last)
             return
@@ -179,9 +179,9 @@ class GrpcConnection:
         is_known = authorization == self._authorization and _NODE not in fields
         caller = self._caller if is_known else self._caller_of(fields)
         call = GrpcCall(self, number, method, caller, port.now(), timeout_of(timeout) if timeout else None)
-        is_plain = _OF_ONE_CALL.isdisjoint(fields)
+        is_plain = _PER_CALL_HEADERS.isdisjoint(fields)
         if not is_plain or _IDEMPOTENCY in fields:
-            self._describe(call, fields, headers)
+            self._apply_optional_headers(call, fields, headers)
         self.h2.streams[number] = call
         port.calls.open += 1
         holder = self.socket.credentials.holder
@@ -190,16 +190,16 @@ class GrpcConnection:
         elif (size := sum(map(len, fields.values()))) > limits.HEADER_BYTES_MAX:
             message = f"the metadata of a call may have {limits.HEADER_BYTES_MAX} bytes, these have {size}"
             call.fail(port.methods.status_of(error(Reason.INVALID, message), Code.RESOURCE_EXHAUSTED))
-        elif holder.is_shut_out and not (holder.name == JOINING and method.path in _TO_JOIN):
+        elif holder.is_blocked and not (holder.name == JOINING and method.path in _JOIN_METHODS):
             call.refuse(caller.refused_certificate({"act": method.path}))
         elif method.takes_stream:
             call.start()
         elif method.is_quick and is_plain:
-            self._remember(_Checked(fields, method, caller))
+            self._remember(_CachedHeaders(fields, method, caller))
         if is_last:
             call.on_data(b"", True)
 
-    def _remember(self, checked: _Checked) -> None:
+    def _remember(self, checked: _CachedHeaders) -> None:
         fields, repeated = checked.fields, self._repeated
         fields.pop(b"grpc-timeout", None)
         fields.pop(_IDEMPOTENCY, None)
@@ -208,7 +208,7 @@ class GrpcConnection:
             if len(repeated) > REPEATED_METHODS_MAX:
                 del repeated[next(iter(repeated))]
 
-    def _describe(self, call: GrpcCall, fields: dict[bytes, bytes], headers: Headers) -> None:
+    def _apply_optional_headers(self, call: GrpcCall, fields: dict[bytes, bytes], headers: Headers) -> None:
         """Copies the optional headers into the call."""
         call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
         call.needs_majority = _MAJORITY in fields

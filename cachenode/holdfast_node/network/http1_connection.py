@@ -57,14 +57,14 @@ class Http1Exchange(HttpExchange):
 
     def _send(self, data: bytes, *, is_last: bool) -> bool:
         self._owner.framing.send_body(data, is_last=is_last)
-        self._owner.go_on_soon()
+        self._owner.continue_soon()
         return False  # or a long stream to a fast client would never give others a turn
 
     def _break(self) -> None:
         self._owner.socket.abort()
 
     def _ask_for_more(self) -> None:
-        self._owner.go_on_soon()
+        self._owner.continue_soon()
 
 
 class Http1Connection:
@@ -141,12 +141,12 @@ class Http1Connection:
             self.socket.abort()
             self._end_exchange()  # now, so that it makes no further attempt
         else:
-            self.go_on_soon()
+            self.continue_soon()
 
     def _read(self) -> None:
         try:
             if all(self._read_one() for _ in range(STEP_ITEMS)):  # a body in tiny chunks
-                self.go_on_soon()
+                self.continue_soon()
         except BadRequestError as exc:
             self._reject(exc.status, error(Reason.INVALID, str(exc)))
         if self._is_lost:
@@ -189,13 +189,13 @@ class Http1Connection:
 
     # ---- output ----
 
-    def go_on_soon(self) -> None:
+    def continue_soon(self) -> None:
         """Continues the response, or reads the next request, in a later pass of the event loop."""
         if not self._is_due:
             self._is_due = True
-            self.port.pacer.defer(self._go_on)
+            self.port.pacer.defer(self._continue)
 
-    def _go_on(self) -> None:
+    def _continue(self) -> None:
         self._is_due, exchange = False, self._exchange
         if self._is_lost:
             return

@@ -202,12 +202,12 @@ class Http2:
         """Asks the client to open no more streams."""
         self._try(self._h2.send_shutdown_notice)
 
-    def call_when_read(self, act: Callable[[], None]) -> None:
-        """Calls `act` once the client has read what `output` has returned so far.
+    def call_when_read(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` once the client has read what `output` has returned so far.
 
         This uses a ping, which overtakes any output that is still queued.
         """
-        self.on_pong = act
+        self.on_pong = callback
         self._try(self._h2.ping, b"goodbye.")
 
     def say_goodbye(self) -> None:
@@ -221,8 +221,8 @@ class Http2:
         self._try(self._h2.terminate_connection)
 
     @staticmethod
-    def _try(act: Callable[..., None], *arguments: object, **named: object) -> None:
+    def _try(function: Callable[..., None], *arguments: object, **named: object) -> None:
         try:
-            act(*arguments, **named)
+            function(*arguments, **named)
         except ngh2.NGH2Error:
             return

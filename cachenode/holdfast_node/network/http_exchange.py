@@ -86,7 +86,7 @@ class HttpExchange:
         self.held_bytes = self.stalled_checks = 0
         self.is_complete = self.is_finished = self.has_head = False
         self._port, self._site, self._backlog = port, port.site, socket.backlog
-        self._is_shut_out = credentials.holder.is_shut_out
+        self._is_shut_out = credentials.holder.is_blocked
         self._awaits_body = False  # it has passed the checks, and is served when its body is complete
         self._is_served = False
         self._buffer = bytearray()
@@ -341,9 +341,9 @@ class HttpExchange:
         self._drop()
         self._port.calls.open -= 1
         self._port.calls.streaming -= self.gives_stream
-        acts, self._at_end = self._at_end or [], None
-        for act in acts:
-            act()
+        callbacks, self._at_end = self._at_end or [], None
+        for callback in callbacks:
+            callback()
 
 
 class Http2Exchange(HttpExchange):

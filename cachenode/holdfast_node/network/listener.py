@@ -133,7 +133,7 @@ class Listener:
                 for _ in range(socket.SOMAXCONN):
                     self._accepted(*listening.accept())
         for connection in list(filter(operating_system.unread_bytes, self._silent)):
-            self._look(connection)
+            self._serve_or_close(connection)
 
     def close(self) -> None:
         """Stops listening, and closes the silent connections. Idempotent."""
@@ -164,14 +164,14 @@ class Listener:
 
     def _accepted(self, connection: socket.socket, _address: object) -> None:
         if len(self._silent) >= self._silent_max and not self._has_capacity():
-            self._look(next(iter(self._silent)))
+            self._serve_or_close(next(iter(self._silent)))
         connection.setblocking(False)
         if connection.family != socket.AF_UNIX:
             operating_system.send_without_delay(connection)
-        self._silent[connection] = self._loop.call_later(SILENT_S, self._look, connection)
-        self._loop.add_reader(connection.fileno(), self._look, connection)
+        self._silent[connection] = self._loop.call_later(SILENT_S, self._serve_or_close, connection)
+        self._loop.add_reader(connection.fileno(), self._serve_or_close, connection)
 
-    def _look(self, connection: socket.socket) -> None:
+    def _serve_or_close(self, connection: socket.socket) -> None:
         """Serves the connection if it has sent something, and closes it otherwise."""
         try:
             first = self._release(connection).recv(1, socket.MSG_PEEK)

@@ -60,7 +60,7 @@ class Received:
         self._since.pop(holder, None)
 
 
-class Untaken:
+class UnreadResponses:
     """The memory budget for responses that clients have not read yet.
 
     Large responses have already waited for capacity (requests/unsent.py). It is too late to refuse many small
@@ -80,7 +80,7 @@ class Untaken:
             self._holders.pop(holder, None)
             return
         self._holders[holder] = None
-        while self.bytes > limits.NODE_UNTAKEN_BYTES_MAX * self.share:
+        while self.bytes > limits.NODE_UNREAD_BYTES_MAX * self.share:
             largest = max(self._holders, key=lambda each: each.held_bytes)
             self.hold(largest, 0)
             largest.evict()

@@ -18,12 +18,12 @@ STEP_ITEMS: Final = 128
 _T = TypeVar("_T")
 
 
-def in_steps(items: list[_T], act: Callable[[_T], None]) -> None:
-    """Pops each item and calls `act` on it, spreading the work over passes of the event loop."""
+def in_steps(items: list[_T], action: Callable[[_T], None]) -> None:
+    """Pops each item and calls `action` on it, spreading the work over passes of the event loop."""
     for _ in range(min(len(items), STEP_ITEMS)):
-        act(items.pop())
+        action(items.pop())
     if items:
-        asyncio.get_running_loop().call_soon(in_steps, items, act)
+        asyncio.get_running_loop().call_soon(in_steps, items, action)
 
 
 class Pacer:

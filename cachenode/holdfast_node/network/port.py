@@ -10,7 +10,7 @@ from holdfast_node import limits
 from holdfast_node.monitoring.expiry import ExpiringClients
 from holdfast_node.network.backlog import Backlog
 from holdfast_node.network.certificates import NodeCertificates
-from holdfast_node.network.memory import Received, Untaken
+from holdfast_node.network.memory import Received, UnreadResponses
 from holdfast_node.network.pacer import Pacer
 from holdfast_node.network.pauses import Pauses
 from holdfast_node.requests.caller import Caller, Credentials
@@ -88,7 +88,7 @@ class Port:
     calls: Calls
     pauses: Pauses
     received: Received
-    untaken: Untaken
+    untaken: UnreadResponses
     methods: Methods
     pacer: Pacer
     handshake_pacer: Pacer

@@ -32,7 +32,7 @@ from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.connection import Connection
 from holdfast_node.network.http1_connection import refusal_of
 from holdfast_node.network.listener import SILENT_MAX, Listener, bind
-from holdfast_node.network.memory import Received, Untaken
+from holdfast_node.network.memory import Received, UnreadResponses
 from holdfast_node.network.pacer import Pacer, in_steps
 from holdfast_node.network.pauses import Pauses
 from holdfast_node.network.port import Calls, Port
@@ -131,7 +131,11 @@ class Server:
         self._opening: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._main: Port | None = None
-        self.calls, self.received, self.untaken = Calls(context.stages), Received(context.now), Untaken()
+        self.calls, self.received, self.untaken = (
+            Calls(context.stages),
+            Received(context.now),
+            UnreadResponses(),
+        )
         self._has_warned = self._is_draining = False
         self._shared_port: Port | None = None
         self._shared: Listener | None = None
@@ -213,7 +217,7 @@ class Server:
         elif takes_plaintext and not is_tls:
             self._serve(accepted, port, None)
         else:
-            _say_no(accepted, is_tls)
+            _reject_tls_mismatch(accepted, is_tls)
 
     def _serve(self, accepted: socket.socket, port: Port, tls: ssl.SSLContext | None) -> None:
         settings, slot = self._config.tls, next(self._next_slot)
@@ -350,7 +354,7 @@ def _has_calls(connection: Connection) -> bool:
     return bool(connection.direct or (grpc and grpc.h2.streams) or (http1 and http1.is_busy))
 
 
-def _say_no(accepted: socket.socket, is_tls: bool) -> None:
+def _reject_tls_mismatch(accepted: socket.socket, is_tls: bool) -> None:
     """Closes a connection that uses TLS on a plaintext port, or the reverse.
 
     Clients that can display an explanation get one.

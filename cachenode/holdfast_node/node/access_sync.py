@@ -163,7 +163,7 @@ class AccessSync:
         else:
             self._trust()
 
-    def met(self, node: int) -> None:
+    def peer_connected(self, node: int) -> None:
         """Polls when a peer connects, and doubts the copy if the connection ends a partition.
 
         The peer's shards may bring data written after a revocation that this node has missed.

@@ -157,14 +157,14 @@ class DataDirectory:
 
     def __init__(self, path: Path, lock: int, document: dict[str, Any], members: dict[int, int]) -> None:
         self.path = path
-        self._to_change = SameDirectory(path).path_of
+        self._writable_path = SameDirectory(path).path_of
         self.identity = _identity(document)
         self._document = document
         self._lock = lock
         self._updating = threading.Lock()
         self._members = members
         self._unwritten: set[int] = set()  # peers whose incarnation could not be written
-        self.hints = Hints(path, self._to_change)
+        self.hints = Hints(path, self._writable_path)
         self.is_new = False
         """Whether this process has created the node."""
 
@@ -220,7 +220,7 @@ class DataDirectory:
         If the write fails, the node's peers will tell it again.
         """
         try:
-            replace_durably(self._to_change(REMOVED), b"")  # empty, so a full disk has room for it
+            replace_durably(self._writable_path(REMOVED), b"")  # empty, so a full disk has room for it
         except OSError as error:
             log.warning("node.removal_not_stored: %s", error)
         return RemovedError(self.identity.node, self.path)
@@ -230,7 +230,7 @@ class DataDirectory:
         with self._updating:
             document = {**self._document, **changes, "format": FORMAT + max(level, self.stored_level)}
             if document != self._document:
-                _write_durably(self._to_change(NODE), document)
+                _write_durably(self._writable_path(NODE), document)
                 self._document = document
 
     @property
@@ -311,7 +311,7 @@ class DataDirectory:
 
         Call this in a thread. Raises OSError.
         """
-        replace_durably(self._to_change(METADATA_COPY), metadata)
+        replace_durably(self._writable_path(METADATA_COPY), metadata)
 
     def saved_access(self) -> bytes | None:
         """Returns what `save_access` wrote last, or None if it has written nothing."""
@@ -322,7 +322,7 @@ class DataDirectory:
 
     def save_access(self, table: bytes) -> None:
         """Stores the access table durably. Raises OSError. May run in a thread."""
-        replace_durably(self._to_change(ACCESS), table)
+        replace_durably(self._writable_path(ACCESS), table)
 
     def saved_recovery(self) -> bytes:
         """Returns what `save_recovery` wrote last, or b"" if it has written nothing."""
@@ -334,7 +334,7 @@ class DataDirectory:
     def save_recovery(self, attempt: bytes, level: int) -> None:
         """Stores a recovery durably. Programs below `level` then refuse the directory. Raises OSError."""
         self._update(level)
-        replace_durably(self._to_change(RECOVERY), attempt)
+        replace_durably(self._writable_path(RECOVERY), attempt)
 
     def store_record(self, name: str, data: bytes | None) -> None:
         """Durably replaces a file of status/events, or removes it if `data` is None.
@@ -342,16 +342,16 @@ class DataDirectory:
         Call this in a thread. Raises OSError.
         """
         if data is None:
-            self._to_change(name).unlink(missing_ok=True)
+            self._writable_path(name).unlink(missing_ok=True)
         else:
-            replace_durably(self._to_change(name), data)
+            replace_durably(self._writable_path(name), data)
 
-    def date_record(self, name: str, ms: int) -> None:
+    def set_record_time(self, name: str, ms: int) -> None:
         """Sets the modification time of a file of status/events, without syncing.
 
         Call this in a thread. Raises OSError.
         """
-        os.utime(self._to_change(name), ns=(ms * 1_000_000,) * 2)
+        os.utime(self._writable_path(name), ns=(ms * 1_000_000,) * 2)
 
     @classmethod
     def open(
@@ -404,7 +404,7 @@ class DataDirectory:
         members = {**self._members, node: incarnation}
         document = {"format": FORMAT, "incarnations": {str(n): f"{i:016x}" for n, i in members.items()}}
         try:
-            _write_durably(self._to_change(MEMBERS), document)
+            _write_durably(self._writable_path(MEMBERS), document)
         except OSError as error:  # for example a full disk: it is admitted once there is space
             if node not in self._unwritten:
                 log.warning("node.peer_not_admitted node=%d: its identity cannot be stored: %s", node, error)
@@ -545,10 +545,10 @@ def check_new(path: Path) -> None:
         raise DirectoryRefusedError(
             f"data directory {path} cannot be used: user {os.geteuid()} cannot create files in {nearest}"
         )
-    strangers = [entry.name for entry in _own_entries(path)]
-    if strangers:
+    unexpected = [entry.name for entry in _own_entries(path)]
+    if unexpected:
         raise DirectoryRefusedError(
-            f"data directory {path} is not empty and belongs to no node: it contains {strangers[0]!r}"
+            f"data directory {path} is not empty and belongs to no node: it contains {unexpected[0]!r}"
         )
 
 

@@ -106,7 +106,7 @@ class Forwarder(Channels):
                 raise
             return await ask(refusal.leader, timeout_s=timeout_s)
 
-    async def lives(self, address: str, timeout_s: float = HEALTH_TIMEOUT_S) -> bool:
+    async def is_alive(self, address: str, timeout_s: float = HEALTH_TIMEOUT_S) -> bool:
         """Returns whether the node at this address answers a health check, even with a refusal.
 
         Callers check this before they send a change that must not be sent twice. A suspended process could

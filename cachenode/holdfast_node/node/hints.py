@@ -48,12 +48,12 @@ class Hints:
     """Reads and writes the hint files in the directory `path`.
 
     Args:
-        to_change: Returns the path at which a file may be written.
+        writable_path: Returns the path at which a file may be written.
     """
 
-    def __init__(self, path: Path, to_change: Callable[[str], Path]) -> None:
+    def __init__(self, path: Path, writable_path: Callable[[str], Path]) -> None:
         self._path = path
-        self._to_change = to_change
+        self._writable_path = writable_path
         self._waiting: dict[str, bytes] = {}
         self.disk: DiskSupervisor | None = None
         """The disk supervisor, which is set once the node is running."""
@@ -95,7 +95,7 @@ class Hints:
         disk.on_file_thread(partial(self._write_now, name, data), ended)
 
     def _write_now(self, name: str, data: bytes) -> None:
-        temporary = self._to_change(name + TEMPORARY)
+        temporary = self._writable_path(name + TEMPORARY)
         try:
             temporary.touch(mode=0o600)
             temporary.write_bytes(data)

@@ -26,7 +26,7 @@ from typing import Any, Final, NamedTuple
 from holdfast._shared import system
 from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol.shard_messages import map_of
-from holdfast._shared.retry import Policy, may_pass
+from holdfast._shared.retry import Policy, is_transient
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import placement_pb2 as pb
 
@@ -61,7 +61,7 @@ class Joined(NamedTuple):
     """The answer of the cluster to a node that joins."""
 
     incarnation: int
-    news: ClusterMetadata
+    metadata: ClusterMetadata
 
 
 async def settle(
@@ -91,7 +91,7 @@ async def settle(
     if not config.join:
         return config, None
     known = DataDirectory.peek(config.data_dir)
-    if known is not None and has_news(config.data_dir):
+    if known is not None and has_metadata(config.data_dir):
         return dataclasses.replace(config, cluster_id=known.cluster_id, node=known.node), None
     incarnation = known.incarnation if known is not None else new or new_incarnation()
     if known is None:
@@ -106,13 +106,13 @@ async def settle(
     nodes = tuple(NodeMetadata(n.id, n.address, n.http, n.zone, n.peer_port) for n in answer.nodes)
     placement = tuple(replica.node for replica in answer.placement)
     map_ = map_of(answer.map)
-    news = ClusterMetadata(
+    metadata = ClusterMetadata(
         map_, nodes, placement, (), answer.placement_group, answer.feature_level, answer.incarnation
     )
     log.info("node.joined cluster=%s node=%d", answer.cluster_id, answer.node)
     return (
         dataclasses.replace(config, cluster_id=answer.cluster_id, node=answer.node),
-        Joined(incarnation, news),
+        Joined(incarnation, metadata),
     )
 
 
@@ -139,7 +139,7 @@ def _kept_address(config: Config, nodes: Iterable[pb.Node], incarnation: int) ->
     return kept.get(incarnation, config.advertise)
 
 
-def has_news(path: Path) -> bool:
+def has_metadata(path: Path) -> bool:
     """Returns whether the data directory contains the addresses of the other nodes."""
     data = DataDirectory.peek_metadata(path)
     try:
@@ -204,7 +204,7 @@ async def _request_join(
                 "the cluster has access control enabled: set HOLDFAST_JOIN_TOKEN to an administrator's API"
                 " token"
             )
-        elif may_pass(error.reason) and not config.seeds:
+        elif is_transient(error.reason) and not config.seeds:
             why += ". If no node serves there, correct --join, or start that node first"
         raise JoinRefusedError(f"{refusal}: {why}") from None
     finally:

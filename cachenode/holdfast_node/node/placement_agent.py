@@ -228,7 +228,7 @@ class PlacementAgent:
                 del self._loads[group]
                 self._reports.forget(group)
         within = min(STALENESS_MS_MIN / 1000, self._driver.timing.timeout_max)
-        reports = self._reports.values(replicas, self._driver.naps(within))
+        reports = self._reports.values(replicas, self._driver.idle_periods(within))
         self._prepared.clear()
         for report in reports:
             if not report.has_own_snapshot:

@@ -71,7 +71,7 @@ class AdminPlanner:
         refusal = cut_refusal(self._content.namespaces[shard.namespace], cut)
         if refusal is not None:
             return refusal._replace(field=field)
-        left = self._led_as_now(shard)
+        left = self._leader_first(shard)
         others = [node for node in shard.replicas if node != left[0] and self._loads.node(node).is_up]
         # Another node leads the right part, which divides the load.
         first = (others or left)[0]
@@ -139,7 +139,7 @@ class AdminPlanner:
                 " its replicas are replaced",
                 "group",
             )
-        part = Part(left.start, right.end, self._led_as_now(left))
+        part = Part(left.start, right.end, self._leader_first(left))
         return self._checked(Kind.MERGE, (left.group, right.group), (part,))
 
     # ---- move ------------------------------------------------------------------------------------------
@@ -176,7 +176,7 @@ class AdminPlanner:
         refusal = self._newcomer_refusal(shard, to_node, "to_node")
         if refusal is not None:
             return refusal
-        wanted = tuple(to_node if node == from_node else node for node in self._led_as_now(shard))
+        wanted = tuple(to_node if node == from_node else node for node in self._leader_first(shard))
         return self._checked(Kind.MOVE, (group,), (Part(shard.start, shard.end, wanted),))
 
     def _newcomer_refusal(self, shard: StoredShard, number: int, field: str) -> Refusal | None:
@@ -236,7 +236,7 @@ class AdminPlanner:
         start, end = (_position(b) if hashed else repr(b) for b in (shard.start, shard.end))
         return f"[{start}, {end})" if shard.end else f"[{start}, to the last key]"
 
-    def _led_as_now(self, shard: StoredShard) -> tuple[int, ...]:
+    def _leader_first(self, shard: StoredShard) -> tuple[int, ...]:
         load = self._loads.shards.get(shard.group)
         leader = load.leader if load is not None and load.leader in shard.replicas else shard.replicas[0]
         return (leader, *(node for node in shard.replicas if node != leader))

@@ -22,8 +22,8 @@ from holdfast_node.cache.policy import NO_MIRROR, Consumer, Eviction, Mirror
 from holdfast_node.limits import BUDGET_BYTES_DEFAULT, MIB
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
 
-WEIGHT_USUAL = 100
-REPLICAS_USUAL = 3
+WEIGHT_DEFAULT = 100
+REPLICAS_DEFAULT = 3
 PLACEMENT_REPLICAS = 5
 """The size of the placement group if there are enough nodes. Everything else depends on this group."""
 PLACEMENT_GROUP = 1
@@ -69,7 +69,7 @@ class Node(NamedTuple):
     http: str = ""
     zone: str = ""
     labels: Labels = ()
-    weight: int = WEIGHT_USUAL
+    weight: int = WEIGHT_DEFAULT
     incarnation: int = 0
     cordoned_until_ms: int = 0
     draining: bool = False
@@ -126,7 +126,7 @@ class Namespace(NamedTuple):
     budget_bytes: int = BUDGET_BYTES_DEFAULT
     eviction: Eviction = Eviction.CLOCK
     strict_ttl: bool = False
-    replicas: int = REPLICAS_USUAL
+    replicas: int = REPLICAS_DEFAULT
     unit_parts: int = 0
     unit_separator: bytes = b"/"
     hashed: bool = False
@@ -249,7 +249,7 @@ PLANNING_BOUNDS = {
 }
 
 
-def some(names: list[str]) -> str:
+def names_text(names: list[str]) -> str:
     """Formats up to eight names for a message."""
     shown = ", ".join(names[:8])
     return shown if len(names) <= 8 else f"{shown} and {len(names) - 8} more"
@@ -257,4 +257,4 @@ def some(names: list[str]) -> str:
 
 def ids(numbers: tuple[int, ...] | list[int]) -> str:
     """Formats up to eight numbers for a message."""
-    return some([str(number) for number in numbers])
+    return names_text([str(number) for number in numbers])

@@ -27,7 +27,7 @@ from holdfast_node.placement.cluster import (
     PLACEMENT_GROUP,
     PLACEMENT_NAMESPACE,
     PLACEMENT_REPLICAS,
-    REPLICAS_USUAL,
+    REPLICAS_DEFAULT,
     Namespace,
     Node,
     PlannerRule,
@@ -145,7 +145,7 @@ class Content:
         if not shard.is_placement:
             return self.namespaces[shard.namespace]
         # Below that level, a placement leader of an older release would shrink the group again.
-        replicas = PLACEMENT_REPLICAS if self.level >= FIVE_REPLICAS_LEVEL else REPLICAS_USUAL
+        replicas = PLACEMENT_REPLICAS if self.level >= FIVE_REPLICAS_LEVEL else REPLICAS_DEFAULT
         return Namespace(PLACEMENT_NAMESPACE, replicas=replicas)
 
     def source(self, group: int) -> Source:

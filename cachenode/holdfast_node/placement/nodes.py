@@ -15,7 +15,7 @@ from collections.abc import Collection
 from holdfast.errors import Reason
 
 from holdfast_node.config import NODES_MAX
-from holdfast_node.placement.cluster import START_OR_RECOVER, WEIGHT_USUAL, Node, Refusal, ids
+from holdfast_node.placement.cluster import START_OR_RECOVER, WEIGHT_DEFAULT, Node, Refusal, ids
 from holdfast_node.placement.commands import AddNode, JoinNode, RemoveNode, SetNode
 from holdfast_node.placement.content import Answer, Content, Result
 
@@ -40,26 +40,28 @@ def join(content: Content, c: JoinNode) -> Result:
     known = _known(content, c)
     if isinstance(known, Refusal):
         return known
-    there = content.at_address(c.address)
+    occupant = content.at_address(c.address)
     if known is not None:
-        return _came_back(content, c, known, there)
-    return _join_new(content, c, there)
+        return _came_back(content, c, known, occupant)
+    return _join_new(content, c, occupant)
 
 
-def _join_new(content: Content, c: JoinNode, there: Node | None) -> Result:
-    """Admits a node with a new data directory. `there` is the node already known at its address."""
+def _join_new(content: Content, c: JoinNode, occupant: Node | None) -> Result:
+    """Admits a node with a new data directory. `occupant` is the node already known at its address."""
     if c.program_level < content.level:
         return Refusal(Reason.CONDITION_FAILED, too_old(c.program_level, content.level), "program_level")
-    if there is not None and there.expected:
-        return _arrived(content, c, there)
+    if occupant is not None and occupant.expected:
+        return _arrived(content, c, occupant)
     refusal = _capacity_refusal(content)
-    if refusal is not None and there is None:
+    if refusal is not None and occupant is None:
         return refusal
-    if there is not None:
-        content.nodes[there.id] = there._replace(gone=True)
-    new = Node(0, c.address, c.http, c.zone, c.labels, c.weight or WEIGHT_USUAL, c.incarnation)
+    if occupant is not None:
+        content.nodes[occupant.id] = occupant._replace(gone=True)
+    new = Node(0, c.address, c.http, c.zone, c.labels, c.weight or WEIGHT_DEFAULT, c.incarnation)
     node = _give_id(content, new._replace(peer_port=c.peer_port))
-    instead = f" and replaces node {there.id}, whose data directory is lost" if there is not None else ""
+    instead = (
+        f" and replaces node {occupant.id}, whose data directory is lost" if occupant is not None else ""
+    )
     return Answer(content.step_epoch(), f"node {node.id} has joined{instead}", node=node)
 
 
@@ -99,16 +101,16 @@ def _known(content: Content, c: JoinNode) -> Node | Refusal | None:
     return node
 
 
-def _came_back(content: Content, c: JoinNode, known: Node, there: Node | None) -> Result:
+def _came_back(content: Content, c: JoinNode, known: Node, occupant: Node | None) -> Result:
     """Updates the addresses of a returning node.
 
     Its zone, labels and weight are kept, because only operators change them after the first join.
     """
-    if there is not None and there.id != known.id:
-        if not content.level or there.expected:
-            return address_taken(c.address, there.id)
+    if occupant is not None and occupant.id != known.id:
+        if not content.level or occupant.expected:
+            return address_taken(c.address, occupant.id)
         # The two nodes swap addresses. If the other node is really elsewhere, it reports that itself.
-        content.nodes[there.id] = there._replace(
+        content.nodes[occupant.id] = occupant._replace(
             address=known.address, http=known.http, peer_port=known.peer_port
         )
     node = known._replace(
@@ -187,29 +189,29 @@ def _fields_refusal(
 
 def add(content: Content, c: AddNode) -> Result:
     """Registers a node before it joins."""
-    there = content.at_address(c.address)
+    occupant = content.at_address(c.address)
     refusal = _fields_refusal(c.address, c.zone, c.labels, c.weight)
-    if refusal is None and there is not None and not there.expected:
+    if refusal is None and occupant is not None and not occupant.expected:
         refusal = Refusal(
             Reason.CONDITION_FAILED,
-            f"{c.address} is node {there.id}'s address; a node that lost its data directory need not be"
+            f"{c.address} is node {occupant.id}'s address; a node that lost its data directory need not be"
             " added: start it empty, and run `holdfast node replace`",
             "address",
         )
-    if refusal is None and there is None:
+    if refusal is None and occupant is None:
         refusal = _capacity_refusal(content)
     if refusal is not None:
         return refusal
-    wanted = Node(0, c.address, "", c.zone, c.labels, c.weight or WEIGHT_USUAL, expected=True)
-    if there is not None:
-        node = wanted._replace(id=there.id)
+    wanted = Node(0, c.address, "", c.zone, c.labels, c.weight or WEIGHT_DEFAULT, expected=True)
+    if occupant is not None:
+        node = wanted._replace(id=occupant.id)
         content.nodes[node.id] = node
     else:
         node = _give_id(content, wanted)
     return Answer(
         content.epoch,
         f"node {node.id} is expected: install or start it at {c.address}",
-        changed=node != there,
+        changed=node != occupant,
         node=node,
     )
 
@@ -273,14 +275,16 @@ def removal_refusal(content: Content, node: int, down: Collection[int] = ()) -> 
     if member is None:
         return unknown_node(content, node, "node")
     groups = content.groups_on(node)
-    lost = [group for group in groups if _breaks(content, content.shards[group].replicas, node, down)]
+    lost = [
+        group for group in groups if _breaks_majority(content, content.shards[group].replicas, node, down)
+    ]
     drain = (
         f"wait until they are replaced (`holdfast node show {node}`)"
         if member.gone or member.draining
         else f"move them away first: `holdfast node drain {node}`"
     )
     if lost:
-        dead = [group for group in lost if _breaks(content, content.shards[group].replicas, 0, down)]
+        dead = [group for group in lost if _breaks_majority(content, content.shards[group].replicas, 0, down)]
         return _held(
             f"node {node} holds shards without a majority ({ids(dead)}). {START_OR_RECOVER}"
             if dead
@@ -300,7 +304,7 @@ def _held(message: str) -> Refusal:
     return Refusal(Reason.CONDITION_FAILED, message, "node")
 
 
-def _breaks(content: Content, replicas: tuple[int, ...], node: int, down: Collection[int]) -> bool:
+def _breaks_majority(content: Content, replicas: tuple[int, ...], node: int, down: Collection[int]) -> bool:
     left = [n for n in replicas if n != node and n not in down and not content.nodes[n].gone]
     return len(left) <= len(replicas) // 2
 

@@ -137,14 +137,14 @@ class AskSnapshot(NamedTuple):
 Step = Advance | AskSeal | AskAbort | AskUnseal | AskCopy | AskSnapshot
 
 
-class Next(NamedTuple):
+class NextSteps(NamedTuple):
     """The steps to take now, and what the plan waits for, for the operator."""
 
     steps: tuple[Step, ...]
     progress: str
 
 
-def advance(plan: Plan, status: ReportedStatus) -> Next:
+def advance(plan: Plan, status: ReportedStatus) -> NextSteps:
     """Returns the next steps of an open plan."""
     if plan.phase is Phase.PREPARE:
         return _prepare(plan, status)
@@ -158,63 +158,65 @@ def advance(plan: Plan, status: ReportedStatus) -> Next:
 # ---- phases --------------------------------------------------------------------------------------------
 
 
-def _prepare(plan: Plan, status: ReportedStatus) -> Next:
+def _prepare(plan: Plan, status: ReportedStatus) -> NextSteps:
     if any(_is_aborted(plan, source, status) for source in plan.sources):
-        return Next((Advance(Phase.CANCELLING),), "a source has aborted it")
+        return NextSteps((Advance(Phase.CANCELLING),), "a source has aborted it")
     missing = _not_ready(plan, status)
     if missing:
-        return Next(tuple(_copies_to_start(plan, status)), missing)
-    return Next((Advance(Phase.SEAL),), "ready")
+        return NextSteps(tuple(_copies_to_start(plan, status)), missing)
+    return NextSteps((Advance(Phase.SEAL),), "ready")
 
 
-def _seal(plan: Plan, status: ReportedStatus) -> Next:
+def _seal(plan: Plan, status: ReportedStatus) -> NextSteps:
     if _is_aborted(plan, plan.decider, status):
-        return Next((Advance(Phase.CANCELLING),), "the last source has aborted it")
+        return NextSteps((Advance(Phase.CANCELLING),), "the last source has aborted it")
     others: list[OtherSource] = []
     for source in plan.sources:
         if _is_sealed(plan, source, status):
             others.append(_sealed_at(plan, source, status))
             continue
         if _is_aborted(plan, source, status):
-            return Next(
+            return NextSteps(
                 (Advance(Phase.CANCELLING),), f"{group_text(source.group, plan.namespace)} has aborted it"
             )
         # When one source of a merge is sealed, its clients wait, so the other one is sealed without delay.
         missing = "" if others else _not_ready(plan, status)
         if missing:
-            return Next(tuple(_copies_to_start(plan, status)), missing)
+            return NextSteps(tuple(_copies_to_start(plan, status)), missing)
         leader = _leader(source, status)
         if leader is None:
-            return Next((), f"{group_text(source.group, plan.namespace)} has no leader")
+            return NextSteps((), f"{group_text(source.group, plan.namespace)} has no leader")
         decides = source is plan.decider
-        return Next(
+        return NextSteps(
             (AskSeal(leader, source.group, decides, tuple(others) if decides else ()),),
             f"waiting for {group_text(source.group, plan.namespace)} to be sealed",
         )
-    return Next((Advance(Phase.RETIRE),), "sealed")
+    return NextSteps((Advance(Phase.RETIRE),), "sealed")
 
 
-def _cancel(plan: Plan, status: ReportedStatus) -> Next:
+def _cancel(plan: Plan, status: ReportedStatus) -> NextSteps:
     if _is_sealed(plan, plan.decider, status):
-        return Next((Advance(Phase.RETIRE),), "it was sealed before it could be cancelled, and continues")
+        return NextSteps(
+            (Advance(Phase.RETIRE),), "it was sealed before it could be cancelled, and continues"
+        )
     if not _is_aborted(plan, plan.decider, status):
         return _ask(plan, plan.decider, status, AskAbort)
     for source in plan.sources[:-1]:
         if not _is_aborted(plan, source, status):
             return _ask(plan, source, status, AskUnseal)
-    return Next((Advance(Phase.CANCELLED),), "cancelled")
+    return NextSteps((Advance(Phase.CANCELLED),), "cancelled")
 
 
-def _ask(plan: Plan, source: Source, status: ReportedStatus, what: type[AskAbort | AskUnseal]) -> Next:
+def _ask(plan: Plan, source: Source, status: ReportedStatus, what: type[AskAbort | AskUnseal]) -> NextSteps:
     leader = _leader(source, status)
     if leader is None:
-        return Next((), f"{group_text(source.group, plan.namespace)} has no leader")
-    return Next(
+        return NextSteps((), f"{group_text(source.group, plan.namespace)} has no leader")
+    return NextSteps(
         (what(leader, source.group),), f"waiting for {group_text(source.group, plan.namespace)} to cancel it"
     )
 
 
-def _retire(plan: Plan, status: ReportedStatus) -> Next:
+def _retire(plan: Plan, status: ReportedStatus) -> NextSteps:
     steps: dict[int, Step] = {}  # by node: one snapshot at a time, because the node also serves clients
     waiting: list[str] = []
     for target in plan.targets:
@@ -228,8 +230,8 @@ def _retire(plan: Plan, status: ReportedStatus) -> Next:
             if known is not None:
                 steps.setdefault(node, AskSnapshot(node, target.group))
     if not waiting:
-        return Next((Advance(Phase.DONE),), "done")
-    return Next(
+        return NextSteps((Advance(Phase.DONE),), "done")
+    return NextSteps(
         (*steps.values(), *_copies_to_start(plan, status)),
         "waiting for the first snapshots of " + ", ".join(waiting),
     )

@@ -19,7 +19,7 @@ from holdfast.token import FIRST_INCARNATION
 from holdfast_node.access.table import FIRST_PERMISSIONS, awaiting_restore
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.placement import group_handover, namespaces, nodes, plans
-from holdfast_node.placement.cluster import REPLICAS_USUAL, Refusal, ids
+from holdfast_node.placement.cluster import REPLICAS_DEFAULT, Refusal, ids
 from holdfast_node.placement.commands import (
     AddNode,
     Advance,
@@ -42,7 +42,7 @@ from holdfast_node.placement.content import Answer, Content, Result
 from holdfast_node.placement.image import Builder, Image
 from holdfast_node.placement.plan import Part
 
-__all__ = ["REPLICAS_USUAL", "PlacementState"]
+__all__ = ["REPLICAS_DEFAULT", "PlacementState"]
 
 
 class PlacementState(Content):

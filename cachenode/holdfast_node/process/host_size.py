@@ -138,6 +138,6 @@ def _folders(data_dir: Path) -> dict[Path, int]:
     return {folder: int(name[1]) for folder, name in names if name}
 
 
-def _least(*rooms: HostCapacity) -> HostCapacity:
-    least = min(rooms, key=lambda each: each.nodes)
+def _least(*capacities: HostCapacity) -> HostCapacity:
+    least = min(capacities, key=lambda each: each.nodes)
     return least._replace(nodes=max(1, least.nodes))

@@ -50,7 +50,7 @@ def own_hello(config: Config, directory: DataDirectory, wall_ms: int, call_proof
         tls=config.tls_mode,
         call_proof=call_proof,
         insecure=bool(config.exposed()),
-        admits_strangers=config.admits_strangers,
+        admits_strangers=config.allows_remote_without_certificate,
     )
 
 

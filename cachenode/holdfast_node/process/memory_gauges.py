@@ -22,7 +22,7 @@ class MemoryGauges:
         self._addresses = addresses
         self._transport = transport
 
-    def measure(self, least_bytes: int) -> memory.Use | None:
+    def measure(self, least_bytes: int) -> memory.MemoryUsage | None:
         """Returns this process's memory use and limit, sharing free memory among the host's nodes."""
         hosts = [node.address.rpartition(":")[0] for node in self._addresses.nodes()]
         nodes = max(1, hosts.count(self._config.advertise.rpartition(":")[0]))

@@ -82,7 +82,7 @@ class MemoryKeeper:
         self,
         core: NodeCore,
         store: HintsByNode,
-        measure: Callable[[int], memory.Use | None],
+        measure: Callable[[int], memory.MemoryUsage | None],
         understands: Callable[[int], bool],
         fit_buffers: Callable[[int], None],
         disk: DiskKeeper,
@@ -199,7 +199,7 @@ class MemoryKeeper:
         return [*self._reports.items(), *self._disk.reports.items()]
 
     def _divide_memory(
-        self, shards: Sequence[ShardFootprints], use: memory.Use | None, disk: DiskReport
+        self, shards: Sequence[ShardFootprints], use: memory.MemoryUsage | None, disk: DiskReport
     ) -> None:
         """Renews the reports of all nodes of these shards, and publishes this node's."""
         me = self._core.node
@@ -250,7 +250,7 @@ class MemoryKeeper:
     # ---- this node -------------------------------------------------------------------------------------
 
     def _of_this_node(
-        self, use: memory.Use, shards: Sequence[ShardFootprints], replicas: Sequence[Footprint]
+        self, use: memory.MemoryUsage, shards: Sequence[ShardFootprints], replicas: Sequence[Footprint]
     ) -> MemoryReport:
         copies = [copy.machine for copy in self._core.local_replicas.copies.values()]
         states = [machine.state for machine in copies if isinstance(machine, LearnerStateMachine)]

@@ -367,10 +367,10 @@ class NodeParts:
             log.info("node.peer_moved node=%d address=%s", node, address)
             self._core.update_addresses()
         self._core.addresses.set_peer_address(node, peer_address)
-        self._reachability.forgive(node)
+        self._reachability.mark_reachable(node)
         self.peers_changed()
         self._callers.review_soon()
-        self._loop.call_soon(self._access_sync.met, node)
+        self._loop.call_soon(self._access_sync.peer_connected, node)
 
     def peers_changed(self) -> None:
         addresses = self._core.addresses.peer_addresses()

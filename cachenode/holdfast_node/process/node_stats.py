@@ -115,7 +115,10 @@ class NodeStats:
         self.backups = BackupTimes(directory)
         self._tls = tls
         self._authorizer = authorizer
-        self._is_plain, self._admits_strangers = bool(config.exposed()), config.admits_strangers
+        self._is_plain, self._admits_strangers = (
+            bool(config.exposed()),
+            config.allows_remote_without_certificate,
+        )
         self._config = config
         self._version = version
         self._driver = driver
@@ -128,14 +131,14 @@ class NodeStats:
         self.closing = False
         self._logged: list[str] = []
         self._had_permissions = authorizer.enabled
-        authorizer.listeners.add(self._log_openings)
-        self._log_openings()
+        authorizer.listeners.add(self._log_exposures)
+        self._log_exposures()
 
     @property
     def _is_insecure(self) -> bool:
         return self._is_plain or (self._admits_strangers and self._authorizer.is_off)
 
-    def _openings(self) -> list[str]:
+    def _exposures(self) -> list[str]:
         """Returns warnings about what unauthenticated callers can currently do on this node."""
         warnings = [INSECURE if self._is_plain else OPEN] if self._is_insecure else []
         return (
@@ -144,13 +147,17 @@ class NodeStats:
             else warnings
         )
 
-    def _log_openings(self) -> None:
+    def _log_exposures(self) -> None:
         """Logs a warning when access control is disabled, or when a new exposure begins."""
         if self._had_permissions and not self._authorizer.enabled:
             log.warning(
                 "access.off: access control was disabled; every client that can connect may do everything"
             )
-        before, self._logged, self._had_permissions = self._logged, self._openings(), self._authorizer.enabled
+        before, self._logged, self._had_permissions = (
+            self._logged,
+            self._exposures(),
+            self._authorizer.enabled,
+        )
         for text in self._logged:
             if text not in before:
                 log.warning("node.%s", text)
@@ -217,7 +224,7 @@ class NodeStats:
     def _warnings(self) -> dict[str, list[str]]:
         """Returns the node's warnings, keyed by the kinds in holdfast/_shared/status/advice.py."""
         return {
-            "insecure": self._openings(),
+            "insecure": self._exposures(),
             "certificate": self._tls.warnings() if self._tls else [],
             "access": self._authorizer.warnings(),
             "disk-low": self._disk_warnings(),
@@ -317,7 +324,7 @@ class NodeStats:
     def health(self) -> NodeCondition:
         """Collects the input for the health checks."""
         driver = self._driver
-        known = self._replica_conditions.values(driver.groups, driver.naps(driver.timing.timeout_max))
+        known = self._replica_conditions.values(driver.groups, driver.idle_periods(driver.timing.timeout_max))
         return NodeCondition(
             tuple(filter(None, known)),
             self._clock_offsets()[self._config.node],

@@ -30,7 +30,7 @@ from typing import Any
 
 from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
-from holdfast_raft.node.intact_log import ways_out
+from holdfast_raft.node.intact_log import recovery_advice
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.platform.disk_errors import explain
 from holdfast_raft.platform.file_disk import FileDisk
@@ -198,7 +198,7 @@ def _refusing(config: Config) -> Iterator[None]:
     except _REFUSALS as error:
         raise StartRefusedError(str(error)) from error
     except _LOST_DATA as error:
-        raise StartRefusedError(f"{error}. {ways_out(config.data_dir)}") from error
+        raise StartRefusedError(f"{error}. {recovery_advice(config.data_dir)}") from error
     except OSError as error:
         why = explain(error, str(config.data_dir))
         raise StartRefusedError(f"the node cannot start: {why}") from error
@@ -267,7 +267,7 @@ async def _open_directory(
             shape=shape,
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
-            level=joined.news.level if joined is not None else config.initial_level,
+            level=joined.metadata.level if joined is not None else config.initial_level,
             bootstrap_options=BootstrapOptions(
                 config.restore, config.bootstraps_with_access_control, config.spread_over
             ),
@@ -285,7 +285,7 @@ async def _open_directory(
                 directory.undo_creation()
 
     if joined is not None:
-        directory.hints.write(METADATA, node_messages.encode(joined.news))
+        directory.hints.write(METADATA, node_messages.encode(joined.metadata))
     return config, directory
 
 

@@ -29,7 +29,7 @@ from holdfast_node.process.readiness import HostStart, Report, Stage, judge
 
 log = logging.getLogger(__name__)
 
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 """The interval at which a starting node is polled."""
 SEND_S: Final = 1.0
 _SUPERVISOR: Final = "_HOLDFAST_SUPERVISOR_FD"  # not a flag, which an older release might not know
@@ -71,7 +71,7 @@ class Reporter:
 
         def look() -> None:
             before = _work_done()
-            while not loaded.wait(LOOK_S):
+            while not loaded.wait(POLL_S):
                 if (work := _work_done()) != before:
                     self.report(Stage.STARTING, text, has_progressed=True)
                 before = work
@@ -116,7 +116,7 @@ class Reporter:
             self.report(report.stage, report.text, has_progressed=report.has_progressed)
             if report.stage is Stage.SERVING:
                 return
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
 
 def _work_done() -> tuple[int, int]:

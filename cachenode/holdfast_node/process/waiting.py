@@ -86,7 +86,7 @@ async def settle(
             f"data directory {config.data_dir} belongs to cluster {known.cluster_id!r}, the configuration"
             f" names {config.cluster_id!r}: correct `cluster_id` or `data_dir`"
         )
-    elif joining.has_news(config.data_dir) or DataDirectory.restore_metadata(config.data_dir):
+    elif joining.has_metadata(config.data_dir) or DataDirectory.restore_metadata(config.data_dir):
         return replace(config, node=known.node, join=config.seeds[0]), None
     elif shape := DataDirectory.peek_shape(config.data_dir):  # its cluster may not have its first map yet
         if shape != shape_of(first_map(_as_first_node(config))):
@@ -150,7 +150,7 @@ class _Waiting:
             incarnation=new_incarnation(),
         )
         (self._init_method,) = methods_of(pb, "Placement", {"InitCluster": self._init})
-        (self._confirming,) = methods_of(pb, "Placement", {"JoinCluster": self._confirm})
+        (self._confirm_method,) = methods_of(pb, "Placement", {"JoinCluster": self._confirm})
         self._method = self._init_method  # the one that the port serves
         self._server: Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -184,7 +184,7 @@ class _Waiting:
     async def _join(
         self, config: Config, check: Callable[[Config], Iterable[int]]
     ) -> tuple[Config, joining.Joined | None]:
-        open_port = partial(self._open_port, self._confirming)
+        open_port = partial(self._open_port, self._confirm_method)
         try:
             return await joining.settle(config, self._new_forwarder, check, self._own.incarnation, open_port)
         finally:
@@ -329,9 +329,9 @@ class _Waiting:
 
         This node's own address is checked too, because two hosts may have been given the same files.
         """
-        question = pb.InitClusterRequest(dry_run=True, restore=restore)
+        request = pb.InitClusterRequest(dry_run=True, restore=restore)
         try:
-            response = await self._channels.ask(seed, question, ANSWER_S, metadata=())
+            response = await self._channels.ask(seed, request, ANSWER_S, metadata=())
         except HoldfastError as exc:
             if exc.reason in SILENCE:
                 why = await self._channels.diagnose(seed) or exc.message

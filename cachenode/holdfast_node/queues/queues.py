@@ -25,11 +25,11 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Handler
-from holdfast_node.requests.request import Answered, RequestSpec
+from holdfast_node.requests.request import RequestSpec, Success
 from holdfast_node.rpc.cache.shard_calls import PAUSE_S, request_with_retries
 from holdfast_node.rpc.guards import Guards
 
-NEWS_S: Final = 1.0
+NEW_CONSUMER_WAIT_S: Final = 1.0
 """How long this node may take to learn of a new consumer."""
 HELD_RETRY_MS: Final = 200
 PARALLEL_MAX: Final = 16
@@ -58,7 +58,7 @@ class Queues:
         An ID is the epoch that created its consumer.
         """
         now = self._context.now
-        until = min(now() + NEWS_S, (now() + call.deadline) / 2)
+        until = min(now() + NEW_CONSUMER_WAIT_S, (now() + call.deadline) / 2)
         while True:
             space = self._core.namespaces.get(namespace)
             present = () if space is None else space.consumers
@@ -127,7 +127,7 @@ class Queues:
         complete_ms = max(0, answer.origin.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
         return TakenPage(answer.result.changes, complete_ms, is_fenced=answer.origin.level == LEVEL_ANY)
 
-    async def _take_with_lease(self, namespace: str, operation: pb.Operation, call: Call) -> Answered:
+    async def _take_with_lease(self, namespace: str, operation: pb.Operation, call: Call) -> Success:
         """Takes a page, and first acquires the reader's lease if the shard demands it.
 
         The page is read after the lease is set, so no other reader can have applied a later page.
@@ -175,7 +175,7 @@ class Queues:
                 return confirmed
             rest = part = KeyRange((result.next or part.start) if result.more else part.end, rest.end)
 
-    async def _ask(self, namespace: str, operation: pb.Operation, consumer: int, call: Call) -> Answered:
+    async def _ask(self, namespace: str, operation: pb.Operation, consumer: int, call: Call) -> Success:
         still_exists = partial(self.consumer, namespace, call, number=consumer)
         return await request_with_retries(
             self._context, self._gateway, RequestSpec(namespace, operation), call, still_exists

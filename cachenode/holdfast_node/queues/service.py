@@ -42,7 +42,7 @@ ANSWER_SHARE: Final = 0.75
 
 After WAIT_SHARE of it, the Take stops waiting for changes.
 """
-GATHER_S_A_CHANGE, GATHER_S_MAX = 0.002, 0.2
+GATHER_S_PER_CHANGE, GATHER_S_MAX = 0.002, 0.2
 """How long a waiting Take lets new changes accumulate, per change that it confirmed and at most.
 
 A page has a high fixed cost, and without this pause a fast consumer would take tiny pages.
@@ -86,7 +86,7 @@ class ChangesService:
             0.0 if request.refused or request.release else min(WAIT_SHARE * allowed_s, request.wait_ms / 1000)
         )
         waits_until, answer_at = call.began + wait_s, call.began + ANSWER_SHARE * allowed_s
-        if (gather_s := min(wait_s, GATHER_S_MAX, GATHER_S_A_CHANGE * (confirmed - 1))) > 0:
+        if (gather_s := min(wait_s, GATHER_S_MAX, GATHER_S_PER_CHANGE * (confirmed - 1))) > 0:
             await self._waits.gather(request, consumer.id, gather_s)
         pause_s = 0.0
         while True:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from holdfast._shared.consumers import wait_advice
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
@@ -49,19 +49,19 @@ class _Waiters:
     def __init__(self, shard: Shard) -> None:
         self._shard = shard
         self._seen: object = None
-        self.looks: dict[Callable[[], None], None] = {}
-        self.looks_after_confirm: dict[Callable[[], None], None] = {}
+        self.checks: dict[Callable[[], None], None] = {}
+        self.checks_after_confirm: dict[Callable[[], None], None] = {}
 
     def after_entry(self) -> None:
-        for look in self.looks:
-            look()
-        if self.looks_after_confirm:
+        for check in self.checks:
+            check()
+        if self.checks_after_confirm:
             state = self._shard.state
             seen = state.sealed, [(queue, queue.confirmations) for queue in state.queues.values()]
             if seen != self._seen:
                 self._seen = seen
-                for look in self.looks_after_confirm:
-                    look()
+                for check in self.checks_after_confirm:
+                    check()
 
 
 def _revision_to_copy(shard: Shard, place: bytes) -> int:
@@ -121,7 +121,7 @@ class QueueWaits:
 
         def is_due(shard: Shard) -> bool:
             queue, waiters = shard.state.queues.get(consumer), self._waiters.get(shard)
-            if queue is None or (waiters is not None and waiters.looks_after_confirm):
+            if queue is None or (waiters is not None and waiters.checks_after_confirm):
                 return True
             return max(queue.records.key_count / limit, queue.records.byte_count / size) >= DUE_SHARE
 
@@ -159,7 +159,7 @@ class QueueWaits:
                 else:
                     raise error(Reason.NO_QUORUM, f"no replica of shard {entry.group} answers")
             except HoldfastError as exc:
-                if not may_pass(exc.reason) or (call.is_forwarded and self._local(entry) is None):
+                if not is_transient(exc.reason) or (call.is_forwarded and self._local(entry) is None):
                     raise
                 if exc.reason is not Reason.DEADLINE or context.now() < call.deadline:
                     late = exc.with_traceback(None)
@@ -219,27 +219,27 @@ class QueueWaits:
     ) -> bool:
         """Waits until the condition holds for a replica, or another task ends. Returns False on a timeout."""
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        hung = []
+        registered = []
         for shard in shards:
 
-            def look(shard: Shard = shard) -> None:
+            def check(shard: Shard = shard) -> None:
                 if not woken.done() and holds(shard):
                     woken.set_result(None)
 
             waiters = self._waiters.get(shard) or self._waiters.setdefault(shard, _Waiters(shard))
-            looks = waiters.looks_after_confirm if after_confirm else waiters.looks
-            looks[look], shard.after_entry = None, waiters.after_entry
+            checks = waiters.checks_after_confirm if after_confirm else waiters.checks
+            checks[check], shard.after_entry = None, waiters.after_entry
             shard.expect_readers()
-            hung.append((shard, waiters, looks, look))
+            registered.append((shard, waiters, checks, check))
             if after_confirm:  # a Take that gathers changes must continue now
                 waiters.after_entry()
         try:
             done, _ = await asyncio.wait([woken, *others], timeout=timeout_s, return_when="FIRST_COMPLETED")
             return bool(done)
         finally:
-            for shard, waiters, looks, each in hung:
-                del looks[each]
-                if not (waiters.looks or waiters.looks_after_confirm):
+            for shard, waiters, checks, each in registered:
+                del checks[each]
+                if not (waiters.checks or waiters.checks_after_confirm):
                     del self._waiters[shard]
                     shard.after_entry = None
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from holdfast_raft.node.disk_room import SEGMENTS_LEAST
+from holdfast_raft.node.disk_room import SEGMENTS_MIN
 from holdfast_raft.wal.wal import WalOptions
 
 from holdfast_node.limits import KEPT_SHARE
@@ -26,7 +26,7 @@ _KEYS_SHARE: Final = HISTORIES / (HISTORIES + 2)  # a history, too, may be store
 
 def wal_bytes(limit_bytes: int, wal: WalOptions) -> int:
     """Returns how much of the disk limit is reserved for the WAL."""
-    return max(SEGMENTS_LEAST * wal.segment_bytes, min(wal.total_bytes_max, limit_bytes // 4))
+    return max(SEGMENTS_MIN * wal.segment_bytes, min(wal.total_bytes_max, limit_bytes // 4))
 
 
 def capacity(limit_bytes: int, wal: WalOptions) -> int:

@@ -69,14 +69,14 @@ class Coordinator:
         survivor: Survivor,
         directory: DataDirectory,
         send: Send,
-        lives: Callable[[str], Awaitable[bool]],
+        is_alive: Callable[[str], Awaitable[bool]],
     ) -> None:
-        """Creates the coordinator. `lives` returns whether an address answers at all, even with a refusal."""
+        """Creates the coordinator. `is_alive` returns whether an address answers at all, even with a refusal."""
         self._core = core
         self._survivor = survivor
         self._directory = directory
         self._send = send
-        self._lives = lives
+        self._is_alive = is_alive
         self._wall_ms = core.driver.clock.wall_ms
         self._lock = asyncio.Lock()
 
@@ -88,12 +88,12 @@ class Coordinator:
         me = self._core.node
         answers, queried = {me: self._survivor.survey()}, {me}
         addresses = _named_nodes(answers) | self._core.addresses.peers_of(me)
-        while unasked := sorted(addresses.keys() - queried):
-            surveys = await gather_all(self._first_answer(node, addresses[node]) for node in unasked)
+        while pending := sorted(addresses.keys() - queried):
+            surveys = await gather_all(self._first_answer(node, addresses[node]) for node in pending)
             answers |= {
-                node: survey for node, survey in zip(unasked, surveys, strict=True) if survey is not None
+                node: survey for node, survey in zip(pending, surveys, strict=True) if survey is not None
             }
-            queried.update(unasked)
+            queried.update(pending)
             addresses = _named_nodes(answers) | addresses
         # The survey is repeated because unresponsive nodes have taken seconds, which would count as lost
         # time.
@@ -107,7 +107,7 @@ class Coordinator:
         try:
             survey = await self._send(address, Step(), timeout_s)
         except HoldfastError as exc:
-            if node in self._survivor.latest().lost or not await self._lives(address):
+            if node in self._survivor.latest().lost or not await self._is_alive(address):
                 return None
             is_old = isinstance(exc, MethodNotSupportedError)
             advice = "Upgrade it" if is_old else "Use it as the endpoint, repair it"

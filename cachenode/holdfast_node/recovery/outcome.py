@@ -234,8 +234,8 @@ def _winners(sources: list[Held]) -> Iterator[tuple[KeyRange, Held | None]]:
         winners[low:high] = [source] * (high - low)
     ends = [*starts[1:], b""]
     for _, run in groupby(range(len(starts)), key=lambda at: id(winners[at])):
-        places = list(run)
-        yield KeyRange(starts[places[0]], ends[places[-1]]), winners[places[0]]
+        positions = list(run)
+        yield KeyRange(starts[positions[0]], ends[positions[-1]]), winners[positions[0]]
 
 
 def _log_end(replica: Held) -> tuple[int, int]:

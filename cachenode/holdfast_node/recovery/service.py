@@ -30,7 +30,7 @@ class RecoveryService:
     ) -> None:
         self._survivor = survivor
         self._forwarder = forwarder
-        self._coordinator = Coordinator(core, survivor, directory, self._send, forwarder.lives)
+        self._coordinator = Coordinator(core, survivor, directory, self._send, forwarder.is_alive)
         self._applying: set[asyncio.Task[Any]] = set()
 
     def methods(self) -> list[Method]:

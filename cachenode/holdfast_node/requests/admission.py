@@ -23,7 +23,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 
 BATCH_MAX: Final = 64
-FEW: Final = 8
+JOINABLE_BATCH_SIZE: Final = 8
 """The size below which a running batch accepts new calls, provided that no others are waiting."""
 BATCH_S_MAX: Final = 0.5
 """The longest time that a batch may hold up the next one.
@@ -46,7 +46,7 @@ ARRIVAL_SHARE: Final = 0.4
 
 An arriving fleet slows the batches down, but only for a while.
 """
-RETURN_S_MIN, RETURN_S_MAX = 0.25, 600.0
+RETRY_S_MIN, RETRY_S_MAX = 0.25, 600.0
 CALM_S: Final = 10.0
 """The time without a full batch after which the reserved retry times are forgotten."""
 
@@ -86,10 +86,10 @@ def refusal(
     return error(Reason.BUSY, message, retry_after_ms=retry_after_ms(context))
 
 
-def _fits_reserve(own: int, of_all: int, more: int, capacity: int) -> bool:
+def _fits_reserve(own: int, total: int, more: int, capacity: int) -> bool:
     """Returns whether a lightly loaded namespace may exceed the capacity that others have filled."""
-    is_light = own + more <= capacity // limits.LIGHT_TENANT_PARTS and own < of_all
-    return is_light and of_all + more <= capacity + capacity // limits.RESERVE_PARTS
+    is_light = own + more <= capacity // limits.LIGHT_TENANT_PARTS and own < total
+    return is_light and total + more <= capacity + capacity // limits.RESERVE_PARTS
 
 
 def stopped(context: NodeContext) -> HoldfastError | None:
@@ -108,7 +108,7 @@ def _busy(wait_s: float) -> HoldfastError:
     return error(Reason.BUSY, message, retry_after_ms=int(1000 * wait_s))
 
 
-class ReturnTimes:
+class RetryTimes:
     """Gives each refused caller a later retry time than the one before it."""
 
     def __init__(self, now: Callable[[], float]) -> None:
@@ -118,8 +118,8 @@ class ReturnTimes:
     def refusal(self, waiting: int, call_s: float) -> HoldfastError:
         """Returns BUSY with a retry time after the waiting calls, each of which takes `call_s`."""
         now = self._now()
-        wait_s = max(self.reserved_until - now, waiting * call_s, RETURN_S_MIN) + call_s
-        if wait_s >= RETURN_S_MAX:
+        wait_s = max(self.reserved_until - now, waiting * call_s, RETRY_S_MIN) + call_s
+        if wait_s >= RETRY_S_MAX:
             return _busy(wait_s * random.uniform(0.5, 1))
         self.reserved_until = now + wait_s
         return _busy(wait_s)
@@ -154,7 +154,7 @@ class Queue:
         self._call_s = 0.0005  # a moving average over full batches
         self._full_at = 0.0
         self._arrivals = 0  # since the batch began
-        self._times = ReturnTimes(now)
+        self._times = RetryTimes(now)
         self._is_full = False
 
     def enter(self, ticket: Ticket, *, reserves: bool = True) -> None:
@@ -167,7 +167,7 @@ class Queue:
         capacity = min(WAITING_MAX, max(BATCH_MAX, wait_s_max / self._call_s))
         if len(self._waiting) > capacity or self._started[ticket.group] >= SLOW_MAX:
             raise self._refusal() if reserves else _busy(random.uniform(1, 3))
-        if not self._waiting and 0 < len(self._working) < FEW:
+        if not self._waiting and 0 < len(self._working) < JOINABLE_BATCH_SIZE:
             self._working.add(ticket)
             self._begin(ticket)
             return

@@ -47,7 +47,7 @@ CHECK_S = 1.0
 CHECK_S_MIN = 0.02
 # The most results that may turn out to be too large before the event loop gets a turn. Each may have been
 # read.
-SORTED_MAX = 256
+DEFERRED_MAX = 256
 _PERMISSIONS_CHANGED = error(
     Reason.STOPPED, "the permissions may have changed while the read waited: try again"
 )
@@ -164,7 +164,7 @@ class Answers(Generic[R]):
         Without `tries_pages`, a page counts as large, because it would have to be read to find its size.
         """
         response: Response[R] = Response(self._context)
-        had_large, sorted_out = bool(self._large), 0
+        had_large, deferred = bool(self._large), 0
         full = limits.SHARED_RESPONSE_BYTES if self._context.tenants.is_shared else limits.RESPONSE_BYTES
         capacity = full if has_capacity else self._free_bytes
         while capacity > response.size_bytes and (self._replies or (has_capacity and self._large)):
@@ -183,8 +183,8 @@ class Answers(Generic[R]):
             elif not response.is_empty:  # A result that does not fit starts the next response.
                 break
             else:
-                self._set_back(reply)
-                if (sorted_out := sorted_out + 1) == SORTED_MAX:
+                self._defer(reply)
+                if (deferred := deferred + 1) == DEFERRED_MAX:
                     asyncio.get_running_loop().call_soon(self._wake)
                     break
         is_full = response.size_bytes >= full
@@ -331,7 +331,7 @@ class Answers(Generic[R]):
 
     # ---- room -----------------------------------------------------------------------
 
-    def _set_back(self, reply: Reply) -> None:
+    def _defer(self, reply: Reply) -> None:
         """Defers the first reply's next result, which needs memory, so that other results can pass it."""
         if _put_last(reply):
             return

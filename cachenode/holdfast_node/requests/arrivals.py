@@ -17,7 +17,7 @@ from typing import Final
 from holdfast.errors import HoldfastError
 
 from holdfast_node.cache.bounds import DecodeError
-from holdfast_node.cache.estimates import answers_values
+from holdfast_node.cache.estimates import returns_values
 from holdfast_node.cache.op import GET, QUEUE_KINDS, Op
 from holdfast_node.quotas.tenants.queue import Chunk, Queue
 from holdfast_node.quotas.tenants.rates import Upkeep
@@ -75,13 +75,13 @@ class Arrivals:
         # write with them.
         kind = None
         if op.kind != GET:
-            kind = request.is_write, answers_values(op), spec.is_item, op.feature and op.consumer
-        alike = (
+            kind = request.is_write, returns_values(op), spec.is_item, op.feature and op.consumer
+        cohort_key = (
             spec.namespace, spec.session, spec.token, kind, deadline_class, call.caller.batch_key,
             call.is_admitted, call.is_forwarded,
         )  # fmt: skip
-        if (cohort := self._cohorts.get(alike)) is None:
-            cohort = self._cohorts[alike] = Cohort(alike, self._expire_overdue)
+        if (cohort := self._cohorts.get(cohort_key)) is None:
+            cohort = self._cohorts[cohort_key] = Cohort(cohort_key, self._expire_overdue)
             self._context.stages.soon(COLLECT, partial(self._admit, cohort))
         cohort.requests[request] = None
         request.cohort = cohort

@@ -188,18 +188,18 @@ class Call:
         """Sends one response of a stream."""
         await self.stream.write(response.SerializeToString())
 
-    def on_end(self, act: Callable[[], object]) -> None:
-        """Calls `act` when the last response has left or the client has gone, which may be now."""
+    def on_end(self, callback: Callable[[], object]) -> None:
+        """Calls `callback` when the last response has left or the client has gone, which may be now."""
         if self.is_over:
-            act()
+            callback()
         else:
-            self._at_end += (act,)
+            self._at_end += (callback,)
 
     def end(self) -> None:
         """Marks the call as over and runs its `on_end` callbacks. Calling it again has no effect."""
-        acts, self._at_end, self.is_over = self._at_end, (), True
-        for act in acts:
-            act()
+        callbacks, self._at_end, self.is_over = self._at_end, (), True
+        for callback in callbacks:
+            callback()
 
 
 class Step(Call):

@@ -263,8 +263,8 @@ class Caller:
         """
         identity = self._authorizer.identify(self.claim)
         if identity.grants is None:
-            if identity.is_shut_out:
-                if self._credentials.holder.is_shut_out:
+            if identity.is_blocked:
+                if self._credentials.holder.is_blocked:
                     raise self.refused_certificate({"act": act})
                 # Its connection is about to be closed. The next one may have a renewed certificate.
                 raise error(Reason.STOPPED, identity.error_message)
@@ -329,7 +329,7 @@ class Caller:
             self._clearance.check()
         permissions = self.enter(namespace)
         if not permissions.permit_all((op,), skip):
-            lacking = permissions.lacking(op, skip)
+            lacking = permissions.missing_permission(op, skip)
             what = "this key" if op.key else "all of these keys"
             raise self.denied(f"{lacking} {what} of namespace {namespace}", _described(namespace, op, skip))
 

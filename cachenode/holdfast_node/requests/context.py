@@ -148,9 +148,9 @@ class NodeContext:
         tenant.held_operations += operations
         tenant.held_bytes += size_bytes
 
-    def call_at(self, when: float, act: Callable[[], None]) -> None:
-        """Schedules `act` for a time on the clock `now`."""
-        asyncio.get_running_loop().call_later(when - self.now(), act)
+    def call_at(self, when: float, callback: Callable[[], None]) -> None:
+        """Schedules `callback` for a time on the clock `now`."""
+        asyncio.get_running_loop().call_later(when - self.now(), callback)
 
     def caller(self, credentials: Credentials) -> Caller:
         """Returns the caller that has presented these credentials."""

@@ -25,7 +25,7 @@ from msgspec import Struct, field
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
-from holdfast_node.cache.estimates import answers_values, too_large
+from holdfast_node.cache.estimates import returns_values, too_large
 from holdfast_node.cache.op import DELETE, MIRROR_STEP, QUEUE_KINDS, Op
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.batch import Batch, Settled, refusable
@@ -195,7 +195,7 @@ class Executor:
         ops: list[Op] = []
         writes: list[bytes] = []
         for at, (op, encoded) in enumerate(zip(part.ops, part.data, strict=True)):
-            size = shard.state.answer_bytes(op) if answers_values(op) and shard.is_leader else 0
+            size = shard.state.answer_bytes(op) if returns_values(op) and shard.is_leader else 0
             if size > limits.ANSWER_BYTES_MAX:
                 batch.refuse((op,), messages.invalid("txn", f"cannot be answered: {too_large(size)}"))
                 continue
@@ -212,7 +212,7 @@ class Executor:
 
     def _write(self, batch: Batch, shard: Shard, part: _ShardWrites) -> Write | None:
         """Passes the writes to their shard. Returns None if they were refused."""
-        owed = self._set_aside(batch, shard, part) if any(map(answers_values, part.ops)) else 0
+        owed = self._set_aside(batch, shard, part) if any(map(returns_values, part.ops)) else 0
         ops, author = part.ops, ""
         if not ops:
             return None

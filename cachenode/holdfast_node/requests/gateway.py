@@ -51,7 +51,7 @@ from holdfast_node.requests.executor import Executor
 from holdfast_node.requests.peer_links import PeerLinks
 from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.requests.replica_choice import LOCAL, ReplicaChoice
-from holdfast_node.requests.request import Answered, Done, Request, RequestBatch, RequestSpec
+from holdfast_node.requests.request import Done, Request, RequestBatch, RequestSpec, Success
 from holdfast_node.requests.responses import VALUE_KINDS
 from holdfast_node.requests.stages import ANSWER, COLLECT, START
 from holdfast_node.requests.write_run import VERDICTS, WriteRun
@@ -97,12 +97,12 @@ class Gateway:
         """Ends the links to other nodes."""
         await self.links.close()
 
-    async def ask(self, spec: RequestSpec, call: Call, key: bytes = b"") -> Answered:
+    async def ask(self, spec: RequestSpec, call: Call, key: bytes = b"") -> Success:
         """Runs an operation, with retries, and returns its result.
 
         Raises a HoldfastError whose outcome covers all attempts.
         """
-        future: asyncio.Future[Answered | HoldfastError] = self._loop.create_future()
+        future: asyncio.Future[Success | HoldfastError] = self._loop.create_future()
         request = self.submit(
             spec, call, lambda result: None if future.done() else future.set_result(result), key
         )
@@ -379,9 +379,9 @@ class Gateway:
                 for at, result in enumerate(results):
                     op = ops[at]
                     if isinstance(result, OpResult) and not result.error and op.kind in VALUE_KINDS:
-                        answer = Answered(origin, result)
+                        answer = Success(origin, result)
                     else:
-                        answer = Answered(
+                        answer = Success(
                             origin,
                             pb.Result.FromString(
                                 responses.result(op.sequence, op.kind, result, reply.batch.units)
@@ -400,13 +400,13 @@ class Gateway:
         """
         origin, now = responses.origin_of(answers), self._context.now()
         for result in answers.results[:]:  # protobuf's lists are slow to iterate
-            self._on_answer(batch, result.sequence, Answered(origin, result), is_large, None, now)
+            self._on_answer(batch, result.sequence, Success(origin, result), is_large, None, now)
 
     def _on_answer(
         self,
         batch: RequestBatch,
         sequence: int,
-        answer: Answered,
+        answer: Success,
         is_large: bool,
         reply: Reply | None,
         now: float,
@@ -446,7 +446,7 @@ class Gateway:
                 tenant.rates.charge_answer(returned_bytes((answer.result,)), now)
             self._end(request, answer)
 
-    def _end(self, request: Request, outcome: Answered | HoldfastError) -> None:
+    def _end(self, request: Request, outcome: Success | HoldfastError) -> None:
         self.cancel(request)
         try:
             request.done(outcome)

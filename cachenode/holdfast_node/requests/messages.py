@@ -139,15 +139,15 @@ def too_large(operation: pb.Operation) -> HoldfastError:
     """
     kind: str = operation.WhichOneof("kind") or ""
     part: Any = getattr(operation, kind)
-    field, size, most = kind, part.ByteSize(), limits.OPERATION_BYTES_MAX
+    field, size, size_max = kind, part.ByteSize(), limits.OPERATION_BYTES_MAX
     if len(operation.key) > limits.KEY_BYTES_MAX:
-        field, size, most = "key", len(operation.key), limits.KEY_BYTES_MAX
+        field, size, size_max = "key", len(operation.key), limits.KEY_BYTES_MAX
     elif kind in {"put", "compare_and_set"}:
-        field, size, most = f"{kind}.value", len(part.value), limits.VALUE_BYTES_MAX
-    return invalid(field, f"may have {most} bytes, this one has {size}")
+        field, size, size_max = f"{kind}.value", len(part.value), limits.VALUE_BYTES_MAX
+    return invalid(field, f"may have {size_max} bytes, this one has {size}")
 
 
-def say_places(operation: pb.Operation, units: Units | None) -> None:
+def set_default_places(operation: pb.Operation, units: Units | None) -> None:
     """Makes a unary scan or delete cover all places of a hashed namespace, unless it names some."""
     if units is None:
         return

@@ -37,7 +37,7 @@ class Reachability:
         self._others = others
         # The number of unanswered checks for each node. Unlike seconds, checks do not count a local pause.
         self._unanswered: dict[int, int] = {}
-        links.on_welcome = self.forgive
+        links.on_welcome = self.mark_reachable
 
     async def run(self) -> None:
         while True:
@@ -45,7 +45,7 @@ class Reachability:
             if self._context.is_formed:
                 self._check()
 
-    def forgive(self, node: int) -> None:
+    def mark_reachable(self, node: int) -> None:
         """Marks a node as reachable, because it has just connected or responded."""
         self._unanswered.pop(node, None)
         self._context.unreachable.discard(node)

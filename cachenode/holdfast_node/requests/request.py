@@ -83,7 +83,7 @@ def _for_gets(namespace: str, options: bytes, is_item: bool) -> RequestSpec:
 _for_frequent_gets = lru_cache(maxsize=256)(_for_gets)
 
 
-class Answered(Struct):
+class Success(Struct):
     """A successful result with its origin.
 
     `raw` is an OpResult only for one of the VALUE_KINDS that this node has served itself.
@@ -105,7 +105,7 @@ class Answered(Struct):
         return self.raw.SerializeToString()
 
 
-Done = Callable[[Answered | HoldfastError], None]
+Done = Callable[[Success | HoldfastError], None]
 
 
 class Cohort:
@@ -183,7 +183,7 @@ class Request(Struct, eq=False):
         if not spec.encoded:
             spec.operation.sequence = sequence
             if not spec.operation.key:
-                messages.say_places(spec.operation, units)
+                messages.set_default_places(spec.operation, units)
         self.data = spec.encoded or spec.operation.SerializeToString()
         if len(self.data) > limits.OPERATION_BYTES_MAX:
             raise messages.too_large(spec.operation)

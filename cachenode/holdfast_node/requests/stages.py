@@ -34,23 +34,25 @@ class Stages:
     def _loop(self) -> asyncio.AbstractEventLoop:
         return asyncio.get_running_loop()
 
-    def soon(self, stage: int, act: Callable[[], None]) -> None:
-        """Schedules `act` to run once in this stage, after the current callback or stage."""
-        self._waiting[stage].append(act)
+    def soon(self, stage: int, callback: Callable[[], None]) -> None:
+        """Schedules `callback` to run once in this stage, after the current callback or stage."""
+        self._waiting[stage].append(callback)
         if not self._is_due:
             self._is_due = True
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
         waiting = self._waiting
-        for stage, acts in enumerate(waiting):
-            if acts:
+        for stage, callbacks in enumerate(waiting):
+            if callbacks:
                 waiting[stage] = []
-                for act in acts:
+                for callback in callbacks:
                     try:
-                        act()
+                        callback()
                     except Exception as error:  # noqa: BLE001 - as the loop does for a callback
-                        self._loop.call_exception_handler({"message": f"{act} failed", "exception": error})
+                        self._loop.call_exception_handler(
+                            {"message": f"{callback} failed", "exception": error}
+                        )
         self._is_due = any(waiting)
         if self._is_due:
             self._loop.call_soon(self._run)

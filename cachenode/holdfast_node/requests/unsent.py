@@ -46,14 +46,23 @@ class Ticket:
 class Unsent:
     """Accounts for the memory of a node's unsent responses, and queues the streams that need more."""
 
-    __slots__ = ("_granted", "_held", "_line", "_stalled", "bytes", "bytes_max", "set_aside", "stalled_bytes")
+    __slots__ = (
+        "_granted",
+        "_held",
+        "_stalled",
+        "_tickets",
+        "bytes",
+        "bytes_max",
+        "set_aside",
+        "stalled_bytes",
+    )
 
     def __init__(self, bytes_max: int = limits.NODE_UNSENT_BYTES_MAX) -> None:
         self.bytes = 0
         self.bytes_max = bytes_max
         self.set_aside = 0
         self._granted = 0
-        self._line: deque[Ticket] = deque()
+        self._tickets: deque[Ticket] = deque()
         # Responses being sent, by stream: size and start time, oldest first.
         self._held: dict[Hashable, tuple[int, float]] = {}
         # Responses to stalled clients.
@@ -63,12 +72,12 @@ class Unsent:
     @property
     def has_capacity(self) -> bool:
         """Whether a large response may be built now, without waiting in the queue."""
-        return not self._line and self._is_open()
+        return not self._tickets and self._is_open()
 
     @property
     def waiting(self) -> int:
         """The number of streams that are waiting for memory."""
-        return len(self._line)
+        return len(self._tickets)
 
     def _is_open(self) -> bool:
         return self.bytes + self._granted * limits.RESPONSE_BYTES < self.bytes_max
@@ -89,7 +98,7 @@ class Unsent:
     def queue(self, wake: Callable[[], None]) -> Ticket:
         """Joins the queue for memory, and returns the ticket."""
         ticket = Ticket(wake)
-        self._line.append(ticket)
+        self._tickets.append(ticket)
         self._grant()
         return ticket
 
@@ -97,8 +106,8 @@ class Unsent:
         """Leaves the queue, or returns memory that was granted."""
         if ticket.granted:
             self._granted -= 1
-        elif ticket in self._line:
-            self._line.remove(ticket)
+        elif ticket in self._tickets:
+            self._tickets.remove(ticket)
         self._grant()
 
     def set_aside_for(self, size_bytes: int) -> bool:
@@ -122,7 +131,7 @@ class Unsent:
 
     def skip_stalled(self, now: float) -> None:
         """Stops counting clients that have stalled, so that waiting streams can continue."""
-        while self._line and self._held:
+        while self._tickets and self._held:
             holder, (size_bytes, since) = next(iter(self._held.items()))
             if now - since < STALLED_S or self.stalled_bytes + size_bytes > self.bytes_max:
                 return
@@ -133,8 +142,8 @@ class Unsent:
             self._grant()
 
     def _grant(self) -> None:
-        while self._line and self._is_open():
-            ticket = self._line.popleft()
+        while self._tickets and self._is_open():
+            ticket = self._tickets.popleft()
             ticket.granted = True
             self._granted += 1
             ticket.wake()

@@ -130,7 +130,7 @@ class Methods:
         _check_survey(request)
         store, record = self._store, await self._own(request.name)
         fleet, response = await self._fleet(record), pb.RolloutsSurveyResponse()
-        look = (
+        judge = (
             partial(fleet.candidate, rank_max=request.rank_max)
             if request.HasField("rank_max")
             else fleet.judgment
@@ -138,7 +138,7 @@ class Methods:
         wanted, counts, examined = set(request.outcomes), Counter[str](), 0
         async with aclosing(documents(store, record.plan, request.page)) as scan:
             async for place, document in scan:
-                judged = await look(document) if document else None
+                judged = await judge(document) if document else None
                 verdict = verdict_of(judged.outcome, record.state, is_bad=judged.is_bad) if judged else ""
                 is_listed = judged and (judged.outcome in wanted or verdict in wanted)
                 is_long = examined >= PAGE_KEYS or (examined and store.elapsed_ms >= PAGE_MS)

@@ -12,9 +12,9 @@ from typing import Final
 from holdfast._shared.documents.document import Document
 from holdfast._shared.rollouts import RANK_MAX
 
-LOTS: Final = 1024
+RANKS_PER_AGE: Final = 1024
 """The number of ranks in one age class."""
-NEVER_HEARD: Final = RANK_MAX // LOTS
+NEVER_HEARD: Final = RANK_MAX // RANKS_PER_AGE
 MINUTE_MS: Final = 60_000
 
 
@@ -26,7 +26,7 @@ def rank_of(document: Document, began_ms: int) -> int:
     """
     heard_ms = document.heard_ms
     age = (max(0, began_ms - heard_ms) // MINUTE_MS).bit_length() if heard_ms else NEVER_HEARD
-    return age * LOTS + zlib.crc32(f"{document.device} {began_ms}".encode()) % LOTS
+    return age * RANKS_PER_AGE + zlib.crc32(f"{document.device} {began_ms}".encode()) % RANKS_PER_AGE
 
 
 def cuts_of(ranks: Counter[int], canary: int) -> list[int]:

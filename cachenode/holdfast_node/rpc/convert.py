@@ -28,7 +28,13 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.requests.field_count import TooManyFieldsError, parse
-from holdfast_node.requests.messages import entry_bytes, error_message, invalid, refusal_of, say_places
+from holdfast_node.requests.messages import (
+    entry_bytes,
+    error_message,
+    invalid,
+    refusal_of,
+    set_default_places,
+)
 from holdfast_node.shard.watch_hub import Encode
 from holdfast_node.shard.watcher import WatchBatch
 from holdfast_node.v1 import frame_pb2 as private
@@ -140,7 +146,7 @@ def watch_range(start: pb.WatchStart, units: Units | None = None) -> tuple[KeyRa
     """
     scan = pb.Operation(sequence=1, scan=pb.Scan(range=start.range))
     fill_range(scan.scan.range, start, "range")
-    say_places(scan, units)
+    set_default_places(scan, units)
     try:
         op = decode_operation(scan.SerializeToString(), units)
     except DecodeError as error:

@@ -81,7 +81,7 @@ def status_of(exc: HoldfastError, code: Code | None = None, *, may_repeat: bool 
     status, message = code or code_of(exc), _cut(str(exc))
     trailers = _trailers(exc, status, message)
     may_repeat = may_repeat and not retry.is_unstored(exc)  # its value would be just as old later
-    if status in _RETRIED and not (may_repeat and (exc.retry_after_ms or retry.may_pass(exc.reason))):
+    if status in _RETRIED and not (may_repeat and (exc.retry_after_ms or retry.is_transient(exc.reason))):
         trailers += ((PUSHBACK_KEY, "-1"),)
     elif exc.retry_after_ms:
         trailers += ((PUSHBACK_KEY, str(exc.retry_after_ms)),)
@@ -99,18 +99,18 @@ def unimplemented(path: str) -> StatusError:
 
 def _trailers(exc: HoldfastError, code: int, message: str) -> Trailers:
     """Encodes the full error as trailing metadata, with as many map entries as fit."""
-    detail = AnyMessage(type_url=ERROR_TYPE_URL, value=fitting(exc, DETAIL_BYTES_MAX))
+    detail = AnyMessage(type_url=ERROR_TYPE_URL, value=encode_within(exc, DETAIL_BYTES_MAX))
     details = private.RpcStatus(code=code, message=message, details=[detail])
     is_late = exc.field == "sequence" and exc.reason is Reason.CONDITION_FAILED
     return (
-        (ERROR_KEY, fitting(exc, ERROR_BYTES_MAX)),
+        (ERROR_KEY, encode_within(exc, ERROR_BYTES_MAX)),
         (DETAILS_KEY, details.SerializeToString()),
         *([(RETRY_KEY, str(exc.retry_after_ms))] if exc.retry_after_ms else ()),
         *([(SEQUENCE_KEY, str(exc.revision))] if is_late else ()),
     )
 
 
-def fitting(exc: HoldfastError, bytes_max: int) -> bytes:
+def encode_within(exc: HoldfastError, bytes_max: int) -> bytes:
     """Encodes the error with as many map entries as fit into `bytes_max`."""
     message = messages.error_message(exc)
     message.message, message.field = _cut(message.message), _cut(message.field)

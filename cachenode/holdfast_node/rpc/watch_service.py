@@ -379,7 +379,7 @@ class WatchStream:
             self._told_version = context.authorizer.needed_version
             await self._outbox.send(pb.WatchResponse(access_version=self._told_version).SerializeToString())
             return True
-        leaving, uncopied = self._leaving()
+        leaving, uncopied = self._pop_batches()
         if not leaving:
             return False
         self._is_sending = True
@@ -439,7 +439,7 @@ class WatchStream:
     def _is_wanted(self, unsent: _Unsent) -> bool:
         return unsent.watch is None or self._watches.get(unsent.number) is unsent.watch
 
-    def _leaving(self) -> tuple[list[tuple[_Watch | None, int, WatchBatch]], list[Events]]:
+    def _pop_batches(self) -> tuple[list[tuple[_Watch | None, int, WatchBatch]], list[Events]]:
         """Pops the batches for the next message. Large events of the first batch are returned separately."""
         leaving: list[tuple[_Watch | None, int, WatchBatch]] = []
         uncopied: list[Events] = []

@@ -28,7 +28,7 @@ _NEVER = float("inf")
 class Deadlines(Generic[D]):
     """A set of waiting items that share one deadline timer."""
 
-    __slots__ = ("_call_at", "_items", "_now", "_ring_at")
+    __slots__ = ("_call_at", "_items", "_now", "_timer_at")
 
     def __init__(
         self, now: Callable[[], float], call_at: Callable[[float, Callable[[], None]], object]
@@ -36,14 +36,14 @@ class Deadlines(Generic[D]):
         self._now = now
         self._call_at = call_at
         self._items: dict[D, None] = {}
-        self._ring_at = _NEVER
+        self._timer_at = _NEVER
 
     def __len__(self) -> int:
         return len(self._items)
 
     def add(self, item: D) -> None:
         self._items[item] = None
-        if item.deadline < self._ring_at:
+        if item.deadline < self._timer_at:
             self._arm(item.deadline)
 
     def discard(self, item: D) -> None:
@@ -51,8 +51,8 @@ class Deadlines(Generic[D]):
 
     def expire_now(self) -> None:
         """Handles the items that are overdue, without waiting for the timer."""
-        if self._ring_at <= self._now():
-            self._ring(self._ring_at)
+        if self._timer_at <= self._now():
+            self._on_timer(self._timer_at)
 
     def pop_all(self) -> list[D]:
         """Removes and returns all items. The caller ends them."""
@@ -61,13 +61,13 @@ class Deadlines(Generic[D]):
         return items
 
     def _arm(self, when: float) -> None:
-        self._ring_at = when
-        self._call_at(when, lambda: self._ring(when))
+        self._timer_at = when
+        self._call_at(when, lambda: self._on_timer(when))
 
-    def _ring(self, when: float) -> None:
-        if when != self._ring_at:
+    def _on_timer(self, when: float) -> None:
+        if when != self._timer_at:
             return  # an earlier deadline was added later and has set its own timer
-        self._ring_at = _NEVER
+        self._timer_at = _NEVER
         now = self._now()
         late = [item for item in self._items if item.deadline <= now]
         for item in late:
@@ -75,5 +75,5 @@ class Deadlines(Generic[D]):
                 del self._items[item]
                 item.late()
         earliest = min((item.deadline for item in self._items), default=_NEVER)
-        if earliest < self._ring_at:  # `late` may have added an item, and so set the timer
+        if earliest < self._timer_at:  # `late` may have added an item, and so set the timer
             self._arm(earliest)

@@ -58,7 +58,7 @@ class GroupClock:
         """Whether the voters' time is known. Until then the clock omits the node's downtime."""
         return self._offset_ms is not None
 
-    def seen(self, stamp_ms: float, now: float) -> None:
+    def observe(self, stamp_ms: float, now: float) -> None:
         """Records that the group has reached this time. A late entry does not set the clock back."""
         if stamp_ms > self._slow(now):
             self._slow_ms, self._slow_at = stamp_ms, now
@@ -70,7 +70,7 @@ class GroupClock:
         """
         if term != self._term:
             self._term, self._slow_ms = term, 0.0
-        self.seen(stamp_ms, now)
+        self.observe(stamp_ms, now)
 
     def estimate(self, now: float) -> int:
         """Returns this replica's estimate of the current stamp, or 0 if it has none."""
@@ -93,7 +93,7 @@ class GroupClock:
         if len(offsets_ms) <= voters // 2:
             return False
         if self._offset_ms is not None:
-            self.seen(1000 * now + self._offset_ms, now)
+            self.observe(1000 * now + self._offset_ms, now)
         if majority_agrees(offsets_ms, voters):
             self.has_agreed, ordered = True, sorted(offsets_ms)
             # A majority has passed the first, and a majority has not passed the second.
@@ -103,7 +103,7 @@ class GroupClock:
         elif not self._slow_ms:  # a new group's clock has to start somewhere
             self._offset_ms = median(offsets_ms)
         elif self._offset_ms is None:
-            self.seen(1000 * now + min(offsets_ms), now)
+            self.observe(1000 * now + min(offsets_ms), now)
         return True
 
     def _slow(self, now: float) -> float:

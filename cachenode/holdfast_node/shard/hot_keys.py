@@ -58,10 +58,12 @@ class HotKeys:
         return self._rates
 
     def _end_window(self, now: float) -> None:
-        took = now - self._began
-        if took >= WINDOW_S:
-            counts = self._counts.items() if took < 2 * WINDOW_S else ()
-            self._rates = {key: int(n * SAMPLE_EVERY / took) for key, n in counts if key and n >= SAMPLES_MIN}
+        elapsed = now - self._began
+        if elapsed >= WINDOW_S:
+            counts = self._counts.items() if elapsed < 2 * WINDOW_S else ()
+            self._rates = {
+                key: int(n * SAMPLE_EVERY / elapsed) for key, n in counts if key and n >= SAMPLES_MIN
+            }
             self.hot = frozenset(key for key, rate in self._rates.items() if rate >= HOT_PER_S)
             self._counts, self._began = {}, now
 

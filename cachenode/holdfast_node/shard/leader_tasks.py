@@ -164,7 +164,7 @@ class LeaderTasks:
             if self.eviction.hits or self.eviction.misses:  # the leader is choosing victims
                 self.eviction.send_hits_soon()
             return
-        self.stamps.seen(stamp_ms, self._clock.elapsed())
+        self.stamps.observe(stamp_ms, self._clock.elapsed())
         state = self._shard.state
         if self.are_settled and self.eviction.needs_evictor():
             self.are_settled = False
@@ -278,9 +278,9 @@ class LeaderTasks:
     def request_turn_at(self, when: float) -> None:
         if when < self._turn_at:
             self._turn_at = when
-            self._shard.driver.call_at(when, lambda: self._turn_came(when))
+            self._shard.driver.call_at(when, lambda: self._on_turn_timer(when))
 
-    def _turn_came(self, when: float) -> None:
+    def _on_turn_timer(self, when: float) -> None:
         if when == self._turn_at:  # otherwise an earlier turn was requested later
             self._turn_at = _NEVER
             if self._steered and self._group.asleep is not None:

@@ -150,14 +150,14 @@ class WatchHub:
         Raises:
             HoldfastError: The watch is refused.
         """
-        self._refuse()
-        rooms = (
+        self._check_admission()
+        replay_budgets = (
             (self.budget.replay_budget,)
             if replay_budget is None
             else (replay_budget, self.budget.replay_budget)
         )
         watcher = Watcher(
-            self, self._group, keys, deliver, with_previous, keys_only, or_snapshot, among, rooms,
+            self, self._group, keys, deliver, with_previous, keys_only, or_snapshot, among, replay_budgets,
             needs_majority,
         )  # fmt: skip
         ahead = point if point is not None and self._is_ahead(*point) else None
@@ -189,7 +189,7 @@ class WatchHub:
         self.budget.count -= 1
         del self._all[watcher]
         self._leave_live(watcher)
-        watcher.give_back(watcher.replayed_bytes)
+        watcher.release(watcher.replayed_bytes)
 
     def mark(self, watcher: Watcher) -> int:
         """Moves a live watcher to the present revision, and returns it."""
@@ -252,7 +252,7 @@ class WatchHub:
             watcher.line, watcher.cursor = position.group, point[1]
         return True
 
-    def _refuse(self) -> None:
+    def _check_admission(self) -> None:
         if self._closed is not None:
             raise self._closed
         if self.budget.count >= self.budget.limit:
@@ -290,7 +290,7 @@ class WatchHub:
             watcher.queued = False
             if not watcher.closed and not watcher.must_wait():
                 self._advance(watcher)
-                for budget in watcher.rooms:
+                for budget in watcher.replay_budgets:
                     budget.wake()
             if self._replayed >= TURN_BYTES:
                 break

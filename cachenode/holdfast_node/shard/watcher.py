@@ -181,15 +181,33 @@ class Watcher:
     """
 
     __slots__ = (
-        "among", "backlog", "backlog_ends", "closed", "cursor", "deliver", "hub", "keys", "keys_only", "line",
-        "live", "needs_majority", "or_snapshot", "pending_bytes", "queued", "replayed_bytes", "rooms",
-        "snapshot", "started", "then", "with_previous",
+        "among",
+        "backlog",
+        "backlog_ends",
+        "closed",
+        "cursor",
+        "deliver",
+        "hub",
+        "keys",
+        "keys_only",
+        "line",
+        "live",
+        "needs_majority",
+        "or_snapshot",
+        "pending_bytes",
+        "queued",
+        "replay_budgets",
+        "replayed_bytes",
+        "snapshot",
+        "started",
+        "then",
+        "with_previous",
     )  # fmt: skip
 
     def __init__(
         self, hub: Hub, group: int, keys: KeyRange, deliver: Callable[[WatchBatch], None],
         with_previous: bool, keys_only: bool, or_snapshot: bool, among: KeyRange | None = None,
-        rooms: Sequence[ReplayBudget] = (), needs_majority: bool = False,
+        replay_budgets: Sequence[ReplayBudget] = (), needs_majority: bool = False,
     ) -> None:  # fmt: skip
         self.hub = hub
         self.keys = keys
@@ -208,8 +226,8 @@ class Watcher:
         # Where the watch continues after `backlog` when the line has ended: (group, revision).
         self.then: tuple[int, int] | None = None
         self.pending_bytes = 0  # delivered, but not taken by the receiver
-        self.rooms = rooms
-        self.replayed_bytes = 0  # the part of `pending_bytes` that counts in `rooms`
+        self.replay_budgets = replay_budgets
+        self.replayed_bytes = 0  # the part of `pending_bytes` that counts in `replay_budgets`
         self.started = False
         self.live = False
         self.queued = False  # for a turn of the hub, or for the proof before its snapshot
@@ -223,26 +241,26 @@ class Watcher:
         """Records that the receiver has consumed this many bytes, and resumes a paused replay."""
         self.pending_bytes -= size_bytes
         if self.replayed_bytes:  # replayed batches are delivered before live ones
-            self.give_back(min(size_bytes, self.replayed_bytes))
+            self.release(min(size_bytes, self.replayed_bytes))
         if not self.live and not self.closed:
             self.hub.resume(self)
 
     def reserve(self, size_bytes: int) -> None:
         """Charges a replayed batch to all of the watcher's replay budgets."""
         self.replayed_bytes += size_bytes
-        for budget in self.rooms:
+        for budget in self.replay_budgets:
             budget.bytes += size_bytes
 
-    def give_back(self, size_bytes: int) -> None:
+    def release(self, size_bytes: int) -> None:
         """Releases the budget of replayed batches that were consumed or dropped."""
         self.replayed_bytes -= size_bytes
-        for budget in self.rooms:
+        for budget in self.replay_budgets:
             budget.bytes -= size_bytes
             budget.wake()
 
     def must_wait(self) -> bool:
         """Queues the watcher at a replay budget that is full, and returns whether there was one."""
-        for budget in self.rooms:
+        for budget in self.replay_budgets:
             if budget.is_full:
                 budget.wait(self)
                 return True

@@ -19,7 +19,7 @@ from holdfast._shared.text import age_text, count_text
 from holdfast.shardmap import Shard
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_USUAL, Namespace, ids, some
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_DEFAULT, Namespace, ids, names_text
 from holdfast_node.placement.policies.node_choice import replicas_permitted
 from holdfast_node.status.picture import ClusterView, DueReplicas, Report
 
@@ -127,7 +127,7 @@ def host_problems(overview: Overview) -> Iterable[Problem]:
     if weakened:
         missing = sorted({node for shard in weakened for node in _nodes_of(shard)} - up)
         without = f"without {'node' if len(missing) == 1 else 'nodes'} {ids(missing)}"
-        text = f"{without}, the loss of one more host ({some(sorted(needed))}) would stop {_named(weakened)}"
+        text = f"{without}, the loss of one more host ({names_text(sorted(needed))}) would stop {_named(weakened)}"
         yield Problem("host-needed", text, group=weakened[0].group)
 
 
@@ -170,7 +170,7 @@ def _can_leave(hosts: HostRule, shard: Shard, draining: Collection[int], takers:
     if hosts.filled([node for node in holders if node not in draining], takers, len(holders), holders):
         return True
     # The placement group gives up its fourth and fifth replica.
-    return not shard.namespace and hosts.filled((), takers, REPLICAS_USUAL, holders) is not None
+    return not shard.namespace and hosts.filled((), takers, REPLICAS_DEFAULT, holders) is not None
 
 
 def _keeps_replicas(node: pb.Node) -> bool:
@@ -202,7 +202,7 @@ def replica_problems(name: str, wanted: int, shards: Sequence[Shard], view: Clus
     """
     counts = [count for count in map(view.replica_count, shards) if count < wanted]
     has_lost = view.due.was_recovered or any(view.replica_count(s) < len(s.replicas) for s in shards)
-    needed = min(REPLICAS_USUAL, view.due.counts.get(name, 0))
+    needed = min(REPLICAS_DEFAULT, view.due.counts.get(name, 0))
     if fragile := [count for count in counts if count < needed]:
         what = (
             f"namespace {name} has {count_text(len(fragile), 'shard')} with"

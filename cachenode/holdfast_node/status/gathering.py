@@ -31,7 +31,7 @@ from holdfast_node.access.identity import Holder
 from holdfast_node.jobs import listing as jobs
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
-from holdfast_node.placement.cluster import REPLICAS_USUAL
+from holdfast_node.placement.cluster import REPLICAS_DEFAULT
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
@@ -185,11 +185,11 @@ class Gatherer:
         asks_stored = began >= self._stored_until or fingerprint != self._fingerprint
         others = [self._ask_placement()] if asks_stored else []
         wall_ms, stored = context.wall_ms(), asyncio.gather(self._read_jobs(), *others)
-        view, shards = await self._look(stored)
+        view, shards = await self._query_nodes(stored)
         if view.outages - self._outages and context.now() < began + ANSWER_S:  # if later, a node timed out
             await asyncio.sleep(began + SETTLE_S - context.now())
             wall_ms, fingerprint = context.wall_ms(), self._local_fingerprint()
-            view, shards = await self._look(stored)
+            view, shards = await self._query_nodes(stored)
         self._last, self._outages, self._fingerprint = view, view.outages, fingerprint
 
         spaces = known_namespaces(self._core.namespaces, shards)
@@ -218,7 +218,7 @@ class Gatherer:
         yield checks.host_problems(view.overview)
         yield checks.drain_problems(view.overview)
         if (group := view.overview.placement) is not None:
-            yield checks.replica_problems(group.namespace, REPLICAS_USUAL, [group], view)
+            yield checks.replica_problems(group.namespace, REPLICAS_DEFAULT, [group], view)
         for space in spaces:
             own = shards.overlapping(space.name, KeyRange(b"", b""))
             yield checks.namespace_problems(space, own, view)
@@ -255,7 +255,7 @@ class Gatherer:
 
     # ---- the nodes -------------------------------------------------------------------------------------
 
-    async def _look(self, stored: asyncio.Future[Any]) -> tuple[ClusterView, ShardMap]:
+    async def _query_nodes(self, stored: asyncio.Future[Any]) -> tuple[ClusterView, ShardMap]:
         """Queries every node once, and builds a view of the cluster.
 
         `stored` completes when the placement leader has answered or timed out.

@@ -149,7 +149,7 @@ def check(
     ]
     for i, fault in enumerate(faults):
         violations += _late(fault, latencies[i], wanted) if _is_alone(faults, i) else ()
-    missing = [*_too_little(every, faults, rate, wanted), *_unproved(faults, wanted)]
+    missing = [*_insufficient_load(every, faults, rate, wanted), *_unproved(faults, wanted)]
     return conclude("availability", violations=violations, missing=missing, stats=stats)
 
 
@@ -273,7 +273,7 @@ def _late(fault: Fault, latency: Latency, wanted: Demands) -> Iterator[Finding]:
         yield Finding("latency", message)
 
 
-def _too_little(
+def _insufficient_load(
     every: Sequence[Operation], faults: Sequence[Fault], rate: Rate, wanted: Demands
 ) -> Iterator[Finding]:
     if rate.answered < wanted.operations_min:

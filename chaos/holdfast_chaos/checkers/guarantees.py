@@ -152,7 +152,7 @@ class _Sweep:
         keys = {key: seen.keys[key] for key in named if key in seen.keys}
         self.needs[at] = _Needs(keys, dict(seen.indexes), dict(seen.revisions))
 
-    def handed(self, note: Event) -> None:
+    def handle_token(self, note: Event) -> None:
         self.seen(note.value["to"]).add(self.seen(note.value["from"]))
 
     def replied(self, at: int, operation: Operation) -> Iterator[Finding]:
@@ -271,7 +271,7 @@ def check(
     violations: list[Finding] = []
     for _, kind, at, what in sorted(edges, key=lambda act: act[:3]):
         if isinstance(what, Event):
-            sweep.handed(what)
+            sweep.handle_token(what)
         elif kind == _INVOKED:
             sweep.invoked(at, what)
         else:

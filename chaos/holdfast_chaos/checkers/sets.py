@@ -38,7 +38,7 @@ def check(operations: Iterable[Operation]) -> CheckResult:
         reads += len(done)
         last = max((o.start_ns for o in done if o.level == "LINEARIZABLE"), default=-1)
         missing += sum(o.f == "add" and o.is_ok and o.end_ns >= last for o in own)
-        violations += _strangers(key, own, done)
+        violations += _unexpected_elements(key, own, done)
         violations += _losses(key, own, done)
     # An element that no read could have missed proves nothing.
     unread = [Finding("no final read", f"no read covers {missing} of the acknowledged elements")] * (
@@ -48,7 +48,7 @@ def check(operations: Iterable[Operation]) -> CheckResult:
     return conclude("set", violations=violations, missing=unread, stats=stats)
 
 
-def _strangers(key: str, own: list[Operation], reads: list[Operation]) -> Iterator[Finding]:
+def _unexpected_elements(key: str, own: list[Operation], reads: list[Operation]) -> Iterator[Finding]:
     adds: dict[Any, list[Operation]] = {}
     for operation in own:
         if operation.f == "add":

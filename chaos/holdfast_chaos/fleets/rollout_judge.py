@@ -172,5 +172,5 @@ def _of_the_good(seen: Seen) -> Iterator[Finding]:
     is_complete = counts.total() == counts["succeeded"] + counts["trying"] + counts["pending"] == size
     has_ended = seen.states == ["done", "undone"][: len(seen.states)]
     if not (has_ended and is_complete and counts["pending"] >= seen.offline):
-        said = f"{' and then '.join(seen.states)} with {dict(+counts)}"
-        yield Finding("status", f"the good rollout of {size} devices, {seen.offline} offline, is {said}")
+        summary = f"{' and then '.join(seen.states)} with {dict(+counts)}"
+        yield Finding("status", f"the good rollout of {size} devices, {seen.offline} offline, is {summary}")

@@ -30,7 +30,7 @@ DOZE_S: Final = 30.0
 CONFLICT: Final = 409
 
 
-class Animal:
+class SimulatedDevice:
     """A simulated MQTT device.
 
     It repeats each request until it gets a response, and ignores messages with a lower version than it
@@ -227,12 +227,12 @@ class Animal:
                 self._is_news(body)
                 self.accepted |= {FIELD: fields[FIELD]} if FIELD in fields else {}
 
-    def _rejected(self, request: dict[str, Any], answer: dict[str, Any]) -> None:
-        if answer["code"] == CONFLICT and "version" in request:
+    def _rejected(self, request: dict[str, Any], response: dict[str, Any]) -> None:
+        if response["code"] == CONFLICT and "version" in request:
             if "get" not in self._open:
                 self.fetch()
-        elif answer["code"] not in {429, 500}:
-            self.refusals.append(f"{request} got {answer}")
+        elif response["code"] not in {429, 500}:
+            self.refusals.append(f"{request} got {response}")
             del self._open["update" if "state" in request else "get"]
 
     def _is_news(self, body: dict[str, Any]) -> bool:

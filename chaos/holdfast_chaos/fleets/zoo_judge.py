@@ -29,7 +29,7 @@ class Truth(NamedTuple):
     got_at: float | None = None
 
 
-class Look(NamedTuple):
+class RolloutSnapshot(NamedTuple):
     """A snapshot of the rollout after its state or stage changed. Times are monotonic seconds.
 
     Attributes:
@@ -64,7 +64,7 @@ class Observed:
 
     plan: Plan
     shows_log: bool
-    looks: list[Look] = field(default_factory=list)
+    looks: list[RolloutSnapshot] = field(default_factory=list)
     faults: list[tuple[float, float]] = field(default_factory=list)
     versions: dict[str, tuple[int, int]] = field(default_factory=dict)
     reports: dict[str, tuple[Value, Value]] = field(default_factory=dict)
@@ -92,7 +92,7 @@ def judge(seen: Observed) -> CheckResult:
     stats = {
         "purpose": seen.plan.purpose,
         "log": "shown" if seen.shows_log else "hidden",
-        "states": " ".join(dict.fromkeys(look.state for look in seen.looks)),
+        "states": " ".join(dict.fromkeys(snapshot.state for snapshot in seen.looks)),
         "devices": len(seen.plan.devices),
         "reached": len(_reached(seen.looks[-1])) if seen.looks else 0,
         "faults": len(seen.faults),
@@ -101,24 +101,28 @@ def judge(seen: Observed) -> CheckResult:
     return conclude("zoo", violations=unique_findings.values(), stats=stats)
 
 
-def _reached(look: Look) -> list[str]:
-    return [name for name, truth in look.devices.items() if truth.got_at is not None]
+def _reached(snapshot: RolloutSnapshot) -> list[str]:
+    return [name for name, truth in snapshot.devices.items() if truth.got_at is not None]
 
 
 def _passed_unseen(seen: Observed) -> list[str]:
     unseen = [device.name for device in seen.plan.devices if seen.is_unseen(device)]
-    return [name for name in unseen if any(look.outcomes.get(name) == "succeeded" for look in seen.looks)]
+    return [
+        name for name in unseen if any(snapshot.outcomes.get(name) == "succeeded" for snapshot in seen.looks)
+    ]
 
 
 def _findings(seen: Observed) -> Iterator[Finding]:
     yield from (Finding("run", failure) for failure in seen.failures)
-    for number, look in enumerate(seen.looks):
-        yield from _of_the_fleet(seen, look)
-        has_advanced = look.state == "done" or (number > 0 and look.stage > seen.looks[number - 1].stage)
+    for number, snapshot in enumerate(seen.looks):
+        yield from _of_the_fleet(seen, snapshot)
+        has_advanced = snapshot.state == "done" or (
+            number > 0 and snapshot.stage > seen.looks[number - 1].stage
+        )
         for device in seen.plan.devices:
-            for rule, message in _of_a_device(seen, look, device, has_advanced=has_advanced):
+            for rule, message in _of_a_device(seen, snapshot, device, has_advanced=has_advanced):
                 habits = ", ".join(filter(None, (*sorted(device.kinds), device.harm))) or "plain"
-                yield Finding(rule, f"{message} ({habits}; the rollout is {look.state})", device.name)
+                yield Finding(rule, f"{message} ({habits}; the rollout is {snapshot.state})", device.name)
     if seen.plan.purpose == "good" and seen.reason:
         yield Finding("aborted", f"a good rollout has aborted: {seen.reason}")
     if seen.plan.purpose == "obedient" and not seen.failures:
@@ -132,53 +136,55 @@ def _findings(seen: Observed) -> Iterator[Finding]:
     yield from (Finding("refused", text, name) for name, text in seen.refusals.items())
 
 
-def _of_the_fleet(seen: Observed, look: Look) -> Iterator[Finding]:
+def _of_the_fleet(seen: Observed, snapshot: RolloutSnapshot) -> Iterator[Finding]:
     plan = seen.plan
     must_stop = plan.purpose == "bad" and not any(map(seen.is_unseen, plan.devices))
     # The first stage cannot pass if the value harms every device. A running rollout may have grown since.
-    stage = 1 if must_stop else look.stage
-    allowed, reached = plan.canary * GROWTH ** (stage - 1), len(_reached(look))
-    if reached > allowed and (must_stop or look.state != "running"):
+    stage = 1 if must_stop else snapshot.stage
+    allowed, reached = plan.canary * GROWTH ** (stage - 1), len(_reached(snapshot))
+    if reached > allowed and (must_stop or snapshot.state != "running"):
         yield Finding("stage", f"{reached} devices have got the value, but stage {stage} allows {allowed}")
-    if look.state == "done" and look.counts.get("trying"):
-        yield Finding("growth", f"it is done while {look.counts['trying']} devices are trying")
-    behind = sum(look.devices[each.name].runs != each.earlier for each in plan.devices)
-    if look.state == "undone" and behind > (kept := look.counts.get("kept", 0)):
+    if snapshot.state == "done" and snapshot.counts.get("trying"):
+        yield Finding("growth", f"it is done while {snapshot.counts['trying']} devices are trying")
+    behind = sum(snapshot.devices[each.name].runs != each.earlier for each in plan.devices)
+    if snapshot.state == "undone" and behind > (kept := snapshot.counts.get("kept", 0)):
         yield Finding("undone", f"it is undone with {kept} kept, but {behind} devices have not gone back")
 
 
 def _of_a_device(
-    seen: Observed, look: Look, device: Device, *, has_advanced: bool
+    seen: Observed, snapshot: RolloutSnapshot, device: Device, *, has_advanced: bool
 ) -> Iterator[tuple[str, str]]:
-    outcome, (runs, got_at) = look.outcomes.get(device.name, "waiting"), look.devices[device.name]
+    outcome, (runs, got_at) = snapshot.outcomes.get(device.name, "waiting"), snapshot.devices[device.name]
     is_harmed = bool(device.harm) and not seen.is_unseen(device)
     if outcome == "succeeded" and (runs != seen.plan.value or is_harmed):
         yield "succeeded", f"it has succeeded, but runs {runs}"
-    if runs != device.earlier and (outcome == "undone" or (look.state == "undone" and outcome not in BEHIND)):
+    if runs != device.earlier and (
+        outcome == "undone" or (snapshot.state == "undone" and outcome not in BEHIND)
+    ):
         yield "undone", f"it is {outcome}, but runs {runs} instead of {device.earlier}"
     if outcome == "overridden":
         yield "overridden", "it is overridden, but nobody has set it"
-    if got_at is not None and got_at < look.began_at and outcome in UNSENT:
+    if got_at is not None and got_at < snapshot.began_at and outcome in UNSENT:
         yield "unjudged", f"it has got the value, but is {outcome}"
     # Plans allow no failure, so a device that is harmed or not yet judged holds its rollout back.
     if has_advanced and got_at is not None and (is_harmed or outcome in UNSENT):
-        counted_at = look.unchanged_at - COUNT_S_MAX
-        if got_at < counted_at and seen.is_calm(counted_at, look.began_at):
+        counted_at = snapshot.unchanged_at - COUNT_S_MAX
+        if got_at < counted_at and seen.is_calm(counted_at, snapshot.began_at):
             yield "growth", f"it has long had the value and is {outcome}, but the rollout has gone on"
-    if look.state in {"aborted", "undone"} and got_at is None and device.name in _reached(seen.looks[-1]):
-        is_known_off = device.is_away and seen.shows_log and seen.is_calm(0, look.began_at)
+    if snapshot.state in {"aborted", "undone"} and got_at is None and device.name in _reached(seen.looks[-1]):
+        is_known_off = device.is_away and seen.shows_log and seen.is_calm(0, snapshot.began_at)
         if outcome in {*UNSENT, "undone"} or (is_known_off and seen.plan.value is not None):
             yield "late", f"it was {outcome} and without the value, but has got it afterwards"
 
 
 def _of_the_obedient(seen: Observed) -> Iterator[Finding]:
     for state, outcome in (("done", "succeeded"), ("undone", "undone")):
-        look = next((each for each in seen.looks if each.state == state), None)
-        if look is None:
+        snapshot = next((each for each in seen.looks if each.state == state), None)
+        if snapshot is None:
             yield Finding("progress", f"it was never {state}", state)
             continue
         for device in seen.plan.devices:
-            if (actual := look.outcomes.get(device.name)) != outcome:
+            if (actual := snapshot.outcomes.get(device.name)) != outcome:
                 kinds = ", ".join(sorted(device.kinds))
                 yield Finding(
                     "progress", f"it is {actual} when the rollout is {state} ({kinds})", device.name

@@ -16,8 +16,8 @@ from holdfast import InvalidError
 from holdfast_cli.tools.dev.mosquitto import HOST, OPEN, Mosquitto
 
 from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
-from holdfast_chaos.fleets.zoo_firmware import Animal
-from holdfast_chaos.fleets.zoo_judge import Look, Observed
+from holdfast_chaos.fleets.zoo_firmware import SimulatedDevice
+from holdfast_chaos.fleets.zoo_judge import Observed, RolloutSnapshot
 from holdfast_chaos.fleets.zoo_plan import FIELD, GROWTH, plan_of
 
 WAVE: Final = 40
@@ -73,15 +73,15 @@ async def run(options: Options, programs: Programs, folder: Path, say: Callable[
         options.finished(seen)
 
 
-async def _settled(animals: Sequence[Animal]) -> None:
+async def _settled(simulators: Sequence[SimulatedDevice]) -> None:
     """Waits until each device has been idle at least once, since some never stay idle for long."""
-    rested: set[Animal] = set()
+    rested: set[SimulatedDevice] = set()
 
     def count() -> int:
-        rested.update(each for each in animals if each.is_settled)
+        rested.update(each for each in simulators if each.is_settled)
         return len(rested)
 
-    await until(count, len(animals), "devices with answers")
+    await until(count, len(simulators), "devices with answers")
 
 
 class _Wave:
@@ -97,24 +97,24 @@ class _Wave:
         self._seeds = [_Seed(stage, (HOST, broker.port), seen) for seen in left.values()]
 
     async def perform(self) -> None:
-        animals = [animal for seed in self._seeds for animal in seed.animals]
-        early = [each for each in animals if "early" in each.device.kinds]
+        simulators = [simulator for seed in self._seeds for simulator in seed.simulators]
+        early = [each for each in simulators if "early" in each.device.kinds]
         await for_each(self._seeds, _Seed.provision)
         async with asyncio.TaskGroup() as tasks:
             lives = {each: tasks.create_task(each.run()) for each in early}
             await _settled(early)
             await self._stage.command("mqtt", "create", "--allow", "desired,named")
-            lives |= {each: tasks.create_task(each.run()) for each in animals if each not in lives}
+            lives |= {each: tasks.create_task(each.run()) for each in simulators if each not in lives}
             await for_each(self._seeds, _Seed.prepare)
-            self._say(f"{len(animals)} devices are ready")
+            self._say(f"{len(simulators)} devices are ready")
 
             async def perform(seed: _Seed) -> None:
                 try:
                     await seed.perform()
                 except TimeoutError as error:  # the other seeds continue
                     seed.seen.failures = [*seed.seen.failures, str(error)]
-                for animal in seed.animals:
-                    lives[animal].cancel()
+                for simulator in seed.simulators:
+                    lives[simulator].cancel()
                 self._options.finished(self._left.pop(seed.seen.plan.seed))
 
             for seed in self._seeds:
@@ -155,8 +155,8 @@ class _Seed:
     def __init__(self, stage: Stage, broker: tuple[str, int], seen: Observed) -> None:
         self._devices, self._rollouts = stage.client.devices, stage.client.rollouts
         self.seen, self._plan, self._name = seen, seen.plan, f"s{seen.plan.seed}"
-        self.animals = [Animal(broker, seen.plan, device) for device in seen.plan.devices]
-        self._versioned = [each for each in self.animals if "versions" in each.device.kinds]
+        self.simulators = [SimulatedDevice(broker, seen.plan, device) for device in seen.plan.devices]
+        self._versioned = [each for each in self.simulators if "versions" in each.device.kinds]
         self._unchanged_at = 0.0  # the last time that the rollout still matched the latest snapshot
 
     async def provision(self) -> None:
@@ -173,21 +173,21 @@ class _Seed:
 
     async def prepare(self) -> None:
         """Puts the absent devices to sleep, and records whether setting a label changes a version."""
-        await _settled(self.animals)
-        for animal in self.animals:
-            animal.is_off = animal.device.is_away
-        await _settled(self.animals)
-        for animal in self._versioned:
-            if not animal.is_off and "early" not in animal.device.kinds:
-                before = animal.version
-                await self._label(animal)
-                animal.fetch()
-                await _settled([animal])
-                self.seen.versions[animal.device.name] = before, animal.version
+        await _settled(self.simulators)
+        for simulator in self.simulators:
+            simulator.is_off = simulator.device.is_away
+        await _settled(self.simulators)
+        for simulator in self._versioned:
+            if not simulator.is_off and "early" not in simulator.device.kinds:
+                before = simulator.version
+                await self._label(simulator)
+                simulator.fetch()
+                await _settled([simulator])
+                self.seen.versions[simulator.device.name] = before, simulator.version
 
-    async def _label(self, animal: Animal) -> None:
+    async def _label(self, simulator: SimulatedDevice) -> None:
         labels = {"checked": str(time.monotonic_ns())}
-        await patiently(partial(self._devices.update, animal.device.name, labels=labels))
+        await patiently(partial(self._devices.update, simulator.device.name, labels=labels))
 
     async def perform(self) -> None:
         """Runs the rollout to its end, and then undoes it.
@@ -200,19 +200,19 @@ class _Seed:
         if plan.purpose == "good" and not self.seen.shows_log:  # the deadline must cover any sleep
             deadline_s, returns_first = PATIENT_S, True
         await asyncio.sleep(rng.uniform(1, STARTS_S))
-        for animal in self.animals:
-            animal.is_busy = True
+        for simulator in self.simulators:
+            simulator.is_busy = True
         await self._rollouts.start(
             self._name, {FIELD: plan.value}, prefix=f"{self._name}-", canary=plan.canary, growth=GROWTH,
             soak=plan.soak_s, deadline=deadline_s, max_failures="0%",
             heard_again=plan.heard_again,
         )  # fmt: skip
         for _ in range(20):  # its whole canary may be away
-            if all(each.truth.got_at is None for each in self.animals):
+            if all(each.truth.got_at is None for each in self.simulators):
                 await self._follow((), 0)
                 await asyncio.sleep(POLL_S)
         await self._follow(ENDS, PATIENT_S if is_obedient else plan.patience_s)
-        if not await self._follow(ENDS, 0, looks_anyway=True) and plan.aborts:
+        if not await self._follow(ENDS, 0, force_snapshot=True) and plan.aborts:
             with suppress(InvalidError):  # the rollout has just ended
                 await patiently(partial(self._rollouts.abort, self._name))
             await self._must_reach(ENDS)
@@ -220,39 +220,41 @@ class _Seed:
             await self._bring_back()
         await patiently(partial(self._rollouts.undo, self._name))
         await self._must_reach(("undone",))
-        for animal in self.animals:
-            animal.is_busy = False
+        for simulator in self.simulators:
+            simulator.is_busy = False
         await self._bring_back()
-        await self._follow((), 0, looks_anyway=True)
+        await self._follow((), 0, force_snapshot=True)
         await self._read_reports()
 
     async def _bring_back(self) -> None:
-        for animal in self.animals:
-            animal.wake()
-        await _settled(self.animals)
+        for simulator in self.simulators:
+            simulator.wake()
+        await _settled(self.simulators)
 
     async def _must_reach(self, states: Sequence[str]) -> None:
         if not await self._follow(states, 1.5 * PATIENT_S):
             raise TimeoutError(f"the rollout has not become {' or '.join(states)}")
 
-    async def _follow(self, states: Sequence[str], limit_s: float, *, looks_anyway: bool = False) -> bool:
+    async def _follow(self, states: Sequence[str], limit_s: float, *, force_snapshot: bool = False) -> bool:
         """Polls the rollout and takes a snapshot of each new state and stage.
 
         Returns whether it reached one of `states` within `limit_s`.
         """
-        looks, end = self.seen.looks, time.monotonic() + limit_s
+        snapshots, end = self.seen.looks, time.monotonic() + limit_s
         while True:
             unchanged_at, polled_at = self._unchanged_at, time.monotonic()
             status = await patiently(partial(self._rollouts.get, self._name))
             self.seen.reason = status.reason or ""
-            is_new = not looks or (status.state, status.stage) != looks[-1][:2]
-            if looks_anyway or (is_new and status.state in {"running", *ENDS}):
+            is_new = not snapshots or (status.state, status.stage) != snapshots[-1][:2]
+            if force_snapshot or (is_new and status.state in {"running", *ENDS}):
                 began_at, outcomes = time.monotonic(), await patiently(self._outcomes)
-                truths = {each.device.name: each.truth for each in self.animals}
-                looks.append(
-                    Look(status.state, status.stage, status.counts, unchanged_at, began_at, outcomes, truths)
+                truths = {each.device.name: each.truth for each in self.simulators}
+                snapshots.append(
+                    RolloutSnapshot(
+                        status.state, status.stage, status.counts, unchanged_at, began_at, outcomes, truths
+                    )
                 )
-            if looks and (status.state, status.stage) == looks[-1][:2]:
+            if snapshots and (status.state, status.stage) == snapshots[-1][:2]:
                 self._unchanged_at = polled_at
             if status.state in states or time.monotonic() >= end:
                 return status.state in states
@@ -269,16 +271,16 @@ class _Seed:
         A mismatch is retried, because a restarting bridge may store an earlier report again before it stores
         the later one.
         """
-        for animal in self.animals:
-            name = animal.device.name
-            if animal.refusals:
-                self.seen.refusals[name] = animal.refusals[0]
+        for simulator in self.simulators:
+            name = simulator.device.name
+            if simulator.refusals:
+                self.seen.refusals[name] = simulator.refusals[0]
             for _ in range(20):
                 self.seen.reports.pop(name, None)
                 document = await patiently(partial(self._devices.get, name))
-                if not animal.accepted:
+                if not simulator.accepted:
                     break
-                pair = animal.accepted[FIELD], document.reported.get(FIELD) if document else None
+                pair = simulator.accepted[FIELD], document.reported.get(FIELD) if document else None
                 self.seen.reports[name] = pair
                 if pair[0] == pair[1]:
                     break

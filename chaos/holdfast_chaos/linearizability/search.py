@@ -29,7 +29,7 @@ STEPS_MAX: Final = 2_000_000
 They take about ten seconds, and up to a few hundred MB for the cache.
 """
 
-_LOOK_EVERY: Final = 1024
+_TIME_CHECK_STEPS: Final = 1024
 """Steps between two checks of the time limit."""
 
 
@@ -74,7 +74,7 @@ class Budget:
         if self.steps <= 0:
             return False
         self.steps -= 1
-        if self._is_over is not None and self.steps % _LOOK_EVERY == 0 and self._is_over():
+        if self._is_over is not None and self.steps % _TIME_CHECK_STEPS == 0 and self._is_over():
             self.steps = 0
         return True
 

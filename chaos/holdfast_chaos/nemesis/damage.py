@@ -121,11 +121,11 @@ async def _damage_and_restart(fault: FaultContext, what: str, node: NodeProcess 
     node = node or victim(fault)
     indexes_before = await _indices(fault.cluster, node)
     node.kill()
-    damage_done = await asyncio.to_thread(_damage, node, what, fault.rng)
+    description = await asyncio.to_thread(_damage, node, what, fault.rng)
     await fault.wait_until_end()
     node.start()
     outcome = await _wait_for_outcome(fault.cluster, node, indexes_before)
-    fault.prove(f"{damage_done}: node {node.number} {_WORDS[outcome]}")
+    fault.prove(f"{description}: node {node.number} {_WORDS[outcome]}")
     if outcome != "repaired":
         await replace_node(fault, node)
 
@@ -185,9 +185,9 @@ async def _reset(node: NodeProcess) -> None:
     """Runs `holdfast node reset`, and puts aside the files of the harness's own disk."""
     if node.spec.disk.is_dir():
         node.spec.disk.rename(node.spec.disk.with_name(f"disk.reset-{node.starts}"))
-    status, damage_done = await run_cli("node", "reset", "--data", str(node.spec.data), "--yes")
+    status, output = await run_cli("node", "reset", "--data", str(node.spec.data), "--yes")
     if status != 0:
-        raise RuntimeError(f"`holdfast node reset` of node {node.number} failed: {damage_done.decode()}")
+        raise RuntimeError(f"`holdfast node reset` of node {node.number} failed: {output.decode()}")
 
 
 async def _move_replica(cluster: Cluster, group: int, source: int, target: int) -> None:

@@ -17,7 +17,7 @@ from holdfast_chaos.nemesis.partitions import one_way
 PAUSE_S: Final = 0.1
 SEALING_WITHIN_S: Final = 2.0
 GONE_WITHIN_S: Final = 3.0
-SAID_S: Final = (0.0, 0.2)
+CANCEL_DELAY_S: Final = (0.0, 0.2)
 STANDS_S: Final = (0.02, 0.2)
 LEADS_S: Final = (0.1, 0.5)
 PLAN_WITHIN_S: Final = 60.0
@@ -67,7 +67,7 @@ async def _late_order(fault: FaultContext) -> str:
     try:
         plan = await by_speaker.split(shard.group)
         if await by_speaker.wait_for_phase(plan, [SEAL], SEALING_WITHIN_S):
-            await asyncio.sleep(rng.uniform(*SAID_S))
+            await asyncio.sleep(rng.uniform(*CANCEL_DELAY_S))
             await by_speaker.cancel(plan)  # before the next leader sends the command itself
             await transfer_leadership(fault, placement.group, speaker, heir)
             by_heir = admin.for_node(fault.cluster.number_of(heir))

@@ -31,7 +31,7 @@ from holdfast_chaos.workloads.tasks import cancel, is_wanted, now_ms
 
 SLOTS: Final = [f"{number:02}" for number in range(32)]
 DEVICES: Final = [f"{slot}-device" for slot in SLOTS[2::4]]
-HANDS: Final = 5
+CALLS_IN_FLIGHT: Final = 5
 """The number of concurrent calls per client, so that it continues while some wait for a slow node."""
 CALL_S, PATIENT_S, SETTLE_S = 2.0, 30.0, 30.0
 BOUND_MS: Final = 1000
@@ -97,7 +97,7 @@ class Users:
             (lambda: _as_session_reader(self._use_session()), 0.3),
             (self._use_stub, 0.3),
             (self._use_near_cache, 0.2),
-        ] * HANDS
+        ] * CALLS_IN_FLIGHT
         steps += [(partial(self._use_device, name), 0.5) for name in DEVICES]
         return steps + [(partial(self._lock, f"{slot}/lock"), 0.5) for slot in SLOTS[5::8]]
 

@@ -44,7 +44,7 @@ class WorkloadClient:
         *,
         groups_are_fixed: bool,
         fresh_number: Callable[[], int],
-        hands: int = 1,
+        in_flight: int = 1,
         timeout_s: float = TIMEOUT_S,
         connect: Connect = holdfast.connect,
     ) -> None:
@@ -56,7 +56,7 @@ class WorkloadClient:
         self._connect = connect
         self._timeout_s = timeout_s
         self.slot = slot
-        self.numbers = [slot, *(fresh_number() for _ in range(hands - 1))]
+        self.numbers = [slot, *(fresh_number() for _ in range(in_flight - 1))]
         self.crashes = 0
         self._endpoints = endpoints
         self._recorder = recorder
@@ -102,10 +102,10 @@ class WorkloadClient:
         if self._client is not None:
             await self._client.aclose()
 
-    async def execute(self, request: Request, hand: int = 0) -> bool:
+    async def execute(self, request: Request, task_index: int = 0) -> bool:
         """Runs one operation, records its invoke and reply, and returns whether it succeeded."""
         await self._is_open.wait()
-        invoke = self._invoke(request, hand)
+        invoke = self._invoke(request, task_index)
         is_write = request.f in WRITES
         assert self._calls is not None
         doing = asyncio.ensure_future(self._calls.do(invoke))
@@ -113,21 +113,23 @@ class WorkloadClient:
         try:
             fields = await doing
         except asyncio.CancelledError:
-            self._close(request, hand, Type.INFO if is_write else Type.FAIL, {"error": "CRASHED"})
+            self._close(request, task_index, Type.INFO if is_write else Type.FAIL, {"error": "CRASHED"})
             if doing not in self._ended_by_crash:  # the run itself is being cancelled
                 raise
             return False
         except Exception as error:  # noqa: BLE001 - every failure closes the operation
-            self._failed(request, hand, error, is_write=is_write)
+            self._failed(request, task_index, error, is_write=is_write)
             return False
         finally:
             self._under_way.pop(doing, None)
             self._ended_by_crash.discard(doing)
-        self._recorder.write(self.numbers[hand], Type.OK, request.f, key=request.key, **_without_none(fields))
+        self._recorder.write(
+            self.numbers[task_index], Type.OK, request.f, key=request.key, **_without_none(fields)
+        )
         self._remember(request, fields)
         return True
 
-    def _invoke(self, request: Request, hand: int) -> Event:
+    def _invoke(self, request: Request, task_index: int) -> Event:
         value, expect = request.value, request.expect
         if expect == SEEN:
             expect = self._seen.get(request.key, 0)
@@ -140,27 +142,27 @@ class WorkloadClient:
             ]
             value = {**request.value, "compares": compares}
         return self._recorder.write(
-            self.numbers[hand],
+            self.numbers[task_index],
             Type.INVOKE,
             request.f,
             **request._replace(value=value, expect=expect).event_fields(),
             session=self.session,
         )
 
-    def _failed(self, request: Request, hand: int, error: Exception, *, is_write: bool) -> None:
+    def _failed(self, request: Request, task_index: int, error: Exception, *, is_write: bool) -> None:
         type_ = closing_type(error, is_write=is_write)
         fields: dict[str, Any] = {"error": reason_text(error)}
         revision = present_revision(error)
         # A failed condition on several keys does not say which revision one of them has.
         if revision is not None and request.f in ("put", "delete"):
             fields["revision"] = revision
-        self._close(request, hand, type_, fields)
+        self._close(request, task_index, type_, fields)
 
-    def _close(self, request: Request, hand: int, type_: Type, fields: dict[str, Any]) -> None:
-        self._recorder.write(self.numbers[hand], type_, request.f, key=request.key, **fields)
+    def _close(self, request: Request, task_index: int, type_: Type, fields: dict[str, Any]) -> None:
+        self._recorder.write(self.numbers[task_index], type_, request.f, key=request.key, **fields)
         if type_ is Type.INFO:
             self._generator.ended_open(request)
-            self.numbers[hand] = self._fresh_number()
+            self.numbers[task_index] = self._fresh_number()
 
     def _remember(self, request: Request, fields: dict[str, Any]) -> None:
         revisions: dict[str, int] = {}

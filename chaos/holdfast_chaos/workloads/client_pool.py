@@ -32,20 +32,20 @@ class ClientPool:
         generator: Generator,
         *,
         clients: int,
-        hands: int,
+        in_flight: int,
         rate: float,
         groups_are_fixed: bool,
         rng: random.Random,
         timeout_s: float = TIMEOUT_S,
         connect: Connect = holdfast.connect,
     ) -> None:
-        """Creates the clients, each with `hands` tasks, which together send `rate` requests a second.
+        """Creates the clients, each with `in_flight` tasks, which together send `rate` requests a second.
 
         `groups_are_fixed` tells them that the shards will not change during the run.
         """
         self._recorder = recorder
         self._generator = generator
-        self._interval_s = clients * hands / rate
+        self._interval_s = clients * in_flight / rate
         self._rng = rng
         numbers = itertools.count(clients + 1)
         self.clients = [
@@ -56,7 +56,7 @@ class ClientPool:
                 generator,
                 groups_are_fixed=groups_are_fixed,
                 fresh_number=lambda: next(numbers),
-                hands=hands,
+                in_flight=in_flight,
                 timeout_s=timeout_s,
                 connect=connect,
             )
@@ -69,15 +69,19 @@ class ClientPool:
 
     async def run(self, is_over: Callable[[], bool]) -> None:
         """Sends requests until `is_over` returns True."""
-        await asyncio.gather(*(self._send_requests(client, hand, is_over) for client, hand in self._hands))
+        await asyncio.gather(
+            *(self._send_requests(client, task_index, is_over) for client, task_index in self._client_tasks)
+        )
 
     @property
-    def _hands(self) -> list[tuple[WorkloadClient, int]]:
+    def _client_tasks(self) -> list[tuple[WorkloadClient, int]]:
         """A (client, task index) pair for each concurrent task of each client."""
-        return [(client, hand) for client in self.clients for hand in range(len(client.numbers))]
+        return [(client, task_index) for client in self.clients for task_index in range(len(client.numbers))]
 
-    async def _send_requests(self, client: WorkloadClient, hand: int, is_over: Callable[[], bool]) -> None:
-        part = (client.slot + hand) % PARTS
+    async def _send_requests(
+        self, client: WorkloadClient, task_index: int, is_over: Callable[[], bool]
+    ) -> None:
+        part = (client.slot + task_index) % PARTS
         due = self._recorder.now_s + self._rng.random() * self._interval_s
         while not is_over():
             now = self._recorder.now_s
@@ -86,13 +90,13 @@ class ClientPool:
                 continue
             request = self._generator.next(client.slot, part)
             if request.f == "token":
-                self._hand_over(request)
+                self._pass_token(request)
                 continue
-            await client.execute(request, hand)
+            await client.execute(request, task_index)
             if not request.in_burst:
                 due = max(due, self._recorder.now_s - self._interval_s) + self._interval_s
 
-    def _hand_over(self, request: Request) -> None:
+    def _pass_token(self, request: Request) -> None:
         source, target = (self.clients[request.value[end] - 1] for end in ("from", "to"))
         if source is not target:
             target.merge_token(source)
@@ -100,15 +104,18 @@ class ClientPool:
     async def read_finally(self) -> None:
         """Reads every object after healing, with retries. All clients share the reads."""
         requests = list(self._generator.final())
-        hands = self._hands
+        tasks = self._client_tasks
         await asyncio.gather(
-            *(self._read(client, hand, requests[at :: len(hands)]) for at, (client, hand) in enumerate(hands))
+            *(
+                self._read(client, task_index, requests[at :: len(tasks)])
+                for at, (client, task_index) in enumerate(tasks)
+            )
         )
 
-    async def _read(self, client: WorkloadClient, hand: int, requests: list[Request]) -> None:
+    async def _read(self, client: WorkloadClient, task_index: int, requests: list[Request]) -> None:
         for request in requests:
             for _ in range(FINAL_ATTEMPTS):
-                if await client.execute(request, hand):
+                if await client.execute(request, task_index):
                     break
                 await asyncio.sleep(FINAL_PAUSE_S)
 

@@ -60,7 +60,7 @@ class LabelOperator:
         return self._cluster.number_of(self._node) != 0
 
     async def _set(self) -> None:
-        number = self._somebody()
+        number = self._random_running_node()
         if number is None or not self._is_there:
             return
         self._tries += 1
@@ -74,7 +74,7 @@ class LabelOperator:
             self._recorder.note(SET, {"name": name, "value": value, "told": outcome})
 
     async def _read(self) -> bool:
-        number = self._somebody()
+        number = self._random_running_node()
         if number is None:
             return False
         labels = None
@@ -84,7 +84,7 @@ class LabelOperator:
             self._recorder.note(READ, {"found": labels})
         return labels is not None
 
-    def _somebody(self) -> int | None:
+    def _random_running_node(self) -> int | None:
         """Returns the number of a random running node, or None if all nodes are down."""
         numbers = [node.number for node in self._cluster.nodes.values() if node.is_running]
         return self._rng.choice(numbers) if numbers else None

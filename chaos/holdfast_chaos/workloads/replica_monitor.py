@@ -50,10 +50,10 @@ class ReplicaMonitor:
 
     async def run(self) -> None:
         """Records new leaders and periodic digests until the task is cancelled."""
-        poll_replicas = 0
+        polls = 0
         while True:
-            poll_replicas += 1
-            with_digests = poll_replicas % DIGEST_EVERY == 0
+            polls += 1
+            with_digests = polls % DIGEST_EVERY == 0
             replicas = await self._cluster.admin.all_replicas(timeout_s=0.5, digests=with_digests)
             self._record_leaders(replicas)
             if with_digests:
@@ -108,14 +108,14 @@ class ReplicaMonitor:
         loop = asyncio.get_running_loop()
         end = loop.time() + WELL_WITHIN_S
         while True:
-            ills = await self._ills()
+            ills = await self._health_problems()
             if not ills or loop.time() > end:
                 break
             await asyncio.sleep(AGAIN_S)
         for text in ills:
             self._recorder.note("unwell", {"text": text})
 
-    async def _ills(self) -> list[str]:
+    async def _health_problems(self) -> list[str]:
         admin, complaints = self._cluster.admin, []
         try:
             complaints = await self.complaints()

@@ -37,7 +37,7 @@ They make up most of the shard, so a split in the middle separates the quiet key
 FIRST_PROCESS: Final = 1_000_000
 TOUCHED, NOT_RENEWED = 0.3, 0.4
 """The shares of keys that get a touch at their deadline, and of holds whose renewals are lost."""
-LOOK_EVERY_S: Final = 0.02
+POLL_INTERVAL_S: Final = 0.02
 
 
 class TimedUsers:
@@ -56,7 +56,7 @@ class TimedUsers:
                 self._requests,
                 groups_are_fixed=False,
                 fresh_number=numbers.__next__,
-                hands=len(FOLLOWED),
+                in_flight=len(FOLLOWED),
             )
             for _ in range(2)
         ]
@@ -66,8 +66,8 @@ class TimedUsers:
         try:
             await self._open()
             async with asyncio.TaskGroup() as tasks:
-                for hand, part in enumerate(FOLLOWED):
-                    tasks.create_task(self._follow_keys(hand, part))
+                for task_index, part in enumerate(FOLLOWED):
+                    tasks.create_task(self._follow_keys(task_index, part))
                 for client, part in itertools.product(self._clients, BUSY_PARTS):
                     tasks.create_task(self._contend(client, f"{PREFIX}{part}.lock"))
         finally:
@@ -85,44 +85,44 @@ class TimedUsers:
 
     # ---- keys ----
 
-    async def _follow_keys(self, hand: int, part: int) -> None:
+    async def _follow_keys(self, task_index: int, part: int) -> None:
         is_quiet = part == QUIET_PART
         while True:
             await asyncio.sleep(self._rng.uniform(0, 1.0 if is_quiet else 0.2))
             key = named(PREFIX, part, next(self._numbers))
-            await self._follow(hand, key, QUIET_TTLS_MS if is_quiet else TTLS_MS)
+            await self._follow(task_index, key, QUIET_TTLS_MS if is_quiet else TTLS_MS)
 
-    async def _follow(self, hand: int, key: str, ttls_ms: tuple[int, ...]) -> None:
+    async def _follow(self, task_index: int, key: str, ttls_ms: tuple[int, ...]) -> None:
         rng = self._rng
         write = Request("put", key, self._requests.value(self._writer.slot), ttl_ms=rng.choice(ttls_ms))
-        end_s, gone_s = await self._write(hand, write, 0.0)
+        end_s, gone_s = await self._write(task_index, write, 0.0)
         while True:
             for before_s in (rng.uniform(0.05, 0.3), rng.uniform(0.002, 0.05)):
-                await self._read(hand, key, end_s - before_s)
+                await self._read(task_index, key, end_s - before_s)
             if rng.random() >= TOUCHED:
                 break
             # A read must not miss the key at its deadline if a touch that is under way then saves it.
             touch = Request("touch", key, ttl_ms=rng.choice(ttls_ms))
             (end_s, gone_s), _ = await asyncio.gather(
-                self._write(hand, touch, end_s + rng.uniform(-0.02, 0.02)),
-                self._read(hand, key, end_s + rng.uniform(0, 0.04)),
+                self._write(task_index, touch, end_s + rng.uniform(-0.02, 0.02)),
+                self._read(task_index, key, end_s + rng.uniform(0, 0.04)),
             )
-        await self._read(hand, key, gone_s + 0.002)  # a timer can be a millisecond early
+        await self._read(task_index, key, gone_s + 0.002)  # a timer can be a millisecond early
 
-    async def _write(self, hand: int, write: Request, at_s: float) -> tuple[float, float]:
+    async def _write(self, task_index: int, write: Request, at_s: float) -> tuple[float, float]:
         """Sends a write at `at_s`, and returns the earliest and latest time that the key may expire."""
         await asyncio.sleep(at_s - self._recorder.now_s)
         sent_s, ttl_s = self._recorder.now_s, (write.ttl_ms or 0) / 1000
-        await self._call(self._writer, write, hand)
+        await self._call(self._writer, write, task_index)
         return sent_s + ttl_s, self._recorder.now_s + ttl_s + LATE_MS / 1000
 
-    async def _read(self, hand: int, key: str, at_s: float) -> None:
+    async def _read(self, task_index: int, key: str, at_s: float) -> None:
         await asyncio.sleep(at_s - self._recorder.now_s)
-        await self._call(self._reader, self._requests.current_read(key), hand)
+        await self._call(self._reader, self._requests.current_read(key), task_index)
 
-    async def _call(self, client: WorkloadClient, request: Request, hand: int) -> None:
+    async def _call(self, client: WorkloadClient, request: Request, task_index: int) -> None:
         """Executes a request, shielded so that the end of the run does not make it a failed call."""
-        self._calls.add(call := asyncio.create_task(client.execute(request, hand)))
+        self._calls.add(call := asyncio.create_task(client.execute(request, task_index)))
         call.add_done_callback(self._calls.discard)
         await asyncio.shield(call)
 
@@ -149,7 +149,7 @@ class TimedUsers:
         try:
             while lease.is_held and now_ns < from_ns + seconds * 1e9:
                 until_ns = now_ns
-                await asyncio.sleep(LOOK_EVERY_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
                 now_ns = self._recorder.now_ns()
         finally:
             if until_ns is not None:

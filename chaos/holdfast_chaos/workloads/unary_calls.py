@@ -27,7 +27,7 @@ from holdfast._shared.network.endpoints import find_credentials
 from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast.errors import Reason, error
 from holdfast.keys import namespace_span
 from holdfast.shardmap import ShardMap
@@ -118,7 +118,7 @@ class UnaryBackend:
                 return result_of(request, response), self._learn(response.header)
             if is_write and last_error.outcome is Outcome.UNKNOWN:
                 outcome = Outcome.UNKNOWN
-            if not may_pass(last_error.reason):
+            if not is_transient(last_error.reason):
                 break
         raise last_error if last_error.outcome is None else last_error.under(outcome)
 

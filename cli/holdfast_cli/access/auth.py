@@ -8,7 +8,7 @@ import click
 
 from holdfast_cli.access.calls import RIGHT_COLUMNS, change, warn_of_nodes_behind
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import CommandError, Options, cluster_options, noun, subcommand
+from holdfast_cli.commands import CommandError, Options, cluster_options, command_group, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.lazy import survey
 from holdfast_cli.output import json_fields, print_notes, print_rows, warn
@@ -29,7 +29,7 @@ $ holdfast auth namespace secrets --refuse-after 1m
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "auth", "Turns access control on or off, and shows who you are.", _ENABLE)
+    group = command_group(root, "auth", "Turns access control on or off, and shows who you are.", _ENABLE)
     subcommand(group, "enable", _ENABLE)(enable)
     subcommand(group, "disable", "# Let every client do everything\n$ holdfast auth disable")(disable)
     subcommand(group, "status", "# Show whether access control is on\n$ holdfast auth status")(status)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 
-def changed(options: Options, work: Work[Message]) -> Fields:
+def send_change(options: Options, work: Work[Message]) -> Fields:
     """Sends an access control change and returns the response as flattened JSON fields."""
     fields: Fields = {}
     for name, value in json_fields(call_admin(options, work, writes=True)).items():
@@ -36,7 +36,7 @@ def change(options: Options, work: Work[Message], done: str) -> Fields:
 
     If the change created a token, its secret is printed to stdout.
     """
-    fields = changed(options, work)
+    fields = send_change(options, work)
     print_result(options, fields, done if fields["changed"] else "no change: this was already the case")
     if "secret" in fields and not options.is_json:
         if fields["device"]:

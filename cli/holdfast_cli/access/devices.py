@@ -68,11 +68,13 @@ def revoke_device(options: Options, device: str) -> None:
             "warning: while access control is off, only MQTT bridges refuse the device. To block it at the"
             " nodes too, run `holdfast certs revoke FILE`"
         )
-    if doubt := call_admin(options, lambda admin: _doubt_about(options, admin, device)):
-        note(f"warning: {doubt}. If the name is mistyped, undo this with `holdfast certs unrevoke --device`")
+    if warning := call_admin(options, lambda admin: _typo_warning(options, admin, device)):
+        note(
+            f"warning: {warning}. If the name is mistyped, undo this with `holdfast certs unrevoke --device`"
+        )
 
 
-async def _doubt_about(options: Options, admin: Connection, device: str) -> str:
+async def _typo_warning(options: Options, admin: Connection, device: str) -> str:
     """Returns a warning if the device's name may be mistyped.
 
     The result is empty if the device has a document or a named shadow.

@@ -44,7 +44,7 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
     changes = response["changes"] = [{**each.pop("event"), **each} for each in response["changes"]]
     columns: Columns[Fields] = {
         "REVISION": "revision", "TIME": ("stamp_ms", time_text), "USER": "author", "CHANGE": "kind",
-        "FROM": lambda change: _cut(change, "previous"), "TO": lambda change: _cut(change, "value"),
+        "FROM": lambda change: _truncated_cell(change, "previous"), "TO": lambda change: _truncated_cell(change, "value"),
     }  # fmt: skip
     print_rows(options, changes, columns, document=response)
     if response["more"]:
@@ -58,6 +58,6 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
         )
 
 
-def _cut(change: Fields, name: str) -> str | None:
+def _truncated_cell(change: Fields, name: str) -> str | None:
     text = bytes_cell(change, name)
     return '""' if text == "" else text and text[:VALUE_CHARS_MAX] + "..." * (len(text) > VALUE_CHARS_MAX)

@@ -6,7 +6,7 @@ import click
 
 from holdfast_cli.access.calls import RIGHT_COLUMNS, change
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import Function, Options, cluster_options, noun, subcommand
+from holdfast_cli.commands import Function, Options, cluster_options, command_group, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import json_fields, parse_bytes, print_rows
 
@@ -33,7 +33,7 @@ $ holdfast role grant sensor device -n fleet
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "role", "Manages roles and their permissions (RBAC).", _GRANT)
+    group = command_group(root, "role", "Manages roles and their permissions (RBAC).", _GRANT)
     subcommand(group, "create", _CREATE)(create)
     subcommand(group, "list", "# List all roles with their permissions\n$ holdfast role list")(list_roles)
     subcommand(group, "show", "# Show the permissions of a role\n$ holdfast role show reader")(show)

@@ -29,7 +29,7 @@ class Signer:
             CommandError: The file does not contain an unencrypted Ed25519 key.
             OSError: The file cannot be read or written.
         """
-        self._key = Ed25519PrivateKey.generate() if file is None else _kept_key(file)
+        self._key = Ed25519PrivateKey.generate() if file is None else _load_or_create_key(file)
         self.public_key = self._key.public_key().public_bytes_raw()
 
     def token(self, device: str) -> str:
@@ -37,7 +37,7 @@ class Signer:
         return SignedToken(self.public_key, self._key.sign(signed_bytes(device)), device).text()
 
 
-def _kept_key(file: Path) -> Ed25519PrivateKey:
+def _load_or_create_key(file: Path) -> Ed25519PrivateKey:
     with locked(file.parent):
         if not file.exists():
             pem, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8

@@ -13,7 +13,7 @@ from holdfast_cli.access import signing
 from holdfast_cli.access.calls import change, warn_of_nodes_behind
 from holdfast_cli.access.devices import device_options, names_of, revoke_device
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, subcommand
+from holdfast_cli.commands import CommandError, Options, cluster_options, command_group, note, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import (
     Columns,
@@ -70,7 +70,7 @@ _COLUMNS: Columns[Fields] = {
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "token", "Manages API tokens.", _CREATE)
+    group = command_group(root, "token", "Manages API tokens.", _CREATE)
     subcommand(group, "create", _CREATE)(create)
     subcommand(group, "list", "# List the tokens of a user\n$ holdfast token list --user billing")(
         list_tokens
@@ -147,8 +147,8 @@ def _create_signed(
         if revocation_key(name, token_id) in revoked:
             raise CommandError(f"this key's token of {name!r} is revoked: create another without --key")
     request.public_key = signer.public_key
-    answer = call_admin(options, lambda admin: admin.create_device_token(request), writes=True)
-    fields = json_fields(answer.change) | json_fields(answer.token)
+    response = call_admin(options, lambda admin: admin.create_device_token(request), writes=True)
+    fields = json_fields(response.change) | json_fields(response.token)
     if as_lines:
         rows = ({"device": name, "id": token_id, "secret": signer.token(name)} for name in names)
         sys.stdout.buffer.writelines(f"{json_line(entry)}\n".encode() for entry in rows)

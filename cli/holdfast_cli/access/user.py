@@ -6,7 +6,7 @@ import click
 
 from holdfast_cli.access.calls import change
 from holdfast_cli.calls import call_admin
-from holdfast_cli.commands import Options, cluster_options, noun, subcommand
+from holdfast_cli.commands import Options, cluster_options, command_group, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import json_fields, print_rows, warn
 
@@ -25,7 +25,7 @@ _COLUMNS = {"USER": "name", "ROLES": "roles"}
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "user", "Manages users and their roles.", _CREATE)
+    group = command_group(root, "user", "Manages users and their roles.", _CREATE)
     subcommand(group, "create", _CREATE)(create)
     subcommand(group, "list", "# List all users\n$ holdfast user list")(list_users)
     subcommand(group, "show", "# Show the roles of a user\n$ holdfast user show billing")(show)

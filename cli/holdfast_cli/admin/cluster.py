@@ -20,7 +20,7 @@ from holdfast_cli.admin.overview import (
 )
 from holdfast_cli.admin.plan_output import plan_fields
 from holdfast_cli.calls import call_admin
-from holdfast_cli.commands import Options, cluster_options, noun, subcommand
+from holdfast_cli.commands import Options, cluster_options, command_group, subcommand
 from holdfast_cli.lazy import admin_failures, asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import Columns, Fields, count_text, print_notes, print_rows, size_text, warn
@@ -51,7 +51,7 @@ $ holdfast cluster status --endpoints 127.0.0.1:7402
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "cluster", "Sets up, inspects and checks the cluster.", EXAMPLES)
+    group = command_group(root, "cluster", "Sets up, inspects and checks the cluster.", EXAMPLES)
     subcommand(group, "prepare", prepare.EXAMPLES)(prepare.prepare)
     subcommand(group, "init", founding.EXAMPLES)(founding.init)
     subcommand(group, "status", _STATUS)(status)

@@ -56,7 +56,7 @@ def _lasted(event: Fields) -> str | None:
     return texts.get(event["state"])
 
 
-async def _about_host(admin: Connection, request: ListEventsRequest) -> ListEventsResponse:
+async def _list_host_events(admin: Connection, request: ListEventsRequest) -> ListEventsResponse:
     """Lists the events about the nodes of `request.host`.
 
     A host that has been removed is known only from its events. The response is filtered here because a 0.4.0
@@ -114,7 +114,7 @@ def events(
     )  # fmt: skip
     if isinstance(node, str):
         request.host = node
-        answer = call_admin(options, lambda admin: _about_host(admin, request))
+        answer = call_admin(options, lambda admin: _list_host_events(admin, request))
     else:
         request.node = node or 0
         answer = call_admin(options, lambda admin: admin.list_events(request))

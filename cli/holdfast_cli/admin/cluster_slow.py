@@ -46,14 +46,14 @@ def slow(options: Options, namespace: str | None, limit: int) -> None:
     """Lists the latest slow operations, and where their time went."""
     request = tracing_pb2.ListSlowOperationsRequest(namespace=one_line(namespace or ""), limit=limit)
     answer = call_admin(options, lambda admin: admin.list_slow_operations(request))
-    fields, none = (
+    fields, empty_text = (
         json_fields(answer),
         ("the node does not record slow operations, because its setting slow_ms is 0"),
     )
     if answer.threshold_ms:
-        none = f"no operation has taken {answer.threshold_ms} ms or more"
-        none += " on the nodes that have answered" * bool(answer.silent_nodes)
-    print_rows(options, fields["operations"], _COLUMNS, document=fields, empty=none)
+        empty_text = f"no operation has taken {answer.threshold_ms} ms or more"
+        empty_text += " on the nodes that have answered" * bool(answer.silent_nodes)
+    print_rows(options, fields["operations"], _COLUMNS, document=fields, empty=empty_text)
     if answer.operations:
         print_notes(
             options, f"the slowest: {max(answer.operations, key=lambda each: each.duration_us).advice}"

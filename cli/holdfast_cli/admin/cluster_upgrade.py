@@ -57,7 +57,7 @@ def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
         "active_level": upgrade.active_level,
         "next_level": upgrade.next_level if upgrade.next_level > upgrade.active_level else None,
         "changed": changed,
-        "brings": _brings(upgrade),
+        "brings": _new_features(upgrade),
         **json_fields(upgrade, "waits_for groups_behind incarnation"),
         "nodes": [
             {
@@ -70,7 +70,7 @@ def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
     }
 
 
-def _brings(upgrade: Upgrade) -> list[str]:
+def _new_features(upgrade: Upgrade) -> list[str]:
     """Returns descriptions of the features that finalizing the upgrade would activate.
 
     The responding node cannot describe the levels of newer nodes, and this program may not know them either.

@@ -32,7 +32,7 @@ from holdfast_cli.admin.overview import (
     uptime_text,
 )
 from holdfast_cli.calls import call_admin
-from holdfast_cli.commands import CommandError, Options, cluster_options, noun, subcommand
+from holdfast_cli.commands import CommandError, Options, cluster_options, command_group, subcommand
 from holdfast_cli.lazy import shard_messages, survey
 from holdfast_cli.output import (
     Columns,
@@ -89,7 +89,7 @@ _COLUMNS: Columns[Node] = {
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "node", "Lists and changes the nodes of the cluster.", EXAMPLES)
+    group = command_group(root, "node", "Lists and changes the nodes of the cluster.", EXAMPLES)
     subcommand(group, "list", _LIST)(list_nodes)
     subcommand(group, "show", _SHOW)(show)
     node_settings.register(group)

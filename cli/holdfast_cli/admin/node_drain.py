@@ -51,7 +51,7 @@ class DrainState(NamedTuple):
     warnings: tuple[str, ...]
 
 
-async def read_state(admin: Connection, own: Collection[int]) -> DrainState:
+async def read_state(admin: Connection, node_ids: Collection[int]) -> DrainState:
     """Reads how far the drain of the given nodes has progressed.
 
     The number of replicas is the larger of the map's count and the placement group's count, because either
@@ -63,21 +63,23 @@ async def read_state(admin: Connection, own: Collection[int]) -> DrainState:
     groups = await admin.get_map(pb.GetMapRequest())
     known, warnings = await survey.nodes(admin)
     hosts.check_placed(known)
-    nodes = [entry for entry in known if entry.id in own]
-    mapped = sum(replica.node in own for shard in groups.map.shards for replica in shard.replicas)
+    nodes = [entry for entry in known if entry.id in node_ids]
+    mapped = sum(replica.node in node_ids for shard in groups.map.shards for replica in shard.replicas)
     counted = sum(entry.replicas for entry in nodes if is_placed(entry))
-    of_placement = sum(replica.node in own for replica in groups.placement.replicas)
-    plans = await _plans_using(admin, own)  # read last, to include the plans that changed the map
+    of_placement = sum(replica.node in node_ids for replica in groups.placement.replicas)
+    plans = await _plans_using(admin, node_ids)  # read last, to include the plans that changed the map
     is_draining = bool(nodes) and all(entry.draining for entry in nodes)
     return DrainState(max(mapped, counted) + of_placement, plans, is_draining, nodes, warnings)
 
 
-async def _plans_using(admin: Connection, own: Collection[int]) -> tuple[int, ...]:
+async def _plans_using(admin: Connection, node_ids: Collection[int]) -> tuple[int, ...]:
     listed = await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))
     return tuple(
         plan.id
         for plan in listed.plans
-        if any(replica.node in own for shard in (*plan.sources, *plan.targets) for replica in shard.replicas)
+        if any(
+            replica.node in node_ids for shard in (*plan.sources, *plan.targets) for replica in shard.replicas
+        )
     )
 
 
@@ -167,17 +169,17 @@ async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tup
     """
     nodes = await hosts.all_nodes(admin)
     own = hosts.named(name, nodes)
-    takers = [node for node in own if scheduling_state(node) == "serving"]
+    serving = [node for node in own if scheduling_state(node) == "serving"]
 
     def cordon(node: Node) -> Awaitable[Any]:
         return admin.set_node(pb.SetNodeRequest(node=node.id, cordon_ms=CORDON_MS, dry_run=dry_run))
 
     def start(node: Node) -> Awaitable[Any]:
-        cordon_ms = 0 if node in takers else None  # the operator's own cordon stays
+        cordon_ms = 0 if node in serving else None  # the operator's own cordon stays
         request = pb.SetNodeRequest(node=node.id, draining=True, cordon_ms=cordon_ms, dry_run=dry_run)
         return admin.set_node(request)
 
-    cordoned = await hosts.change_each(takers, cordon, "cordoned", dry_run=dry_run)
+    cordoned = await hosts.change_each(serving, cordon, "cordoned", dry_run=dry_run)
     changed = await hosts.change_each(own, start, "draining", dry_run=dry_run, has_begun=bool(cordoned))
     return changed, _host_warnings(nodes, own)
 

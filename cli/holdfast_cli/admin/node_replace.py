@@ -81,12 +81,14 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
                 waiting.append(f"former node {node.id} still has replicas")
         elif node.state != pb.Node.STATE_UP:
             waiting.append(f"node {node.id} at {node.address} is not up")
-    waiting = waiting or await _crowded(admin, [node for node in nodes if not node.replaced], own)
+    waiting = waiting or await _first_spread_problem(
+        admin, [node for node in nodes if not node.replaced], own
+    )
     text = "; ".join(waiting) or "done"
     return Step(len(removed), len(removed) + len(waiting), text, not waiting, _advice(host, own))
 
 
-async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) -> list[str]:
+async def _first_spread_problem(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) -> list[str]:
     """Describes the first group that has no replica on this host and two on another.
 
     If the new node is not up in time, the planner puts the replica on another host and moves it later. With

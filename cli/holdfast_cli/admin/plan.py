@@ -20,9 +20,9 @@ from holdfast_cli.commands import (
     CommandError,
     Options,
     cluster_options,
+    command_group,
     dry_run_option,
     note,
-    noun,
     subcommand,
 )
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -80,8 +80,8 @@ NEXT_STEP = "`holdfast plan list` shows the running plans, `holdfast plan histor
 
 def register(root: click.Group) -> None:
     """Registers `plan`, and also `op`, which was its name up to 0.3.0 and which scripts still use."""
-    plan = noun(root, "plan", "Tracks splits, merges and moves; controls the planner.", EXAMPLES)
-    op = noun(root, "op", "The former name of `holdfast plan list|show|cancel|history`.", _LIST)
+    plan = command_group(root, "plan", "Tracks splits, merges and moves; controls the planner.", EXAMPLES)
+    op = command_group(root, "op", "The former name of `holdfast plan list|show|cancel|history`.", _LIST)
     op.hidden = True
     for command in (
         subcommand(plan, "list", _LIST)(list_plans),

@@ -19,7 +19,14 @@ from holdfast_cli.admin.overview import (
     replica_fields,
     shard_row_fields,
 )
-from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, noun, subcommand
+from holdfast_cli.commands import (
+    CommandError,
+    Options,
+    cluster_options,
+    command_group,
+    namespace_option,
+    subcommand,
+)
 from holdfast_cli.output import (
     Columns,
     Fields,
@@ -81,7 +88,7 @@ _REPLICA_COLUMNS = {
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "shard", "Lists, splits, merges and moves shards.", EXAMPLES)
+    group = command_group(root, "shard", "Lists, splits, merges and moves shards.", EXAMPLES)
     subcommand(group, "list", _LIST)(list_shards)
     subcommand(group, "show", _SHOW)(show)
     subcommand(group, "locate", _LOCATE)(locate)

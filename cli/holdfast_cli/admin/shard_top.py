@@ -142,11 +142,11 @@ def top(
     if of_keys:
         hot_keys = call_admin(options, lambda admin: _hot_keys(options, admin))
         keys = [each for each in hot_keys if namespace in (None, each.namespace)]
-        none = (
+        empty_text = (
             "no key stands out: a key is listed once it gets about 100 operations per second and 1 % of its"
             " shard's operations"
         )
-        print_rows(options, keys[:limit], _KEY_COLUMNS, _key_fields, empty=none)
+        print_rows(options, keys[:limit], _KEY_COLUMNS, _key_fields, empty=empty_text)
         return
     overview, rates = call_admin(options, lambda admin: _measure(admin, over_s))
     warn(options, *overview.warnings)

@@ -14,9 +14,9 @@ from holdfast_cli.commands import (
     CommandError,
     Options,
     cluster_options,
+    command_group,
     dry_run_option,
     note,
-    noun,
     output_option,
     subcommand,
 )
@@ -60,7 +60,7 @@ $ holdfast backup restore /var/backups/holdfast -n devices --as devices-old
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "backup", "Creates, verifies and restores backups.", _CREATE)
+    group = command_group(root, "backup", "Creates, verifies and restores backups.", _CREATE)
     subcommand(group, "create", _CREATE)(create_backup)
     subcommand(group, "list", "# List all backups\n$ holdfast backup list s3://bucket/holdfast")(list_backups)
     subcommand(group, "verify", "# Check the newest backup\n$ holdfast backup verify /var/backups/holdfast")(
@@ -87,10 +87,10 @@ def _folder(url: str, key_file: str | None) -> store.Folder:
 def _fields(backup: inventory.Backup | inventory.Unusable) -> Fields:
     if isinstance(backup, inventory.Unusable):
         return {"backup": backup.folder.shown, "state": backup.state, **dict.fromkeys(_FIELDS)}
-    s = backup.summary
+    summary = backup.summary
     values = (
-        s.cluster_id, s.incarnation, s.created_ms, list(s.keys), s.partial, s.keys_in(()), s.size, s.users,
-        s.rights_enabled, s.key_id,
+        summary.cluster_id, summary.incarnation, summary.created_ms, list(summary.keys), summary.partial, summary.keys_in(()), summary.size, summary.users,
+        summary.rights_enabled, summary.key_id,
     )  # fmt: skip
     return {"backup": backup.folder.shown, "state": "complete", **dict(zip(_FIELDS, values, strict=True))}
 
@@ -198,8 +198,8 @@ def verify(options: Options, backup: str, key_file: str | None) -> None:
     BACKUP is the folder of one backup. It may also be the place that holds your backups, in which case the
     newest backup of the whole cluster is verified.
     """
-    folder, doubt, warnings = inventory.newest(_folder(backup, key_file))
-    _warn(*warnings, doubt)
+    folder, ambiguity, warnings = inventory.newest(_folder(backup, key_file))
+    _warn(*warnings, ambiguity)
     manifest = folder.manifest()
     create.verify(folder, manifest)
     fields = _fields(inventory.Backup(folder, manifest.summary(folder.key))) | {"warnings": manifest.warnings}
@@ -257,10 +257,10 @@ def restore_backup(
         print_result(options, {"namespaces": opened}, f"the restore of {', '.join(opened)} is undone")
         return
     names = {name: name if new_name is None else new_name for name in only}
-    folder, doubt, warnings = inventory.newest(_folder(backup, key_file), names)
+    folder, ambiguity, warnings = inventory.newest(_folder(backup, key_file), names)
     _warn(*warnings)
-    if doubt:
-        raise CommandError(doubt)
+    if ambiguity:
+        raise CommandError(ambiguity)
     _warn(*folder.manifest().warnings)
     users = replace_users if replace_users or no_users else None
 

@@ -21,7 +21,7 @@ from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.types_pb2 import Mirror
 
 from holdfast_cli.backup.manifest import Image, Manifest, image_ranges
-from holdfast_cli.backup.patience import patiently
+from holdfast_cli.backup.patience import with_retries
 from holdfast_cli.backup.sources import Sources
 from holdfast_cli.backup.store import Folder, ImageWriter
 from holdfast_cli.commands import CommandError, note
@@ -39,7 +39,7 @@ async def create(
     quorum are saved too.
     """
     sources = Sources(admin, salvage=salvage)
-    first = await patiently(admin, lambda _: sources.catalog(), is_first=True)
+    first = await with_retries(admin, lambda _: sources.catalog(), is_first=True)
     await admin.check_endpoints()
     _delete_stopped(place, first.catalog.cluster_id)
     created_ms = time.time_ns() // 1_000_000
@@ -47,7 +47,7 @@ async def create(
     with folder.being_written():
         imaging = _Imaging(admin, sources, folder, first, only, load_percent, show)
         catalog, images = await imaging.run()
-        flaws = [imaging.flaws[image] for image in images if image in imaging.flaws]
+        flaws = [imaging.image_warnings[image] for image in images if image in imaging.image_warnings]
         partial = bool(only or flaws)
         warnings = (*sources.warnings, *flaws, *_unstored(catalog), *_not_primary(catalog))
         manifest = Manifest(created_ms, holdfast.__version__, partial, catalog, images, warnings)
@@ -121,7 +121,7 @@ class _Imaging:
         self, admin: Connection, sources: Sources, folder: Folder, first: pb.GetCatalogResponse,
         only: Sequence[str], load_percent: int, show: Show,
     ) -> None:  # fmt: skip
-        self.flaws: dict[Image, str] = {}  # a warning for each salvaged image
+        self.image_warnings: dict[Image, str] = {}  # a warning for each salvaged image
         self._admin = admin
         self._sources = sources
         self._folder = folder
@@ -135,16 +135,16 @@ class _Imaging:
 
     async def run(self) -> tuple[pb.Catalog, tuple[Image, ...]]:
         try:
-            while await patiently(self._admin, self._step):
+            while await with_retries(self._admin, self._step):
                 pass
         except HoldfastError as exc:
-            if self._unread is None or not retry.may_pass(exc.reason):
+            if self._unread is None or not retry.is_transient(exc.reason):
                 raise
             what = f"{_named(self._unread)} on nodes {_nodes(self._unread)} cannot be read"
             advice = "" if self._sources.salvage else "; --salvage saves what the remaining replicas have"
             raise error(exc.reason, f"{what}: {exc.message}{advice}") from None
         catalog = self._known.catalog
-        if self.flaws and not any(image.log_index for image in self._images):
+        if self.image_warnings and not any(image.log_index for image in self._images):
             raise CommandError("nothing can be salvaged: no node that answers has data of these shards")
         used = {image for space in catalog.namespaces for _, image in image_ranges(self._images, space.name)}
         return catalog, tuple(image for image in self._images if image in used)
@@ -159,7 +159,7 @@ class _Imaging:
         shard = self._unread = self._missing.pop()
         replica = self._sources.replica_of(shard)
         try:
-            self._images.append(await self._image(shard, replica) if replica else self._no_image(shard))
+            self._images.append(await self._image(shard, replica) if replica else self._empty_image(shard))
         except HoldfastError:
             if replica:
                 self._sources.record_failure(replica.address)
@@ -195,12 +195,14 @@ class _Imaging:
         )
         self._known = known
 
-    def _no_image(self, shard: Shard) -> Image:
+    def _empty_image(self, shard: Shard) -> Image:
         """Writes an empty image of a lost shard, so that the namespace can still be restored."""
         with self._folder.writer(shard.group) as writer:
             pass
         image = _described(shard, pb.ReadShardResponse(), writer)
-        self.flaws[image] = f"{_named(shard)} is MISSING: none of nodes {_nodes(shard)} could be read"
+        self.image_warnings[image] = (
+            f"{_named(shard)} is MISSING: none of nodes {_nodes(shard)} could be read"
+        )
         return image
 
     async def _image(self, shard: Shard, replica: Replica) -> Image:
@@ -219,7 +221,9 @@ class _Imaging:
             raise error(Reason.STOPPED, f"the node at {address} has not sent all of shard {shard.group}")
         image = _described(shard, head, writer)
         if head.stale:
-            self.flaws[image] = f"{_named(shard)} may be STALE: node {replica.node} had no majority for it"
+            self.image_warnings[image] = (
+                f"{_named(shard)} may be STALE: node {replica.node} had no majority for it"
+            )
         return image
 
 

@@ -42,13 +42,13 @@ class Choice(NamedTuple):
     """The backup that `newest` selected.
 
     Attributes:
-        doubt: Why this may be the wrong backup, with a list of the candidates, or empty if the choice is
+        ambiguity: Why this may be the wrong backup, with a list of the candidates, or empty if the choice is
             clear.
         warnings: Messages about the backups that were skipped.
     """
 
     folder: Folder
-    doubt: str = ""
+    ambiguity: str = ""
     warnings: tuple[str, ...] = ()
 
 
@@ -136,19 +136,19 @@ def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
     ]
     if ahead := [each for each in whole if each.summary.created_ms > best.summary.created_ms]:
         warnings.append(f"a clock was wrong: {ahead[-1].folder.shown} is older than its name says")
-    doubt = _doubt_about(best, whole, place, namespaces)
-    if broken and not doubt and not best.summary.keys_in(namespaces):
-        doubt = _doubt(
+    ambiguity = _find_ambiguity(best, whole, place, namespaces)
+    if broken and not ambiguity and not best.summary.keys_in(namespaces):
+        ambiguity = _ambiguity_text(
             place, "a newest backup that is empty, and others that cannot be read", [best], namespaces
         )
-    return Choice(best.folder, doubt, tuple(warnings))
+    return Choice(best.folder, ambiguity, tuple(warnings))
 
 
-def _doubt_about(best: Backup, whole: list[Backup], place: Folder, namespaces: Collection[str]) -> str:
+def _find_ambiguity(best: Backup, whole: list[Backup], place: Folder, namespaces: Collection[str]) -> str:
     incarnations = {each.summary.incarnation: each for each in whole}
     if len(incarnations) > 1:
         what = "backups from before and after the cluster was created again, restored or recovered"
-        return _doubt(place, what, list(incarnations.values()), namespaces)
+        return _ambiguity_text(place, what, list(incarnations.values()), namespaces)
     own = best.summary
     for other in reversed(whole):
         if other is not best and not _is_after(own, other.summary):
@@ -159,11 +159,11 @@ def _doubt_about(best: Backup, whole: list[Backup], place: Folder, namespaces: C
             what = "a newest backup with access control off, and an earlier one with access control on"
         else:
             continue
-        return _doubt(place, what, [other, best], namespaces)
+        return _ambiguity_text(place, what, [other, best], namespaces)
     return ""
 
 
-def _doubt(place: Folder, what: str, candidates: list[Backup], namespaces: Collection[str]) -> str:
+def _ambiguity_text(place: Folder, what: str, candidates: list[Backup], namespaces: Collection[str]) -> str:
     lines = (
         f"\n  {folder.shown}: incarnation {summary.incarnation},"
         f" {count_text(summary.keys_in(namespaces), 'key')}, {count_text(summary.users, 'user')},"

@@ -29,7 +29,9 @@ POLICY = replace(
 T = TypeVar("T")
 
 
-async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, is_first: bool = False) -> T:
+async def with_retries(
+    admin: Connection, step: Callable[[int], Awaitable[T]], *, is_first: bool = False
+) -> T:
     """Calls `step` with the attempt number, and retries while its failure may be transient.
 
     Set `is_first` for a command's first call, which fails immediately if no endpoint responds. In later calls
@@ -59,6 +61,6 @@ async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, i
         await asyncio.sleep(decision.after_ms / 1000)
 
 
-async def repeatable(admin: Connection, method: Method[Request, Response], request: Request) -> Response:
+async def call_idempotent(admin: Connection, method: Method[Request, Response], request: Request) -> Response:
     """Sends an idempotent request, retrying transient failures."""
-    return await patiently(admin, lambda _: admin.call(method, request, timeout_s=3 * admin.timeout_s))
+    return await with_retries(admin, lambda _: admin.call(method, request, timeout_s=3 * admin.timeout_s))

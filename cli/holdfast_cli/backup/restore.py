@@ -31,7 +31,7 @@ from holdfast_node.backup.refusals import not_empty
 
 from holdfast_cli.backup import jobs, limits, rights
 from holdfast_cli.backup.manifest import Manifest, image_ranges
-from holdfast_cli.backup.patience import RETRY_TIMEOUT_FACTOR, patiently, repeatable
+from holdfast_cli.backup.patience import RETRY_TIMEOUT_FACTOR, call_idempotent, with_retries
 from holdfast_cli.backup.store import Folder
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError
 from holdfast_cli.progress_display import Show
@@ -105,8 +105,8 @@ async def restore(
     _check_cluster(saved, known.catalog, other_cluster=other_cluster)
     names, notes = await jobs.choose(connect, names, known)
     manifest = manifest._replace(images=tuple(each for each in manifest.images if each.namespace in names))
-    users = rights.brings_users(saved, known, requested=users, is_all=is_all)
-    has_permissions, more = rights.afterwards(saved, known, users=users)
+    users = rights.should_restore_users(saved, known, requested=users, is_all=is_all)
+    has_permissions, more = rights.access_after_restore(saved, known, users=users)
     notes += more
     work = _Work(folder, manifest, names, rights.namespace_settings(saved, known.catalog, names), users)
     if users:
@@ -172,7 +172,7 @@ async def abort(admin: Connection) -> list[str]:
     if not known.restore.id:
         raise _refused("there is no unfinished restore")
     if not known.restore.staged:  # this path works even while a node is down
-        await repeatable(admin, Admin.end_restore, pb.EndRestoreRequest(id=known.restore.id, abort=True))
+        await call_idempotent(admin, Admin.end_restore, pb.EndRestoreRequest(id=known.restore.id, abort=True))
         return list(known.restore.namespaces)
     steps = _Steps(admin, known)
     staged = (await steps.begin(known.restore.namespaces, access_enabled=False)).staged
@@ -187,7 +187,7 @@ async def abort(admin: Connection) -> list[str]:
 
 
 async def _catalog(admin: Connection, *, is_first: bool = False) -> pb.GetCatalogResponse:
-    return await patiently(admin, lambda _: admin.get_catalog(pb.GetCatalogRequest()), is_first=is_first)
+    return await with_retries(admin, lambda _: admin.get_catalog(pb.GetCatalogRequest()), is_first=is_first)
 
 
 def _check_cluster(saved: pb.Catalog, present: pb.Catalog, *, other_cluster: bool) -> None:
@@ -241,7 +241,7 @@ class _Steps:
             )
             request.namespace.name = f"restore-{self._id}"
             try:
-                await repeatable(self._admin, Admin.create_namespace, request)
+                await call_idempotent(self._admin, Admin.create_namespace, request)
             except HoldfastError as exc:
                 # The limits on namespaces and shards would count a target that the restore replaces.
                 if exc.field in ("namespace.name", "shards") and name in self._map.namespaces():
@@ -268,7 +268,7 @@ class _Steps:
                     await self._fill(work, namespace, show)
             for each in work.settings:
                 request = access_pb2.SetNamespaceAccessRequest(namespace=each)
-                await repeatable(self._admin, Admin.set_namespace_access, request)
+                await call_idempotent(self._admin, Admin.set_namespace_access, request)
             advice = f"it may have finished: see `holdfast cluster health`. If not, {UNFINISHED}"
             await self.end(pb.EndRestoreRequest(catalog=manifest.catalog, replace_users=work.users))
         except (HoldfastError, CommandError) as exc:
@@ -280,16 +280,16 @@ class _Steps:
 
     async def begin(self, names: Collection[str], *, access_enabled: bool) -> pb.Restore:
         request = pb.BeginRestoreRequest(id=self._id, namespaces=names, access_enabled=access_enabled)
-        return (await repeatable(self._admin, Admin.begin_restore, request)).restore
+        return (await call_idempotent(self._admin, Admin.begin_restore, request)).restore
 
     async def stage(self, namespace: placement_pb2.Namespace, cuts: list[bytes]) -> None:
         request = pb.StageNamespaceRequest(id=self._id, namespace=namespace, cuts=cuts)
-        self._epoch = (await repeatable(self._admin, Admin.stage_namespace, request)).epoch
+        self._epoch = (await call_idempotent(self._admin, Admin.stage_namespace, request)).epoch
         await self._refresh_map()
 
     async def end(self, request: pb.EndRestoreRequest) -> None:
         request.id = self._id
-        await repeatable(self._admin, Admin.end_restore, request)
+        await call_idempotent(self._admin, Admin.end_restore, request)
 
     async def _refresh_map(self) -> None:
         self._map = wire.shard_map((await _catalog(self._admin)).map)
@@ -326,7 +326,7 @@ class _Steps:
         """Sends an entry without keys through the log of each shard. Returns 0 if all are empty."""
         place, keys = b"", 0
         while True:
-            place, held = await patiently(
+            place, held = await with_retries(
                 self._admin, partial(self._send, name, place, pb.Records(), 0, revision)
             )
             keys += held
@@ -338,7 +338,7 @@ class _Steps:
         while records.places:
             send = partial(self._send, name, records.places[0], records, stamp_ms, revision)
             try:
-                end, _ = await patiently(self._admin, send)
+                end, _ = await with_retries(self._admin, send)
             except HoldfastError as exc:
                 if exc.reason is not Reason.OUT_OF_SPACE or remaining_s <= 0:
                     raise

@@ -18,7 +18,7 @@ REPLACE_LEVEL: Final = 4
 _SETTINGS, _REVOKED = "namespace/", "revoked/"
 
 
-def brings_users(
+def should_restore_users(
     saved: pb.Catalog, known: pb.GetCatalogResponse, *, requested: bool | None, is_all: bool
 ) -> bool:
     """Returns whether the backup's users replace the cluster's users.
@@ -55,10 +55,12 @@ def brings_users(
     )
 
 
-def afterwards(saved: pb.Catalog, known: pb.GetCatalogResponse, *, users: bool) -> tuple[bool, list[str]]:
+def access_after_restore(
+    saved: pb.Catalog, known: pb.GetCatalogResponse, *, users: bool
+) -> tuple[bool, list[str]]:
     """Returns whether access control will be on after the restore, and notes for the operator.
 
-    `users` is the result of `brings_users`.
+    `users` is the result of `should_restore_users`.
     """
     if not known.restore.founder_only:
         return (users and saved.access_enabled) or known.catalog.access_enabled, []

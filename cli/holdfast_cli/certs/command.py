@@ -19,8 +19,8 @@ from holdfast_cli.commands import (
     CommandError,
     Options,
     cluster_options,
+    command_group,
     note,
-    noun,
     output_option,
     subcommand,
 )
@@ -124,7 +124,7 @@ _replace_option = click.option("--replace", is_flag=True, help="Replace the file
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "certs", "Issues and revokes TLS certificates.", EXAMPLES)
+    group = command_group(root, "certs", "Issues and revokes TLS certificates.", EXAMPLES)
     subcommand(group, "ca", _CA)(ca)
     subcommand(group, "node", _NODE)(node)
     subcommand(group, "client", _CLIENT)(client)
@@ -315,7 +315,7 @@ def revoke(
 
     The command refuses to revoke a key that a node of the cluster uses, or that you are connected with.
     """
-    request, named = _named(certificate, device)
+    request, named = _parse_target(certificate, device)
     if earlier:
         if named is None:
             raise click.UsageError("--earlier needs the FILE of the certificate that stays valid")
@@ -343,7 +343,7 @@ def revoked(options: Options) -> None:
 @cluster_options
 def unrevoke(options: Options, certificate: str | None, device: str | None, folder: Path) -> None:
     """Undoes the revocation of one key, or of a device."""
-    request = pb.UnrevokeCertificateRequest(key=_named(certificate, device)[0].key)
+    request = pb.UnrevokeCertificateRequest(key=_parse_target(certificate, device)[0].key)
     what = f"the key {request.key}" if device is None else f"device {device!r}"
     undone = change(
         options, lambda admin: admin.unrevoke_certificate(request), f"{what} is no longer revoked"
@@ -365,7 +365,7 @@ def crl(options: Options, file: Path, folder: Path) -> None:
         brokers.write_crl(options, signer, file)
 
 
-def _named(text: str | None, device: str | None) -> tuple[pb.RevokeCertificateRequest, Fields | None]:
+def _parse_target(text: str | None, device: str | None) -> tuple[pb.RevokeCertificateRequest, Fields | None]:
     """Builds the revocation request for a FILE, KEY or --device argument.
 
     Also returns the fields of the file's first certificate, or None if no file was given.
@@ -407,10 +407,10 @@ def _checked(stem: str) -> str:
 
 def _issue(folder: Path, stem: str, name: str, hosts: tuple[str, ...], days: int, replace: bool) -> Path:
     with _opened(folder) as signer:
-        return signer.issue(_free(folder, _checked(stem), replace), name, hosts, timedelta(days))
+        return signer.issue(_available_stem(folder, _checked(stem), replace), name, hosts, timedelta(days))
 
 
-def _free(folder: Path, stem: str, replace: bool) -> str:
+def _available_stem(folder: Path, stem: str, replace: bool) -> str:
     for file in (folder / f"{stem}.crt", folder / f"{stem}.key"):
         if file.exists() and not replace:
             raise CommandError(f"{file} exists; --replace replaces it")
@@ -419,7 +419,9 @@ def _free(folder: Path, stem: str, replace: bool) -> str:
 
 def _issue_for_device(folder: Path, subject: subjects.Subject, days: int, replace: bool) -> Path:
     with _opened(folder) as signer:
-        return signer.issue_for_device(_free(folder, subject.stem, replace), *subject, timedelta(days))
+        return signer.issue_for_device(
+            _available_stem(folder, subject.stem, replace), *subject, timedelta(days)
+        )
 
 
 def _issue_many(

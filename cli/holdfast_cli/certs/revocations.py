@@ -13,7 +13,7 @@ from pathlib import Path
 from holdfast._shared.network.revoked import Revoked, keys_of
 from holdfast._shared.network.x509 import fields_of
 
-from holdfast_cli.access.calls import change, changed, warn_of_nodes_behind
+from holdfast_cli.access.calls import change, send_change, warn_of_nodes_behind
 from holdfast_cli.access.devices import revocation_name
 from holdfast_cli.calls import call_admin
 from holdfast_cli.certs import authority, records
@@ -134,7 +134,7 @@ def _summary(outcome: Fields, *, is_known: bool, folder: Path) -> str:
 
 
 def _revoke_one(options: Options, request: pb.RevokeCertificateRequest, folder: Path) -> Fields:
-    outcome = changed(options, lambda admin: admin.revoke_certificate(request))
+    outcome = send_change(options, lambda admin: admin.revoke_certificate(request))
     _remember(folder, [request.key])
     return outcome
 

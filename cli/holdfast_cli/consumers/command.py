@@ -12,9 +12,9 @@ from holdfast_cli.commands import (
     InterruptedCommandError,
     Options,
     cluster_options,
+    command_group,
     namespace_option,
     note,
-    noun,
     run,
     subcommand,
 )
@@ -73,7 +73,7 @@ UNKNOWN_BACKLOG = (
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "consumer", "Manages consumers and reads their change queues.", EXAMPLES)
+    group = command_group(root, "consumer", "Manages consumers and reads their change queues.", EXAMPLES)
     subcommand(group, "create", _CREATE)(create)
     subcommand(group, "list", _LIST)(list_consumers)
     subcommand(group, "read", _READ)(read)

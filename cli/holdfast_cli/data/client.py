@@ -91,7 +91,7 @@ async def open_client(
     With `writes`, all endpoints must lead to the same cluster. With `follows`, the command continues in a
     cluster that replaces the original one, as a watch does. Otherwise all its calls go to one cluster.
     """
-    from holdfast._admin.clients import cluster_of, is_fake, pinned, staying  # loads the SDK
+    from holdfast._admin.clients import bound_to_cluster, cluster_of, is_fake, pinned  # loads the SDK
 
     token = read_state(session_file) if session_file is not None else None
     level = Level.LINEARIZABLE if session_file is None else Level.SESSION
@@ -108,7 +108,7 @@ async def open_client(
     may_start_elsewhere = options.pin.cluster is None and (options.is_shell or not writes)
     async with pinned(connecting, options.pin) as client, AsyncExitStack() as stack:
         if not (follows or is_fake(client)):
-            stack.enter_context(staying(client, from_first_answer=may_start_elsewhere))
+            stack.enter_context(bound_to_cluster(client, from_first_answer=may_start_elsewhere))
             if writes and cluster_of(client).is_connected:
                 async with open_admin(options) as admin:
                     await admin.check_endpoints()

@@ -15,12 +15,12 @@ from holdfast_cli.data.client import call_cluster, client_options, freshness_opt
 from holdfast_cli.output import (
     bytes_field,
     bytes_text,
+    is_unsafe_for_terminal,
     parse_bytes,
     print_json,
     print_json_line,
     served_fields,
     served_text,
-    steers_terminal,
 )
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ def _write_value(value: bytes, *, raw: bool, is_alone: bool) -> None:
 
     `is_alone` says that no other command writes to the same stdout.
     """
-    if sys.stdout.isatty() and not raw and steers_terminal(value):
+    if sys.stdout.isatty() and not raw and is_unsafe_for_terminal(value):
         click.echo(bytes_text(value))
         note("the value has control characters or is not text; --raw writes its bytes")
     else:

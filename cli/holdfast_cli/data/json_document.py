@@ -39,13 +39,13 @@ def read_json(text: str) -> Any:
             pass
     except json.JSONDecodeError as error:
         near = text[error.pos : error.pos + 20]
-        raise JsonError(f"{_place(text, error.pos)}: not JSON: {cause_of(error)}, at {near!r}") from None
+        raise JsonError(f"{_position(text, error.pos)}: not JSON: {cause_of(error)}, at {near!r}") from None
     except RecursionError:
         raise JsonError(f"more than {LEVELS_MAX} levels") from None
     return document
 
 
-def place_of(text: str, path: Path) -> str:
+def position_of(text: str, path: Path) -> str:
     """Returns the line and column of the value at `path`, or of its closest existing parent.
 
     `text` must be a valid document.
@@ -53,7 +53,7 @@ def place_of(text: str, path: Path) -> str:
     starts = dict(_values(text))
     while path not in starts:
         path = path[:-1]
-    return _place(text, starts[path])
+    return _position(text, starts[path])
 
 
 def path_text(path: Path) -> str:
@@ -61,7 +61,7 @@ def path_text(path: Path) -> str:
     return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
 
 
-def _place(text: str, start: int) -> str:
+def _position(text: str, start: int) -> str:
     line = text.count("\n", 0, start) + 1
     column = start - text.rfind("\n", 0, start)
     return f"line {line}, column {column}"
@@ -77,7 +77,7 @@ def _value(
 ) -> Iterator[tuple[Path, int]]:
     """Yields the path and start of a value and of all values in it."""
     if len(path) > LEVELS_MAX:
-        raise JsonError(f"{_place(text, token.start())}: more than {LEVELS_MAX} levels")
+        raise JsonError(f"{_position(text, token.start())}: more than {LEVELS_MAX} levels")
     yield path, token.start()
     if token[0] == "{":
         names: set[str] = set()
@@ -86,7 +86,9 @@ def _value(
                 token = next(tokens)
             name = json.loads(token[0])
             if name in names:
-                raise JsonError(f"{_place(text, token.start())}: {path_text((*path, name))} is given twice")
+                raise JsonError(
+                    f"{_position(text, token.start())}: {path_text((*path, name))} is given twice"
+                )
             names.add(name)
             next(tokens)  # the colon
             yield from _value(text, (*path, name), next(tokens), tokens)

@@ -7,7 +7,7 @@ from collections import Counter, deque
 from typing import Final
 
 from holdfast._admin.clients import put_items
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast._shared.text_files import TextFileError
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, Reason, SomeFailedError
@@ -46,7 +46,7 @@ class Loader:
         self.evicted: int | None = None
         self._progress = progress
         self._problems = problems
-        self._failed_in_turn = 0
+        self._consecutive_failures = 0
 
     def __repr__(self) -> str:
         return f"<Loader {dict(self.counts)}>"
@@ -113,7 +113,7 @@ class Loader:
             if rows:
                 await put_items(client, [(row.key, (row.value, ttl_now_ms(row))) for row in rows])
             self.counts["loaded"] += len(rows)
-            self._failed_in_turn = 0
+            self._consecutive_failures = 0
         except SomeFailedError as error:
             for row, outcome in zip(rows, error.outcomes, strict=True):
                 self._count(row, outcome)
@@ -127,13 +127,13 @@ class Loader:
     def _count(self, row: Row, outcome: object) -> None:
         if not isinstance(outcome, HoldfastError):
             self.counts["loaded"] += 1
-            self._failed_in_turn = 0
+            self._consecutive_failures = 0
             return
         self.counts["refused" if outcome.outcome is Outcome.REFUSED else "unknown"] += 1
         self._problems.add(row.line, outcome.reason.name, explain(outcome))
-        self._failed_in_turn += may_pass(outcome.reason) and outcome.reason is not Reason.BUSY
+        self._consecutive_failures += is_transient(outcome.reason) and outcome.reason is not Reason.BUSY
         is_lasting = outcome.reason in (Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED)
-        if is_lasting or outcome.field == "namespace" or self._failed_in_turn >= FAILURES_MAX:
+        if is_lasting or outcome.field == "namespace" or self._consecutive_failures >= FAILURES_MAX:
             raise LoadStoppedError(explain(outcome))
 
     def exit_code(self) -> int:

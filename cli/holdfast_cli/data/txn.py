@@ -89,8 +89,8 @@ def _read(spec: BinaryIO) -> Transaction:
     try:
         return txn_spec.parse(document)
     except txn_spec.SpecError as error:
-        place = json_document.place_of(text, error.path)
-        raise click.UsageError(f"{name}: {place}: {error}") from None
+        position = json_document.position_of(text, error.path)
+        raise click.UsageError(f"{name}: {position}: {error}") from None
 
 
 def _result_fields(step: Step, step_result: StepResult) -> dict[str, Any]:

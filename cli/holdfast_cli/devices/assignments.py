@@ -111,18 +111,18 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
     return value
 
 
-def labels_of(pairs: tuple[tuple[str, str], ...], way_out: str) -> dict[str, str]:
+def labels_of(pairs: tuple[tuple[str, str], ...], escape_hint: str) -> dict[str, str]:
     """Converts --label pairs to a dict, and checks them for likely mistakes.
 
-    `way_out` tells the user how to give a value that looks like several labels. If it is empty, such a value
+    `escape_hint` tells the user how to give a value that looks like several labels. If it is empty, such a value
     is accepted as it is.
     """
     advice = "give each label once, with its own --label"
     if len(dict(pairs)) < len(set(pairs)):
         raise click.UsageError(advice)
     for name, value in pairs:
-        if way_out and is_like_several(value):
-            raise click.UsageError(f"{advice}. {way_out}")
+        if escape_hint and is_like_several(value):
+            raise click.UsageError(f"{advice}. {escape_hint}")
         if re.search(r"[\s:!<>]$", name) or re.match(r"""null$|.*\*|[\s="'\u2018\u201c]""", value):
             note(f"warning: the label's name is {name!r}, and its value is the text {value!r}")
     return dict(pairs)

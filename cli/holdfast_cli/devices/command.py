@@ -16,9 +16,9 @@ from holdfast_cli.commands import (
     CommandError,
     Function,
     Options,
+    command_group,
     in_namespace,
     note,
-    noun,
     print_staleness,
     subcommand,
 )
@@ -75,7 +75,7 @@ _EXAMPLES = {
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "device", "Shows and changes device settings.", EXAMPLES)
+    group = command_group(root, "device", "Shows and changes device settings.", EXAMPLES)
     for function in (
         show,
         set_fields,
@@ -130,7 +130,7 @@ def _existing(value: T | None, device: str, namespace: str) -> T:
     return value
 
 
-async def _before(devices: Devices, device: str, *, literal: bool) -> tuple[Device | None, bool]:
+async def _read_before_update(devices: Devices, device: str, *, literal: bool) -> tuple[Device | None, bool]:
     """Returns the document that is about to be patched, and whether the device is surely new."""
     document, is_new = None, False
     with suppress(PermissionDeniedError):  # write permission is enough
@@ -141,7 +141,7 @@ async def _before(devices: Devices, device: str, *, literal: bool) -> tuple[Devi
     return document, is_new
 
 
-def _done(options: Options, device: str, done: Updated, *, is_new: bool = False) -> None:
+def _print_update(options: Options, device: str, done: Updated, *, is_new: bool = False) -> None:
     """Prints the result of an update.
 
     `is_new` is used if the response does not say whether the device was created.
@@ -276,13 +276,13 @@ def set_fields(
                 f"--replace-path {habits.quoted(path)}: name an object that this command sets"
             )
     given["replace"] = ["desired" + patches.pointer(path) for path in replaced] or replace
-    way_out = "" if literal else "If this is one value, add --literal"
-    given["labels"] = assignments.labels_of(labels, way_out) or None
+    escape_hint = "" if literal else "If this is one value, add --literal"
+    given["labels"] = assignments.labels_of(labels, escape_hint) or None
 
     async def work(devices: Devices) -> tuple[Updated, bool]:
-        document, is_new = await _before(devices, device, literal=literal)
+        document, is_new = await _read_before_update(devices, device, literal=literal)
         before: Fields = document.desired if document else {}
-        patch = _meant(typed, words, before, literal=literal)
+        patch = _checked_patch(typed, words, before, literal=literal)
         done = await devices.update(device, patch, **given)
         if patch and not (replace or is_row):
             _warn_of_merge(words, patch, before, replaced)
@@ -291,12 +291,14 @@ def set_fields(
     done, is_new = _call_devices(options, namespace, work, writes=True)
     if wait:
         call_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, int(done)))
-    _done(options, device, done, is_new=is_new)
+    _print_update(options, device, done, is_new=is_new)
     if typed and done.changed == {} and not (done.resent or done.superseded or given["resend"]):
         note("nothing is sent to the device; --resend sends the values again")
 
 
-def _meant(patch: Fields | None, words: tuple[str, ...], before: Fields, *, literal: bool) -> Fields | None:
+def _checked_patch(
+    patch: Fields | None, words: tuple[str, ...], before: Fields, *, literal: bool
+) -> Fields | None:
     if patch is None or literal:
         return patch
     is_typed = bool(words) and assignments.are_assignments(words)
@@ -334,7 +336,7 @@ def unset(
                 raise
             return await work(devices, attempts - 1)
 
-    _done(options, device, _call_devices(options, namespace, work, writes=True))
+    _print_update(options, device, _call_devices(options, namespace, work, writes=True))
 
 
 def _deleting(device: Device, section: str, paths: set[patches.Path]) -> patches.Json:
@@ -375,8 +377,8 @@ def sync(
         note("--replace does nothing without a report: '{}' deletes all reported fields")
 
     async def work(devices: Devices) -> Changes:
-        before, is_new = await _before(devices, device, literal=literal)
-        patch = _meant(report, words, before.reported if before else {}, literal=literal)
+        before, is_new = await _read_before_update(devices, device, literal=literal)
+        patch = _checked_patch(report, words, before.reported if before else {}, literal=literal)
         synced = await devices.sync(device, since, patch, replace=replace)
         if is_new:
             note(f"device {device!r} is created")

@@ -129,7 +129,7 @@ async def _write_lines(devices: AsyncIterator[Json], output: IO[str]) -> None:
     output.write(json_line(last) + "\n" if last else "[]\n")  # an empty file would look like a failed export
 
 
-def _ours(device: Device) -> Json:
+def _holdfast_document(device: Device) -> Json:
     sections = {name: getattr(device, name) for name in SECTIONS}
     times = {
         name: {path: stamp.time_ms for path, stamp in section.stamps.items()}
@@ -193,7 +193,7 @@ def _thing(device: Device) -> Json:
 
 
 _JSON_OF: Final[dict[str, Callable[[Device], Json]]] = {
-    "holdfast": _ours,
+    "holdfast": _holdfast_document,
     "aws": _shadow,
     "azure": _twin,
     "ditto": _thing,

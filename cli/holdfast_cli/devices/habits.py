@@ -93,8 +93,8 @@ def checked_patch(
     for path, value in patches.fields(patch).items():
         if value is not None:
             if is_typed:
-                _refuse_habit(path, current)
-            warnings += _doubts(path, patch, current)
+                _refuse_foreign_syntax(path, current)
+            warnings += _field_warnings(path, patch, current)
         elif is_typed and _known_levels(current, path) < len(path):
             check_missing(path, current)
     for warning in list(dict.fromkeys(warnings))[:WARNINGS_MAX]:
@@ -102,7 +102,7 @@ def checked_patch(
     return patch
 
 
-def _doubts(path: patches.Path, patch: patches.Json, current: patches.Json) -> Iterator[str]:
+def _field_warnings(path: patches.Path, patch: patches.Json, current: patches.Json) -> Iterator[str]:
     """Yields the reasons why a field of the patch may be unintended."""
     known = _known_levels(current, path)
     old, given = patches.at(dict(current), path[:known]), patches.at(patch, path[:known])
@@ -138,7 +138,7 @@ def checked_for_fleet(patch: patches.Json, *, is_typed: bool) -> patches.Json:
     It is stricter than `checked_patch`, because there is no single document that shows what the user intends.
     """
     for path, value in patches.fields(patch).items() if is_typed else ():
-        _refuse_habit(path, {})
+        _refuse_foreign_syntax(path, {})
         if path[0] == "labels" and len(path) > 1:
             raise click.UsageError(
                 f"{quoted(path)} would be a setting, as a rollout changes no labels. Select devices with"
@@ -164,7 +164,7 @@ def check_missing(path: patches.Path, current: patches.Json) -> None:
         raise click.UsageError(f"{quoted(path)} is not set: {advice}")
 
 
-def _refuse_habit(path: patches.Path, current: patches.Json) -> None:
+def _refuse_foreign_syntax(path: patches.Path, current: patches.Json) -> None:
     """Raises click.UsageError if a path to set appears to use another tool's syntax."""
     known, meant = _known_levels(current, path), _other_reading(path)
     if not known and (inner := _within_section(meant)) and inner != meant:

@@ -21,7 +21,7 @@ from typing import Any, Final
 from holdfast._admin.clients import call_devices
 from holdfast._shared.documents import checks, patches
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast.client import Client
 from holdfast.errors import (
     ConditionFailedError,
@@ -124,7 +124,7 @@ class Import:
                 self._options, self._namespace, None, lambda client: client.devices.get_schema()
             )
         except CommandError as exc:
-            if not (self._dry_run and exc.cause and may_pass(exc.cause.reason)):
+            if not (self._dry_run and exc.cause and is_transient(exc.cause.reason)):
                 raise
             note(f"only the files are checked, not the schema or which devices exist: {exc.cause}")
             self._is_online = False
@@ -218,7 +218,9 @@ class Import:
 
     def _write(self, staging: Staging) -> None:
         total, names = staging.forms.total(), staging.outer_names()
-        call_cluster(self._options, self._namespace, None, lambda client: self._try(client, names))
+        call_cluster(
+            self._options, self._namespace, None, lambda client: self._check_permissions(client, names)
+        )
         if self._merge or self._overwrite:
             self._compare_all(staging)
         try:
@@ -242,7 +244,7 @@ class Import:
             f"{where}: {cause}\n{done}. Fix the cause, then run the command again to continue", code, cause
         )
 
-    async def _try(self, client: Client, outer_names: set[str]) -> None:
+    async def _check_permissions(self, client: Client, outer_names: set[str]) -> None:
         """Dry-runs an import of the lowest and highest device names, to check permissions up front.
 
         A prefix that covers these names covers all the others, so the import will not be refused midway.

@@ -28,7 +28,7 @@ def _checked(_ctx: click.Context, _parameter: click.Parameter, texts: tuple[str,
     return texts
 
 
-def _way_out(labels: tuple[tuple[str, str], ...]) -> str:
+def _escape_hint(labels: tuple[tuple[str, str], ...]) -> str:
     for name, value in labels:
         if assignments.is_like_several(value):
             path = f"labels/{name}" if name.isalnum() else json.dumps("labels" + patches.pointer((name,)))
@@ -71,7 +71,7 @@ def selection_options(function: Any) -> Any:
         warn_if_pattern(prefix)
         selection = {
             "prefix": prefix,
-            "labels": assignments.labels_of(labels, _way_out(labels)),
+            "labels": assignments.labels_of(labels, _escape_hint(labels)),
             "where": list(where),
             "differs": differs,
             "silent_for": silent_for or 0,

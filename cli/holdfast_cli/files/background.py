@@ -32,7 +32,7 @@ async def batches(file: OpenFile) -> AsyncGenerator[Batch, None]:
     """
     loop = asyncio.get_running_loop()
     ready: asyncio.Queue[Batch | BaseException | None] = asyncio.Queue()
-    places = threading.Semaphore(_AHEAD)
+    slots = threading.Semaphore(_AHEAD)
     closed = threading.Event()
 
     def put(item: Batch | BaseException | None) -> None:
@@ -41,23 +41,23 @@ async def batches(file: OpenFile) -> AsyncGenerator[Batch, None]:
 
     # The thread is a daemon because it may be blocked in a read when the command ends.
     threading.Thread(
-        target=_read, args=(file, put, places, closed), name="holdfast load: reader", daemon=True
+        target=_read, args=(file, put, slots, closed), name="holdfast load: reader", daemon=True
     ).start()
     try:
         while (item := await ready.get()) is not None:
             if isinstance(item, BaseException):
                 raise item
             yield item
-            places.release()
+            slots.release()
     finally:
         closed.set()
-        places.release()
+        slots.release()
 
 
 def _read(
     file: OpenFile,
     put: Callable[[Batch | BaseException | None], None],
-    places: threading.Semaphore,
+    slots: threading.Semaphore,
     closed: threading.Event,
 ) -> None:
     batch: Batch = []
@@ -67,7 +67,7 @@ def _read(
         nonlocal batch, size
         if batch:
             if not closed.is_set():
-                places.acquire()
+                slots.acquire()
             put(batch)
             batch, size = [], 0
 

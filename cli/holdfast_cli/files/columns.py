@@ -35,12 +35,12 @@ _NAMES: Final[dict[str, Field]] = {
 _KEY_IF_ALONE: Final = {"name", "path", "parameter", "setting", "property", "variable"}
 _DESCRIPTIONS: Final = {"type", "datatype", "version", "lastmodifieddate", "arn", "description", "comment"}
 # `holdfast scan -o json` prints these beside the fields. They describe the copy that was read.
-_OF_A_READ: Final = {"revision", "level", "servedby", "appliedindex", "agems", "bylease"}
+_READ_METADATA: Final = {"revision", "level", "servedby", "appliedindex", "agems", "bylease"}
 _POINTS_IN_TIME: Final = {
     "expires", "expiresat", "expireat", "expiry", "expirydate", "expiration", "expirationdate", "validuntil",
     "validto", "expiretime", "expirytime",
 }  # fmt: skip
-_OF_EXPIRY: Final = re.compile(r"\b(ttl|expir\w*|life ?time|time to live|max age)\b")
+_EXPIRY_WORDS: Final = re.compile(r"\b(ttl|expir\w*|life ?time|time to live|max age)\b")
 # The last words of column names that are too vague to load by, but tell a header from a row.
 _KEY_WORDS: Final = {"key", "schlüssel", "clé", "clave", "chiave", "chave", "sleutel", "ключ", "键", "キー"}
 _VALUE_WORDS: Final = {"value", "val", "wert", "valeur", "valor", "valore", "waarde", "значение", "值", "値"}
@@ -130,7 +130,7 @@ def find_columns(names: Sequence[str], places: Sequence[Place]) -> Columns[Place
     unknown = []
     for name, short, field, place in zip(names, simple, fields, places, strict=True):
         if field is None:
-            if short and short not in _OF_A_READ:
+            if short and short not in _READ_METADATA:
                 unknown.append(name)
         elif field in locations:
             raise RowError("two columns have the same meaning", f"{names[fields.index(field)]} and {name}")
@@ -164,7 +164,7 @@ def _refuse_similar(name: str, fields: Sequence[Field | None]) -> None:
             "give a time to live from now on, in a column ttl, or remove the column",
         )
     there = {field[:3] for field in fields if field}
-    if "ttl" not in there and _OF_EXPIRY.search(_words(name)):
+    if "ttl" not in there and _EXPIRY_WORDS.search(_words(name)):
         raise RowError(
             f"{name}: unknown column, which may be a time to live",
             "call it ttl, with seconds or a unit in each row, such as 5min. Otherwise rename or remove it",

@@ -71,16 +71,16 @@ def _read(lines: TextLines, warn: WarningCallback) -> Numbered:
     if re.match(r"\s*\[\s*\[", "".join(block)):
         raise FileError(f"line {at}: an array of arrays does not say which values are names: give one array")
     if first.startswith(("{", "[")):
-        return _of_json(lines, warn)
+        return _read_json(lines, warn)
     if header := layout.find_header(block, None, lambda row: is_header(row, _OPTIONS)):
-        return _of_table(lines, header, warn)
+        return _read_table(lines, header, warn)
     if plain(first) in TITLES:
         note(f"line {at} is taken as a heading: {first[:40]!r}")
-        return _of_table(lines, (tables.Dialect("\t"), at), warn)  # a name may have a comma, but no tab
-    return _of_lines(lines, warn)
+        return _read_table(lines, (tables.Dialect("\t"), at), warn)  # a name may have a comma, but no tab
+    return _read_list(lines, warn)
 
 
-def _of_lines(lines: TextLines, warn: WarningCallback) -> Numbered:
+def _read_list(lines: TextLines, warn: WarningCallback) -> Numbered:
     above: set[str] | None = None  # the separators in the previous name
     for line in lines:
         written = line.rstrip("\r\n")
@@ -115,14 +115,14 @@ def _of_lines(lines: TextLines, warn: WarningCallback) -> Numbered:
         yield lines.line, name
 
 
-def _of_table(lines: TextLines, header: tuple[tables.Dialect, int], warn: WarningCallback) -> Numbered:
+def _read_table(lines: TextLines, header: tuple[tables.Dialect, int], warn: WarningCallback) -> Numbered:
     for row in Spreadsheet(header, _OPTIONS, warn).entries(lines):
         if isinstance(row, BadRow):
             raise FileError(f"line {row.line}: {row.message}")
         yield row[0], row[1].name
 
 
-def _of_json(lines: TextLines, warn: WarningCallback) -> Numbered:
+def _read_json(lines: TextLines, warn: WarningCallback) -> Numbered:
     formats = Formats(warn)
     for item in json_rows.across_lines(blocks(lines), decoder=formats.decoder, page=PAGE):
         if isinstance(item, BadRow):

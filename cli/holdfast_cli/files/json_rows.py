@@ -171,13 +171,13 @@ class _ValueReader:
         elif self._depth < 0 and self._page is not None:  # `load` has always accepted the tail of an array
             yield bad_row(self._line, RowError("the array has no beginning: the file is cut off"))
 
-    def _leave_row(self, mistake: int) -> int:
+    def _leave_row(self, error_at: int) -> int:
         """Returns the position at which to resume after a broken row.
 
         In indented JSON, objects that are indented further belong to that row and are skipped.
         """
         if not _OPENS_ALONE.match(self._text, self._at):
-            return _next_object(self._text, mistake)
+            return _next_object(self._text, error_at)
         self._resume = re.compile(rf"^[ \t]{{0,{self._column}}}(?:\}}|(?=\{{))", re.MULTILINE)
         return self._at + 1
 

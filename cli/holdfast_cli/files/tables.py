@@ -41,7 +41,7 @@ _RULE: Final = re.compile(r"([-+:=]{3,})?\Z")
 TOTAL: Final = re.compile(r"(totals?|grand total|subtotal|sum|summe|gesamt) ?:?( \(?\d.*)?\Z", re.IGNORECASE)
 """The label of a row of totals, such as `Total` or `Total: 17`."""
 SPREADSHEET_ERRORS: Final = {"#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!"}
-_REMARKABLE: Final = BLANKS + "#=\\"
+_SUSPICIOUS_STARTS: Final = BLANKS + "#=\\"
 ROUNDED: Final = re.compile(r"\d[.,]\d+E\+\d\d\Z")
 _VALUE_NAME: Final = re.compile(r"\W*val(ues?)?([\W_]*b(ase)?64)?\W*\Z", re.IGNORECASE)
 _THOUSANDS: Final = re.compile(r"\s*[0-9]{1,3}(\.[0-9]{3})+\s*\Z")
@@ -284,7 +284,7 @@ def _value(line: int, row: list[str], columns: Columns[int], warn: WarningCallba
     value = b""
     if columns.value is not None:
         cell = row[columns.value]
-        if cell and (cell[0] in _REMARKABLE or cell[-1] in BLANKS or "E+" in cell):
+        if cell and (cell[0] in _SUSPICIOUS_STARTS or cell[-1] in BLANKS or "E+" in cell):
             _warn_value(line, cell, warn)
         value = bytes_of(cell, "value", columns.base64_text)
     if columns.value_b64 is not None and (coded := row[columns.value_b64]):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.commands import Options, noun, run, subcommand
+from holdfast_cli.commands import Options, command_group, run, subcommand
 from holdfast_cli.jobs import managing
 from holdfast_cli.jobs.options import job_options, job_path
 from holdfast_cli.parameters import SECONDS
@@ -38,7 +38,7 @@ def register(root: click.Group) -> None:
         "Lists, pauses and deletes the jobs that workers run.\n\n"
         "Each kind of job is created by its own command. You can write NAME as NAMESPACE/NAME."
     )
-    group = noun(root, "job", text, EXAMPLES)
+    group = command_group(root, "job", text, EXAMPLES)
     subcommand(group, "list", LIST_EXAMPLES)(list_jobs)
     subcommand(group, "show", "# Find out why a job is not making progress\n$ holdfast job show orders")(show)
     subcommand(group, "pause", "# Pause a job before you alter its table\n$ holdfast job pause orders")(pause)

@@ -196,7 +196,7 @@ async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int
     if not job.consumer or any(other.consumer == job.consumer for other in others):
         return 0
     changes = client_of(jobs.client, job.namespace).changes
-    patient_until = clock() + DRAIN_S * (entry.phase == "running")
+    drain_deadline = clock() + DRAIN_S * (entry.phase == "running")
     while (backlog := (await jobs.backlogs()).get((job.namespace, job.consumer))) is not None:
         try:
             await changes.drop(job.consumer)
@@ -204,7 +204,7 @@ async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int
         except HoldfastError as error:
             if error.reason is not Reason.CONDITION_FAILED:
                 raise
-        if clock() >= patient_until:
+        if clock() >= drain_deadline:
             if not is_confirmed:
                 _confirm_discard(job, backlog)
             await changes.drop(job.consumer, discard=True)

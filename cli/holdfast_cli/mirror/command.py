@@ -13,8 +13,8 @@ from holdfast_cli.commands import (
     Function,
     Options,
     cluster_options,
+    command_group,
     complete_context,
-    noun,
     run,
     subcommand,
 )
@@ -82,7 +82,7 @@ $ holdfast mirror delete shop --context us
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "mirror", "Mirrors namespaces from a cluster in another region.", EXAMPLES)
+    group = command_group(root, "mirror", "Mirrors namespaces from a cluster in another region.", EXAMPLES)
     subcommand(group, "create", _CREATE)(create_mirrors)
     subcommand(group, "status", _STATUS)(show_status)
     subcommand(group, "promote", _PROMOTE)(promote_mirrors)

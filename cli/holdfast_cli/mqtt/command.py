@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.commands import Options, cluster_options, namespace_option, noun, run, subcommand
+from holdfast_cli.commands import Options, cluster_options, command_group, namespace_option, run, subcommand
 from holdfast_cli.jobs.options import destination_option
 from holdfast_cli.mqtt import create as creating
 
@@ -19,7 +19,9 @@ PERMISSIONS = ("desired", "delete", "named")
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "mqtt", "Bridges devices to an MQTT broker, with AWS shadow topics.", EXAMPLES)
+    group = command_group(
+        root, "mqtt", "Bridges devices to an MQTT broker, with AWS shadow topics.", EXAMPLES
+    )
     subcommand(group, "create", EXAMPLES)(create)
 
 

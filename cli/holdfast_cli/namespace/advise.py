@@ -28,7 +28,7 @@ $ holdfast namespace advise pages
 # A change in the hit ratio is worth advising if it is at least these shares of the reads and of the misses.
 POINTS_MIN: Final = 0.01
 MISSES_MIN: Final = 0.05
-DOUBT: Final = 0.03
+SIMULATION_ERROR_MAX: Final = 0.03
 """How far the simulation of the current size may be from the measured ratio without a warning."""
 _OPTIONS: Final = {"budget_bytes": "--budget", "max_bytes": "--max-bytes", "max_keys": "--max-keys"}
 _LEAST: Final = {"budget_bytes": 1 << 20, "max_bytes": 1024, "max_keys": 1}
@@ -124,7 +124,7 @@ def _print_ratios(prediction: Prediction, setting: str, size: int) -> None:
     print_table(("SIZE", _OPTIONS[setting].removeprefix("--").upper(), "HIT RATIO", "MEASURED"), rows)
     click.echo()
     note(f"from {prediction.sampled_reads} of the {prediction.reads} reads in {age_text(prediction.seconds)}")
-    if abs(prediction.ratios[1] - (prediction.measured or 0)) > DOUBT:
+    if abs(prediction.ratios[1] - (prediction.measured or 0)) > SIMULATION_ERROR_MAX:
         note("warning: the simulation misses the measured ratio, so all predictions are uncertain")
 
 

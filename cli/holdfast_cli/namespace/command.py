@@ -12,8 +12,8 @@ from holdfast_cli.commands import (
     CommandError,
     Options,
     cluster_options,
+    command_group,
     dry_run_option,
-    noun,
     subcommand,
 )
 from holdfast_cli.confirmation import confirm_deletion
@@ -117,7 +117,7 @@ $ holdfast namespace delete fleet --dry-run
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "namespace", "Manages namespaces and their policies.", EXAMPLES)
+    group = command_group(root, "namespace", "Manages namespaces and their policies.", EXAMPLES)
     subcommand(group, "list", _LIST)(list_namespaces)
     subcommand(group, "create", _CREATE)(create)
     subcommand(group, "set", _SET)(set_policy)

@@ -10,7 +10,7 @@ import click
 from holdfast.errors import PermissionDeniedError
 
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import Options, cluster_options, note, noun, subcommand
+from holdfast_cli.commands import Options, cluster_options, command_group, note, subcommand
 from holdfast_cli.lazy import recovery, recovery_pb2, shard_messages
 from holdfast_cli.output import (
     Fields,
@@ -44,7 +44,7 @@ $ holdfast recover apply 4f1c9a2e --confirm-off 2,3
 
 def register(root: click.Group) -> None:
     text = "Recovers a cluster that has permanently lost its quorum."
-    group = noun(root, "recover", text, PLAN_EXAMPLE + APPLY_EXAMPLE)
+    group = command_group(root, "recover", text, PLAN_EXAMPLE + APPLY_EXAMPLE)
     subcommand(group, "plan", PLAN_EXAMPLE)(plan)
     subcommand(group, "apply", APPLY_EXAMPLE)(apply)
 

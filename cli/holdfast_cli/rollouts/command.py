@@ -11,10 +11,10 @@ from holdfast._shared.rollouts import VERDICTS, Outcome
 
 from holdfast_cli.commands import (
     Options,
+    command_group,
     dry_run_option,
     in_namespace,
     note,
-    noun,
     run,
     subcommand,
 )
@@ -62,7 +62,7 @@ def register(root: click.Group) -> None:
     A rollout is a job, so it needs a running worker. `holdfast job delete` removes a rollout and leaves its
     values in place.
     """
-    group = noun(root, "rollout", text, EXAMPLES)
+    group = command_group(root, "rollout", text, EXAMPLES)
     for function in (start, status, pause, resume, abort, undo):
         subcommand(group, function.__name__, _EXAMPLES[function.__name__])(function)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.documents import patches
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast._shared.rollouts import BAD, UNKNOWN
 from holdfast.errors import HoldfastError
 
@@ -58,7 +58,7 @@ async def start(
             note("no device matches yet")
         if rollout.state != "planned":
             with _after(f"rollout {name} has started"):
-                rollout = await (_settled if waits else _wait_for_worker)(client, name)
+                rollout = await (_wait_until_settled if waits else _wait_for_worker)(client, name)
     showing.print_rollout(options, rollout)
     _check_success(rollout, waits=waits)
 
@@ -76,7 +76,7 @@ async def list_rollouts(options: Options, namespace: str) -> None:
 
 async def show(options: Options, namespace: str, name: str, outcomes: Sequence[str], *, waits: bool) -> None:
     async with open_client(options, namespace) as client:
-        rollout = await (_settled(client, name) if waits else client.rollouts.get(name))
+        rollout = await (_wait_until_settled(client, name) if waits else client.rollouts.get(name))
         devices = [each async for each in client.rollouts.devices(name, outcomes)] if outcomes else []
     if outcomes:
         showing.print_devices(options, devices, f"no device is {' or '.join(outcomes)}")
@@ -93,7 +93,9 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         kept = []
         with _after(f"the {action} is stored"):
             if action != "pause":
-                rollout = await (_wait_for_worker if action == "resume" else _settled)(client, name)
+                rollout = await (_wait_for_worker if action == "resume" else _wait_until_settled)(
+                    client, name
+                )
             if rollout.state == "undone" and any(rollout.verdicts[each] for each in _NOT_RESTORED):
                 kept = [each async for each in client.rollouts.devices(name, _NOT_RESTORED)]
     more = {"kept": list(map(showing.device_fields, kept))} if action == "undo" else {}
@@ -154,7 +156,7 @@ async def _wait_for_worker(client: Client, name: str) -> Rollout:
     return rollout
 
 
-async def _settled(client: Client, name: str) -> Rollout:
+async def _wait_until_settled(client: Client, name: str) -> Rollout:
     """Prints progress until the rollout has ended or is standing. Short outages do not end the wait."""
     clock = asyncio.get_running_loop().time
     worked_at, printed_at, printed = clock(), clock(), ""
@@ -167,7 +169,7 @@ async def _settled(client: Client, name: str) -> Rollout:
             if not await _lacks_worker(client, rollout):
                 worked_at = clock()
         except HoldfastError as failure:
-            if not may_pass(failure.reason):
+            if not is_transient(failure.reason):
                 raise
             text = str(failure)
         if clock() > worked_at + max(STUCK_S, client.timeout_s):

@@ -11,7 +11,15 @@ from typing import Any
 
 import click
 
-from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, note, noun, output_option, subcommand
+from holdfast_cli.commands import (
+    EXIT_ERROR,
+    CommandError,
+    Options,
+    command_group,
+    note,
+    output_option,
+    subcommand,
+)
 from holdfast_cli.output import count_text, print_json, print_json_line
 from holdfast_cli.server import requirements
 
@@ -37,7 +45,7 @@ FOLDER = "wal"
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "wal", "Reads the write-ahead log (WAL) of a node.", EXAMPLES)
+    group = command_group(root, "wal", "Reads the write-ahead log (WAL) of a node.", EXAMPLES)
     subcommand(group, "dump", _DUMP)(dump)
     subcommand(group, "verify", _VERIFY)(verify)
 

@@ -131,7 +131,7 @@ class _Bootstrap:
             try:
                 missing = await step()
             except HoldfastError as error:
-                if not _may_pass(error):
+                if not _is_transient(error):
                     raise
                 missing = error.message
             if not missing:
@@ -152,14 +152,14 @@ class _Bootstrap:
         self._state = state
 
     async def _bootstrap(self, admin: Connection) -> str:
-        question = pb.InitClusterRequest(dry_run=True, restore=self._restore)
-        calls = (admin.at(address).init_cluster(question) for address in admin.endpoints)
+        request = pb.InitClusterRequest(dry_run=True, restore=self._restore)
+        calls = (admin.at(address).init_cluster(request) for address in admin.endpoints)
         answers = await asyncio.gather(*calls, return_exceptions=True)
         failures = [answer for answer in answers if isinstance(answer, BaseException)]
         if any(map(_has_data, failures)):
             return ""
         if failures:
-            raise next((each for each in failures if not _may_pass(each)), failures[0])
+            raise next((each for each in failures if not _is_transient(each)), failures[0])
         if self._state not in ("", "begun") and not self._again:
             raise CommandError(
                 f"all hosts are empty, but the cluster of context {self._context} existed before: mount"
@@ -220,5 +220,5 @@ def _has_data(failure: BaseException) -> bool:
     return is_member or isinstance(failure, admin_failures.UnsupportedError)
 
 
-def _may_pass(failure: BaseException) -> bool:
-    return isinstance(failure, HoldfastError) and (retry.may_pass(failure.reason) or _has_data(failure))
+def _is_transient(failure: BaseException) -> bool:
+    return isinstance(failure, HoldfastError) and (retry.is_transient(failure.reason) or _has_data(failure))

@@ -89,7 +89,7 @@ def prepare(
         for field, file in (("ca", "ca.crt"), ("cert", f"{ADMIN}.crt"), ("key", f"{ADMIN}.key")):
             table.setdefault(f"tls_{field}", str((folder / file).absolute()))
         context = "" if document.setdefault("current", name) == name else f" --context {name}"
-    warnings = list(_doubts(named))
+    warnings = list(_host_warnings(named))
     if left_out:
         warnings.append(f"the context and the files no longer name {', '.join(left_out)}")
     columns = {"ADDRESS": "address", "FILE": "file", "CHANGED": "changed"}
@@ -118,7 +118,7 @@ def _parsed(texts: Sequence[str]) -> list[Host]:
     return list(hosts.values())
 
 
-def _doubts(hosts: Sequence[Host]) -> Iterator[str]:
+def _host_warnings(hosts: Sequence[Host]) -> Iterator[str]:
     """Yields warnings about likely mistakes in the list of hosts.
 
     None of them is an error, because each setup can work with tunnels, containers or edited files.

@@ -10,9 +10,9 @@ from holdfast_cli.commands import (
     EXIT_ERROR,
     Options,
     cluster_options,
+    command_group,
     namespace_option,
     note,
-    noun,
     run,
     subcommand,
 )
@@ -81,7 +81,9 @@ _take_over_option = click.option(
 
 
 def register(root: click.Group) -> None:
-    group = noun(root, "write-behind", "Stores keys in a database table, in the background.", EXAMPLES)
+    group = command_group(
+        root, "write-behind", "Stores keys in a database table, in the background.", EXAMPLES
+    )
     subcommand(group, "create", CREATE_EXAMPLES)(create)
     subcommand(group, "refused", "# List keys and reasons\n$ holdfast write-behind refused users")(refused)
     subcommand(group, "retry", "# Retry after widening a column\n$ holdfast write-behind retry users")(retry)

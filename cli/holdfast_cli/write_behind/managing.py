@@ -150,7 +150,7 @@ async def _report(options: Options, tracker: Tracker, entry: Entry, *, waits: bo
     state = await setup.state_of(tracker, job)
     has_copy = settings.copy != "none" or state.compares or state.is_clear
     if waits and entry.phase != "waiting" and (has_copy or entry.phase == "stopped"):
-        entry = await _copied(tracker, job)
+        entry = await _wait_for_copy(tracker, job)
         if (await tracker.client_for(job).changes.take(job.consumer, refused=True, limit=1)).changes:
             note(f"warning: some rows were refused: see `holdfast write-behind refused {job.path}`")
     keys = f"the keys at {bytes_text(settings.prefix_bytes)}" if settings.prefix else "all keys"
@@ -160,7 +160,7 @@ async def _report(options: Options, tracker: Tracker, entry: Entry, *, waits: bo
     tracking.print_job(options, entry, problem, f"{stores} {keys} in table {settings.mapping.label}")
 
 
-async def _copied(tracker: Tracker, job: Job) -> Entry:
+async def _wait_for_copy(tracker: Tracker, job: Job) -> Entry:
     """Shows the progress of the copy until it ends. Raises CommandError if the job ends before."""
     with ProgressDisplay("copying") as display:
         while entry := await tracker.jobs.wait(job, _has_ended, 0.3 if sys.stderr.isatty() else LINE_EVERY_S):

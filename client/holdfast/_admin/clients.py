@@ -85,7 +85,7 @@ async def pinned(connecting: AbstractAsyncContextManager[Client], pin: Pin) -> A
 
 
 @contextmanager
-def staying(client: Client, *, from_first_answer: bool = False) -> Iterator[None]:
+def bound_to_cluster(client: Client, *, from_first_answer: bool = False) -> Iterator[None]:
     """Binds the client's calls to its current cluster, or to the first cluster that answers one."""
     session = client._backend
     if not isinstance(session, Session) or session.binding is not None:
@@ -116,16 +116,16 @@ def clock_ms(client: Client) -> float:
     return client._backend.clock_ms()
 
 
-def home_and_time(client: Client, drawn: int, key: bytes) -> tuple[Home, int]:
+def home_and_time(client: Client, namespace_home: int, key: bytes) -> tuple[Home, int]:
     """Returns the home and the time that a node would now use to read the key's document.
 
-    `drawn` is the value of `Namespace.home`.
+    `namespace_home` is the value of `Namespace.home`.
     """
     if not isinstance(session := client._backend, Session):
         return Home(0), cast("Any", session).now_ms
     shard = session.map.locate(client.namespace, key)
     now_ms = int(session._group_clocks.stamp_at(shard.group if shard else 0, elapsed_ms()))
-    return home_of(client.namespace, drawn, session.token.incarnation, True), now_ms
+    return home_of(client.namespace, namespace_home, session.token.incarnation, True), now_ms
 
 
 def client_of(

@@ -62,7 +62,7 @@ NEEDS_DIRECT: Final = (
 
 
 @dataclass
-class _Findings:
+class _AddressBook:
     """What a connection and its copies have learned about addresses.
 
     Attributes:
@@ -104,7 +104,7 @@ class Connection(Admin):
         self._is_for_one_node = False
         self._no_majority_at = -math.inf
         self._given = tuple(endpoints)
-        self._findings = _Findings()
+        self._address_book = _AddressBook()
         self._token = token or ApiToken()
         self._links = Links(timeout_s, credentials, self._token, identifies=bool(endpoints))
 
@@ -159,11 +159,11 @@ class Connection(Admin):
         If the node behind the endpoint cannot be reached at its own address, the endpoint becomes its route.
         This method never raises.
         """
-        endpoint, findings = self.endpoints[0], self._findings
-        behind = findings.clusters.get(endpoint) if endpoint in self._given else None
+        endpoint, address_book = self.endpoints[0], self._address_book
+        behind = address_book.clusters.get(endpoint) if endpoint in self._given else None
         own = addresses.get(behind.node, endpoint) if behind else endpoint
-        is_new = own not in findings.nodes
-        findings.nodes = set(addresses.values())
+        is_new = own not in address_book.nodes
+        address_book.nodes = set(addresses.values())
         if is_new and own != endpoint and not endpoint.startswith("unix:"):
             try:
                 await self._connect(own, PROXY_CHECK_S)
@@ -220,25 +220,25 @@ class Connection(Admin):
 
     def successor(self) -> Self | None:
         """Returns a connection to the cluster that has replaced this one, if any. It shares the channels."""
-        own, findings = self.pin.cluster, self._findings
+        own, address_book = self.pin.cluster, self._address_book
         if own is None:
             return None
 
         def origin_at(address: str) -> Origin | None:
-            identity = findings.clusters.get(address, own)
+            identity = address_book.clusters.get(address, own)
             if identity is not None and identity.origin == own.origin and not own.is_same_cluster(identity):
                 return identity.origin._replace(incarnation=0)  # neither is known to be the later one
             return identity and identity.origin
 
         origins = list(map(origin_at, self._given))
-        silent_s = system.monotonic() - findings.connected_at
-        chosen = cluster_to_follow(own.origin, origins, list(map(origin_at, findings.nodes)), silent_s)
+        silent_s = system.monotonic() - address_book.connected_at
+        chosen = cluster_to_follow(own.origin, origins, list(map(origin_at, address_book.nodes)), silent_s)
         if chosen is None:
             return None
         new = copy.copy(self)
-        new.pin = Pin(findings.clusters[self._given[origins.index(chosen)]], endpoints_agree=True)
+        new.pin = Pin(address_book.clusters[self._given[origins.index(chosen)]], endpoints_agree=True)
         new.endpoints, new.routes = list(self._given), {}
-        new._findings = _Findings(connected_at=system.monotonic())
+        new._address_book = _AddressBook(connected_at=system.monotonic())
         return new
 
     async def _open(self, address: str, limit_s: float) -> Link:
@@ -247,9 +247,9 @@ class Connection(Admin):
             async with asyncio.timeout(None if limit_s == math.inf else limit_s):
                 link = await self._links.open(address)
         except (TimeoutError, ConnectError) as failure:
-            self._findings.clusters[address] = None
+            self._address_book.clusters[address] = None
             raise (failure if isinstance(failure, ConnectError) else _timed_out(limit_s)) from None
-        self._findings.clusters[address] = link.identity
+        self._address_book.clusters[address] = link.identity
         return link
 
     async def _connect(self, address: str, limit_s: float) -> Link:
@@ -269,7 +269,7 @@ class Connection(Admin):
             raise _unusable("cannot be checked, because no endpoint has said which cluster it belongs to")
         if not pin.accepts(link.identity):
             raise _unusable(f"belongs to another cluster ({link.identity.origin})")
-        self._findings.connected_at = system.monotonic()
+        self._address_book.connected_at = system.monotonic()
         return link
 
     # ---- calls ----
@@ -358,7 +358,7 @@ class Connection(Admin):
                     raise
                 moves += 1
             else:
-                self._findings.connected_at = system.monotonic()
+                self._address_book.connected_at = system.monotonic()
                 return method.response.FromString(answer)
 
     async def _first(
@@ -379,7 +379,7 @@ class Connection(Admin):
             if not (is_overdue and all(map(self._links.is_connecting, silent))):
                 return False
             for address in silent:
-                self._findings.clusters[address] = None
+                self._address_book.clusters[address] = None
                 record_failure(address, _timed_out(self.silence_s))
             return True
 
@@ -440,7 +440,7 @@ class Connection(Admin):
 
     def _explained(self, address: str, why: str) -> str:
         """Adds a hint to `why` if the node is behind a proxy, where it may be running but unreachable."""
-        nodes, is_local = self._findings.nodes, any(each.startswith("unix:") for each in self._given)
+        nodes, is_local = self._address_book.nodes, any(each.startswith("unix:") for each in self._given)
         is_behind_proxy = address in nodes and nodes.isdisjoint(self._given) and not is_local
         return f"{why}. {NEEDS_DIRECT}" if is_behind_proxy else why
 

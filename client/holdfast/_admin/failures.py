@@ -56,9 +56,9 @@ class Failures:
 
     def add_refusal(self, refusal: HoldfastError) -> None:
         """Records a node's refusal of a query, or raises it if other endpoints would refuse too."""
-        if refusal.leader or not retry.may_pass(refusal.reason):
+        if refusal.leader or not retry.is_transient(refusal.reason):
             raise refusal from None
-        self._refused = retry.more_telling(self._refused, refusal)
+        self._refused = retry.more_informative(self._refused, refusal)
 
     def add_silence(self, address: str, why: str, tls_error: str = "") -> None:
         """Records an endpoint that did not answer. `why` follows the address in the error message."""

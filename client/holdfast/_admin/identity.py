@@ -90,7 +90,7 @@ async def identify(channel: Channel, metadata: Metadata) -> Identity:
 
 def _is_temporary(failure: BaseException | None) -> bool:
     refusal = failure.node_error if isinstance(failure, TransportError) else None
-    return refusal is not None and retry.may_pass(refusal.reason)
+    return refusal is not None and retry.is_transient(refusal.reason)
 
 
 async def _from_welcome(channel: Channel, metadata: Metadata) -> Identity:

@@ -119,12 +119,12 @@ class Jobs:
 
     async def backlogs(self) -> dict[tuple[str, str], Backlog]:
         """Returns the backlog of each consumer, keyed by namespace and consumer name."""
-        spaces = await self._described()
+        spaces = await self._list_namespaces()
         return {(s.name, each.name): backlog_of(each, s) for s in spaces for each in s.consumers}
 
     async def home_of(self, namespace: str) -> int | None:
         """Returns the value for `Job.home` in a namespace, or None if there is no such namespace."""
-        return next((each.home for each in await self._described() if each.name == namespace), None)
+        return next((each.home for each in await self._list_namespaces() if each.name == namespace), None)
 
     async def namespaces(self, *, to_read: bool = False) -> tuple[str, ...] | None:
         """Returns the namespaces whose jobs the caller may change, or may read if `to_read` is set.
@@ -151,7 +151,7 @@ class Jobs:
 
     async def exist(self) -> bool:
         """Returns whether the jobs namespace exists. Raises InvalidError if its settings could lose jobs."""
-        for each in await self._described():
+        for each in await self._list_namespaces():
             if each.name == JOBS_NAMESPACE:
                 if each.eviction != each.EVICTION_NOEVICT or each.unit_parts != 1:
                     why = "was not made for jobs, and could lose them: move its keys away, and delete it"
@@ -159,10 +159,10 @@ class Jobs:
                 return True
         return False
 
-    async def _described(self) -> Sequence[placement_pb2.Namespace]:
+    async def _list_namespaces(self) -> Sequence[placement_pb2.Namespace]:
         return (await self._admin.list_namespaces(placement_pb2.ListNamespacesRequest())).namespaces
 
-    async def _is_absence(self, error: HoldfastError) -> bool:
+    async def _means_no_namespace(self, error: HoldfastError) -> bool:
         """Returns whether the error means that the jobs namespace is missing rather than hidden."""
         is_hidden = error.reason is Reason.PERMISSION_DENIED and error.field == "namespace"
         return (
@@ -176,7 +176,7 @@ class Jobs:
         try:
             readings = await asyncio.gather(*(self.client.get(part + path) for part in parts))
         except HoldfastError as error:
-            if not await self._is_absence(error):
+            if not await self._means_no_namespace(error):
                 raise
             return [(0, None)] * len(parts)
         return [(reading.revision, reading.value) for reading in readings]
@@ -185,6 +185,6 @@ class Jobs:
         try:
             return [item async for item in self.client.scan(prefix=prefix)]
         except HoldfastError as error:
-            if not await self._is_absence(error):
+            if not await self._means_no_namespace(error):
                 raise
             return []

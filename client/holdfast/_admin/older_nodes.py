@@ -12,18 +12,18 @@ from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
 
 
-def ignored(requested: pb.Namespace | pb.SetNamespaceRequest, answered: pb.Namespace) -> str:
+def ignored(requested: pb.Namespace | pb.SetNamespaceRequest, applied: pb.Namespace) -> str:
     """Describes a requested setting that the node ignored, or returns "" if it applied them all.
 
     The text is phrased to follow "the cluster".
     """
-    if requested.limits.ListFields() and not answered.HasField("limits"):
+    if requested.limits.ListFields() and not applied.HasField("limits"):
         return "has ignored the limits"
-    if requested.eviction_policy not in ("", "default", "clock", answered.eviction_policy):
+    if requested.eviction_policy not in ("", "default", "clock", applied.eviction_policy):
         return f"evicts by clock and not by {requested.eviction_policy}"
-    if requested.leases and not answered.leases:
+    if requested.leases and not applied.leases:
         return "has no leases"
-    if requested.uncompressed and not answered.uncompressed:
+    if requested.uncompressed and not applied.uncompressed:
         return "has no setting for compression"
     return ""
 

@@ -40,8 +40,8 @@ async def poll(
             result = await read()
         except HoldfastError as error:
             # A handshake also fails while a node restarts.
-            may_pass = retry.may_pass(error.reason) or isinstance(error, HandshakeError)
-            if not may_pass or system.monotonic() - answered_at > max(UNANSWERED_S_MAX, timeout_s):
+            is_transient = retry.is_transient(error.reason) or isinstance(error, HandshakeError)
+            if not is_transient or system.monotonic() - answered_at > max(UNANSWERED_S_MAX, timeout_s):
                 raise
             if not is_outage:
                 on_outage(error)

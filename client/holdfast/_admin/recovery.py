@@ -23,7 +23,7 @@ async def checked_plan(admin: Connection, timeout_s: float) -> RecoveryPlan:
     if not plan.id or plan.unfinished:
         return plan
     planner = admin.endpoints[0]
-    answering = await asyncio.gather(*(_answers(admin, node) for node in plan.lost))
+    answering = await asyncio.gather(*(_is_answering(admin, node) for node in plan.lost))
     for node, answers in zip(plan.lost, answering, strict=True):
         if answers:
             raise error(
@@ -35,7 +35,7 @@ async def checked_plan(admin: Connection, timeout_s: float) -> RecoveryPlan:
     return plan
 
 
-async def _answers(admin: Connection, node: Replica) -> bool:
+async def _is_answering(admin: Connection, node: Replica) -> bool:
     """Returns whether this node, rather than another node or cluster, answers at its address.
 
     The incarnation is ignored, because it differs if the other side of a partition has already been

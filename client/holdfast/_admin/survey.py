@@ -55,13 +55,13 @@ async def overview(admin: Connection, *, with_disks: bool = False, directly: boo
             own.reported, warnings,
         )  # fmt: skip
         with contextlib.suppress(HoldfastError):  # the gaps remain
-            result = await _completed(admin, result, directly=directly)
+            result = await _fill_gaps(admin, result, directly=directly)
         if not result.lacks_replicas():
             break
     return result
 
 
-async def _completed(admin: Connection, incomplete: Overview, *, directly: bool) -> Overview:
+async def _fill_gaps(admin: Connection, incomplete: Overview, *, directly: bool) -> Overview:
     """Fills the gaps of nodes that answer another node, but not this client."""
     silent = {
         node.id

@@ -36,7 +36,7 @@ KIND_BYTES_MAX: Final = 32 << 10  # the kernel buffers this much without waiting
 RECEIVE_BYTES: Final = 64 << 10
 
 
-class _Line:
+class _BlockingConnection:
     """A blocking connection to the node of a stream. Any exception leaves it useless."""
 
     def __init__(self, connection: socket.socket) -> None:
@@ -82,7 +82,7 @@ class _Line:
             try:
                 response = wire.StreamResponse.FromString(self.receive())
             except TimeoutError as exc:
-                if not _is_of_socket(exc):
+                if not _is_socket_error(exc):
                     raise
                 self._check(call)
                 continue
@@ -100,7 +100,7 @@ class _Line:
             self.socket.sendall(direct.framed(wire.PING))
 
 
-def _is_of_socket(exc: BaseException) -> bool:
+def _is_socket_error(exc: BaseException) -> bool:
     """Returns whether an exception came from socket code rather than from a signal handler.
 
     For example, the application's alarm handler may also raise TimeoutError.
@@ -122,7 +122,7 @@ class OwnThread:
     def __init__(self, session: Session, thread: LoopThread) -> None:
         self._session = session
         self._thread = thread
-        self._lines: dict[NodeStream, _Line] = {}
+        self._idle_connections: dict[NodeStream, _BlockingConnection] = {}
         self._dial_at = 0.0
 
     async def submit(
@@ -135,14 +135,14 @@ class OwnThread:
                 return await self.submit(namespace, where, key, kind, level, timeout_s)
         try:
             if timeout_s >= CHECK_INTERVAL_S and wire.size_of(kind) <= KIND_BYTES_MAX:
-                with self._thread.turn:
+                with self._thread.loop_lock:
                     prepared = session.prepare(namespace, where, key, kind, level, timeout_s)
                     header = session.frame_header([prepared[0]] if prepared and level == SESSION else ())
                 if prepared is not None:
                     return self._attempt(*prepared, header)
         finally:
             if prepared is not None:
-                with self._thread.turn:
+                with self._thread.loop_lock:
                     prepared[0].table.pop(prepared[0].sequence, None)
 
         async def on_loop() -> Answer:
@@ -151,31 +151,33 @@ class OwnThread:
         return self._thread.run(on_loop())
 
     def _attempt(self, call: Call, stream: NodeStream, header: tuple[bytes, int]) -> Answer:
-        line, answers, failure, is_over = None, None, None, True
+        connection, answers, failure, is_over = None, None, None, True
         try:
-            line = self._line_to(stream, call)
-            if line is not None and self._begin_sending(call):
+            connection = self._connection_to(stream, call)
+            if connection is not None and self._begin_sending(call):
                 timeout_ms = max(1, int(1000 * (call.deadline - time.monotonic())))
                 frame = wire.frame(call.namespace, (call.encode(),), *header, timeout_ms)
                 trace = self._trace_of(call) if stream.takes_traces else b""
-                answers, is_over = line.exchange(frame + trace, call)
+                answers, is_over = connection.exchange(frame + trace, call)
         except OSError as exc:
-            if not _is_of_socket(exc):
+            if not _is_socket_error(exc):
                 raise
             self._dial_at = time.monotonic() + DIAL_PAUSE_S
-            if line is not None:
+            if connection is not None:
                 failure = retry.connection_lost(describe(exc), sent=True, is_write=not call.level)
         finally:
-            if line is not None and (
-                is_over or self._session.closed or self._lines.setdefault(stream, line) is not line
+            if connection is not None and (
+                is_over
+                or self._session.closed
+                or self._idle_connections.setdefault(stream, connection) is not connection
             ):
-                line.socket.close()
+                connection.socket.close()
         if answers is not None and not (result := answers.results[0]).HasField("error"):
-            with self._thread.turn:
+            with self._thread.loop_lock:
                 if stream.ready and self._session.map.group(answers.token.group) is not None:
                     return result, self._session.on_answers(stream, answers)
         try:
-            return self._thread.run(self._continued(call, stream, answers, failure))
+            return self._thread.run(self._continue_on_loop(call, stream, answers, failure))
         except ClientUnusableError:
             closed = error(Reason.STOPPED, "the client was closed")
             if call.done():
@@ -188,12 +190,12 @@ class OwnThread:
 
     def _begin_sending(self, call: Call) -> bool:
         """Marks the call as sent. Returns False if `close` in another thread has already failed it."""
-        with self._thread.turn:
+        with self._thread.loop_lock:
             if not call.done():
                 call.frame = Frame(1, call.started)
         return call.frame is not None
 
-    async def _continued(
+    async def _continue_on_loop(
         self, call: Call, stream: NodeStream, answers: Any, failure: HoldfastError | None
     ) -> Answer:
         if answers is not None and not call.done():
@@ -204,12 +206,12 @@ class OwnThread:
         self._session.adopt(call, stream, failure)
         return await call
 
-    def _line_to(self, stream: NodeStream, call: Call) -> _Line | None:
+    def _connection_to(self, stream: NodeStream, call: Call) -> _BlockingConnection | None:
         """Returns an idle or new connection to the stream's node, or None if the loop must send the call.
 
         Raises OSError if connecting fails.
         """
-        line, target = self._lines.pop(stream, None), stream.target
+        line, target = self._idle_connections.pop(stream, None), stream.target
         if line is not None:
             if line.is_quiet(call.started):
                 return line
@@ -220,7 +222,7 @@ class OwnThread:
         if stream.liveness.round_trip_s > DIAL_S:
             return None
         self.close(only_ended=True)
-        with self._thread.turn:
+        with self._thread.loop_lock:
             context, name = self._session.channels.direct_tls(target.host)
         limit_s = min(DIAL_S, DIAL_SHARE * (call.deadline - call.started))
         with fork_locks.new_lock(), contextlib.ExitStack() as stack:
@@ -231,7 +233,7 @@ class OwnThread:
             if context is not None:
                 connection = stack.enter_context(context.wrap_socket(connection, server_hostname=name))
             connection.sendall(b"".join(map(direct.framed, target.greeting)))
-            line = _Line(connection)
+            line = _BlockingConnection(connection)
             target.check(line.receive())
             connection.settimeout(CHECK_INTERVAL_S)
             stack.pop_all()
@@ -239,6 +241,6 @@ class OwnThread:
 
     def close(self, *, only_ended: bool = False) -> None:
         """Closes the idle connections. With `only_ended`, it keeps connections whose stream is ready."""
-        for stream in list(self._lines):
-            if not (only_ended and stream.ready) and (line := self._lines.pop(stream, None)):
-                line.socket.close()
+        for stream in list(self._idle_connections):
+            if not (only_ended and stream.ready) and (connection := self._idle_connections.pop(stream, None)):
+                connection.socket.close()

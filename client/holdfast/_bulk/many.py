@@ -29,7 +29,7 @@ from holdfast._session.streams.stream import WIDE_FRAME_OPERATIONS_MAX
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast._shared.protocol.arguments import key_bytes, value_bytes
 from holdfast._shared.protocol.wire import Kind, size_of
-from holdfast._shared.retry import is_final, is_of_limit, may_pass
+from holdfast._shared.retry import is_final, is_rate_limited, is_transient
 from holdfast.errors import HoldfastError, InvalidError, Reason, SomeFailedError, error
 from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome, PutResult, Reading
@@ -155,7 +155,7 @@ async def _run_in_order(
         except HoldfastError as failure:
             at, now = len(outcomes), loop.time()
             ran_out = now >= deadlines[at]  # a timed-out call may report an earlier failure
-            is_late = failure.reason is Reason.DEADLINE or (ran_out and may_pass(failure.reason))
+            is_late = failure.reason is Reason.DEADLINE or (ran_out and is_transient(failure.reason))
             # If other reads have completed meanwhile, the node is merely busy with large values.
             is_overtaken = level != WRITE and extend_deadline and is_late and now < deadline
             if is_overtaken or _waits_for_limit(failure, operations, at, level, deadline - now):
@@ -217,7 +217,7 @@ def _waits_for_limit(
 
     The retry delay must fit into the remaining time, and the retry must not overwrite a later write.
     """
-    if failure.outcome is not Outcome.REFUSED or not is_of_limit(failure):
+    if failure.outcome is not Outcome.REFUSED or not is_rate_limited(failure):
         return False
     later = operations[at + 1 : at + IN_FLIGHT_MAX] if level == WRITE else ()
     return failure.retry_after_ms < 1000 * LIMIT_WAIT_SHARE * left_s and all(

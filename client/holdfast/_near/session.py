@@ -35,12 +35,12 @@ from holdfast.watch import Watch, WatchPart
 
 PREFIXES_MAX: Final = 100
 BYTES_MIN: Final = 4096
-PROBES_A_BOUND: Final = 4
+PROBES_PER_BOUND: Final = 4
 PROBE_MS_MIN, PROBE_MS_MAX = 50, 1000
 UNPROVEN_MS: Final = 3000  # a watch moves to another replica after this long without a proof
 HOT_KEYS_MAX: Final = 1024
 HOT_MS: Final = 10_000  # how long a key stays hot after its last hint or hit
-CHORES_S: Final = 2.0
+MAINTENANCE_INTERVAL_S: Final = 2.0
 TOUCH_BYTES: Final = (
     256 << 10
 )  # how much is re-read in each maintenance round, so that nodes do not evict cached keys as unused
@@ -57,7 +57,7 @@ class _Load(NamedTuple):
     waiting: list[tuple[asyncio.Future[Answer], int, int]]  # (future, age of the read when it joined, bound)
 
 
-class _Changes(Watch):
+class _InvalidationWatch(Watch):
     """A watch without a reader: it reports each key immediately, before any later proof."""
 
     shows_events = False
@@ -88,7 +88,7 @@ class NearSession(Session):
         super().__init__(name, channels=channels)
         self.entries = Entries(settings.max_bytes)
         self._namespace = namespace
-        self._watches: dict[bytes, _Changes] = {}
+        self._watches: dict[bytes, _InvalidationWatch] = {}
         self._loads: dict[bytes, _Load] = {}
         self._writing: Counter[bytes] = Counter()
         self._hot_until: dict[bytes, float] = {}
@@ -229,20 +229,22 @@ class NearSession(Session):
     # ---- in the background ----
 
     async def _follow_changes(self, driver: WatchSubscriptions) -> None:
-        entries, chores_at, probed_ms, bound_ms = self.entries, 0.0, 0.0, float("inf")
+        entries, maintenance_at, probed_ms, bound_ms = self.entries, 0.0, 0.0, float("inf")
         try:
             await self._failures.first_connection.wait()
             while True:
-                if self._loop.time() >= chores_at:
-                    chores_at = self._loop.time() + CHORES_S
+                if self._loop.time() >= maintenance_at:
+                    maintenance_at = self._loop.time() + MAINTENANCE_INTERVAL_S
                     bound_ms, entries.tightest_ms = min(entries.tightest_ms, 1.2 * bound_ms), float("inf")
                     self._restart_watches(driver)
                     self._touch()
                 now = elapsed_ms()
-                if now - probed_ms >= min(min(bound_ms, entries.tightest_ms) / PROBES_A_BOUND, PROBE_MS_MAX):
+                if now - probed_ms >= min(
+                    min(bound_ms, entries.tightest_ms) / PROBES_PER_BOUND, PROBE_MS_MAX
+                ):
                     probed_ms = now
                     driver.ask_for_proofs(now, UNPROVEN_MS)
-                await asyncio.sleep(PROBE_MS_MIN / 1000 if self.prefixes else CHORES_S)
+                await asyncio.sleep(PROBE_MS_MIN / 1000 if self.prefixes else MAINTENANCE_INTERVAL_S)
         finally:
             driver.close()
             self._watches.clear()
@@ -254,7 +256,7 @@ class NearSession(Session):
             if known is None or known.over:
                 if known is not None:
                     self.log.near_cache_unwatched(prefix, str(known._failure))
-                self._watches[prefix] = _Changes(driver, self._namespace, prefix, self.forget)
+                self._watches[prefix] = _InvalidationWatch(driver, self._namespace, prefix, self.forget)
 
     def _touch(self) -> None:
         now, served = elapsed_ms(), self.entries.served

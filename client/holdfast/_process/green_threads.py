@@ -82,7 +82,7 @@ def _exchange(loop: Any, task: Any) -> tuple[Any, Any]:
     return earlier_loop, earlier_task
 
 
-def rest() -> None:
+def sleep_forever() -> None:
     """Suspends this greenlet forever.
 
     Greenlets survive a fork, but the parent's must not run in the child.

@@ -30,22 +30,22 @@ class ConnectionFailures:
     """
 
     def __init__(
-        self, channels: Channels, spawn: Spawn, log: SessionLog, on_news: Callable[[], None]
+        self, channels: Channels, spawn: Spawn, log: SessionLog, on_change: Callable[[], None]
     ) -> None:
-        """Registers `on_news`, which is called on the first connection and on each mistake before it."""
+        """Registers `on_change`, which is called on the first connection and on each mistake before it."""
         self.latest = ""
         self.first_connection = asyncio.Event()
         self._channels = channels
         self._spawn = spawn
         self._log = log
-        self._on_news = on_news
+        self._on_change = on_change
         self._endpoints: Sequence[str] = ()
         self._source = ""
         self._rejections: dict[str, HoldfastError] = {}  # by address
         self._denials: dict[str, HoldfastError] = {}  # errors from proxies, by address
         self._causes: dict[str, str] = {}  # by address: why TLS prevents a connection
         self._diagnose_at: dict[str, float] = {}
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._is_closed = False
 
     def __str__(self) -> str:
@@ -119,8 +119,8 @@ class ConnectionFailures:
     def _announce(self) -> None:
         if mistake := self.mistake():
             self._log.mistake(mistake)
-        self._news.set()
-        self._on_news()
+        self._changed.set()
+        self._on_change()
 
     def no_answer(self, timeout_s: float) -> HoldfastError:
         """Returns the error for a timeout while waiting for the first connection."""
@@ -133,8 +133,8 @@ class ConnectionFailures:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while not (self.first_connection.is_set() or self._is_closed or self.mistake()):
-                    self._news.clear()
-                    await self._news.wait()
+                    self._changed.clear()
+                    await self._changed.wait()
         if self._is_closed:
             raise error(Reason.STOPPED, "the client was closed")
         if not self.first_connection.is_set():
@@ -143,4 +143,4 @@ class ConnectionFailures:
     def close(self) -> None:
         """Ends all waits."""
         self._is_closed = True
-        self._news.set()
+        self._changed.set()

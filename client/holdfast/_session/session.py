@@ -541,10 +541,10 @@ class Session:
             call.failures = retry.Attempts(retry.DEFAULT, call.started, call.deadline, is_write, self._budget)
         call.attempts += 1
         now = self._loop.time()
-        if retry.is_of_limit(failure):
+        if retry.is_rate_limited(failure):
             self.on_throttled(min(2 * failure.retry_after_ms, 1000 * (call.deadline - now)))
         has_waited = now - call.started > PACED_SHARE * (call.deadline - call.started)
-        if call.paced and has_waited and retry.is_of_limit(failure) and not call.in_doubt:
+        if call.paced and has_waited and retry.is_rate_limited(failure) and not call.in_doubt:
             self._fail(call, failure)
             return
         decision = call.failures.failed(failure, now, self._random.random(), **circumstances)
@@ -870,7 +870,7 @@ class Session:
     def on_unresponsive(self, stream: NodeStream, reads: list[Call]) -> list[Call]:
         """Hedges reads: sends them to another replica too, as far as the retry budget allows."""
         self.router.mark_unresponsive(stream.node)
-        self.log.look_later()
+        self.log.check_later()
         hedged = []
         for call in reads:
             shard = self._shard_of(call)

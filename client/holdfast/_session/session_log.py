@@ -27,7 +27,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.shardmap import Shard, ShardMap
 
 SLOW_S: Final = 0.5  # an election of the default configuration takes less
-LOOK_S: Final = 0.5  # between two checks of the unfinished operations, while some of them fail
+CHECK_INTERVAL_S: Final = 0.5  # between two checks of the unfinished operations, while some of them fail
 REPEAT_S_MIN: Final = 1.0  # before the same line is repeated; doubles up to the maximum
 REPEAT_S_MAX: Final = 60.0
 LISTED_MAX: Final = 3  # causes or shards in one line
@@ -155,14 +155,14 @@ class SessionLog:
         """Counts a retry for the next summary line."""
         self._retries[failure.reason.name] += 1
         self._last_retry = failure.message
-        self.look_later()
+        self.check_later()
 
-    def look_later(self) -> None:
-        """Schedules a check that logs which operations are still waiting after `LOOK_S`, and why."""
+    def check_later(self) -> None:
+        """Schedules a check that logs which operations are still waiting after `CHECK_INTERVAL_S`, and why."""
         if self._timer is None and LOGGER.isEnabledFor(logging.WARNING):
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(CHECK_INTERVAL_S, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._timer = None
         now = self._loop.time()
         unfinished = [call for call in self._unfinished() if not call.done()]
@@ -185,7 +185,7 @@ class SessionLog:
                     causes,
                 )
         if not is_over:
-            self.look_later()
+            self.check_later()
         elif self._has_warned and self._slow_since is not None:
             LOGGER.warning("no operation is waiting any longer, after %.1f s", now - self._slow_since)
         if is_over:

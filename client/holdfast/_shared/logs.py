@@ -22,13 +22,13 @@ READER_TIMEOUT_S = 0.1
 EXIT_TIMEOUT_S = 2.0
 
 
-class _Hiding(logging.Formatter):
+class _RedactingFormatter(logging.Formatter):
     def __init__(self, hide: Callable[[str], str] = redact) -> None:
         super().__init__()
         self.hide = hide
 
 
-class JsonFormatter(_Hiding):
+class JsonFormatter(_RedactingFormatter):
     """Formats a record as one JSON object."""
 
     def format(self, record: logging.LogRecord) -> str:
@@ -43,7 +43,7 @@ class JsonFormatter(_Hiding):
         return json.dumps(document)
 
 
-class TextFormatter(_Hiding):
+class TextFormatter(_RedactingFormatter):
     """Formats a record as time, level, logger and message."""
 
     def format(self, record: logging.LogRecord) -> str:

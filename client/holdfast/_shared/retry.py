@@ -104,7 +104,7 @@ class FailedAttempt(NamedTuple):
         is_new_group: Whether the group was discovered a moment ago. Some replicas may then not be ready, or
             not know the leader.
         is_changing: Whether a BUSY is due to an upcoming merge or feature level change, rather than to load.
-        is_of_limit: Whether a BUSY is due to a limit of the namespace. The node paces such retries, so they
+        is_rate_limited: Whether a BUSY is due to a limit of the namespace. The node paces such retries, so they
             cost no budget.
         node_is_behind: Whether a CROSS_SHARD or WRONG_SHARD came from a node that knows only an earlier group
             than the client does.
@@ -127,7 +127,7 @@ class FailedAttempt(NamedTuple):
     node_is_behind: bool = False
     in_first_round: bool = False
     silent_ms: float = 0.0
-    is_of_limit: bool = False
+    is_rate_limited: bool = False
     lacks_replica: bool = False
     stalled_ms: float = 0.0
 
@@ -184,7 +184,7 @@ _FINAL = frozenset(
 SILENCE = frozenset({Reason.STOPPED, Reason.DEADLINE})
 # How much a transient failure tells the caller: the cause, a symptom, or only that no answer came.
 _CAUSE, _SYMPTOM, _NO_ANSWER = 3, 2, 1
-_TELLS = {
+_INFORMATIVENESS = {
     Reason.NO_QUORUM: _CAUSE,
     Reason.DISK_FULL: _CAUSE,
     Reason.BUSY: _CAUSE,
@@ -197,24 +197,26 @@ _TELLS = {
 }
 
 
-def may_pass(reason: Reason) -> bool:
+def is_transient(reason: Reason) -> bool:
     """Returns whether the failure is transient, so that the same call may succeed later."""
-    return reason in _TELLS
+    return reason in _INFORMATIVENESS
 
 
-def more_telling(earlier: HoldfastError | None, later: HoldfastError) -> HoldfastError:
+def more_informative(earlier: HoldfastError | None, later: HoldfastError) -> HoldfastError:
     """Returns the more informative of a call's two failures, or the later one if they are equal.
 
     A definite answer to the operation always wins, unless the call was retried after it. A failure that
     leaves a write in doubt ranks as high as NOT_LEADER, which could not explain the unknown outcome.
     """
-    if earlier is None or not may_pass(later.reason) or not may_pass(earlier.reason):
+    if earlier is None or not is_transient(later.reason) or not is_transient(earlier.reason):
         return later
-    return max(later, earlier, key=_tells)
+    return max(later, earlier, key=_informativeness)
 
 
-def _tells(failure: HoldfastError) -> int:
-    return max(_TELLS[failure.reason], _SYMPTOM if failure.outcome is Outcome.UNKNOWN else _NO_ANSWER)
+def _informativeness(failure: HoldfastError) -> int:
+    return max(
+        _INFORMATIVENESS[failure.reason], _SYMPTOM if failure.outcome is Outcome.UNKNOWN else _NO_ANSWER
+    )
 
 
 def is_final(reason: Reason) -> bool:
@@ -334,7 +336,7 @@ def _by_reason(  # noqa: C901 - one case for each reason
         case Reason.BUSY if failure.is_changing:
             decision = RetrySameNode(requested_ms or wait)
         case Reason.BUSY if policy.waits_out_busy and (
-            budget is None or failure.is_of_limit or budget.spend()
+            budget is None or failure.is_rate_limited or budget.spend()
         ):
             decision = RetrySameNode(max(wait, requested_ms))
         # A defect would repeat itself. A retry is only useful to resolve an unknown outcome.
@@ -375,7 +377,7 @@ class Attempts:
         self._silent_ms = 0.0
         self._stalled_ms: float | None = None
         self.last: HoldfastError | None = None
-        self._telling: HoldfastError | None = None
+        self._best_error: HoldfastError | None = None
 
     def failed(self, failure: HoldfastError, now: float, jitter: float, **circumstances: bool) -> Decision:
         """Records a failed attempt and decides what follows.
@@ -383,10 +385,10 @@ class Attempts:
         `circumstances` holds the fields of `FailedAttempt` that only the caller knows, such as `has_hint` and
         `has_untried`.
         """
-        before = self._telling
+        before = self._best_error
         self.record(failure)
         if circumstances.get("has_hint"):  # a redirect that is followed does not explain what fails after it
-            self._telling = before
+            self._best_error = before
         self.count += 1
         if is_unstored(failure):  # its value would be just as old later
             return GiveUp()
@@ -405,7 +407,7 @@ class Attempts:
             redirects=self._redirects,
             in_first_round=self._in_first_round,
             silent_ms=self._silent_ms,
-            is_of_limit=is_of_limit(failure),
+            is_rate_limited=is_rate_limited(failure),
             stalled_ms=self._stall_before(failure, now),
             **circumstances,
         )
@@ -435,13 +437,13 @@ class Attempts:
         """Records a failure that needs no decision, such as the end of the call's time."""
         self.last = failure = failure if self._is_write else failure.under(Outcome.REFUSED)
         self.in_doubt |= failure.outcome is Outcome.UNKNOWN
-        self._telling = more_telling(self._telling, failure)
+        self._best_error = more_informative(self._best_error, failure)
 
     def error(self) -> HoldfastError:
         """Returns the most informative failure, with an outcome that covers all attempts."""
         last = self.last
         assert last is not None, "an attempt has failed"
-        best = more_telling(self._telling, last)
+        best = more_informative(self._best_error, last)
         if best.outcome is None or (self.in_doubt and not self._policy.repeats_unknown):
             return last  # The last attempt took effect (PREVIOUS_NOT_KEPT), or is the only one that may have.
         if best.reason is not last.reason:
@@ -462,7 +464,7 @@ def connection_lost(why: str, sent: bool, is_write: bool) -> HoldfastError:
     return error(Reason.STOPPED, f"connection lost: {why}", outcome=outcome)
 
 
-def is_of_limit(failure: HoldfastError) -> bool:
+def is_rate_limited(failure: HoldfastError) -> bool:
     """Returns whether the namespace has hit its limit on operations, bytes per second or watches."""
     return failure.field in ("limits.operations_per_s", "limits.bytes_per_s", "limits.watches")
 

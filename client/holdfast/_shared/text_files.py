@@ -137,7 +137,7 @@ class TextLines:
             characters_max: The maximum length of a line.
             packing_max: The maximum compression ratio of a gzip file.
         """
-        self._file = self._content = _Arriving(file)
+        self._file = self._content = _PeekableReader(file)
         self._characters_max, self._packing_max = characters_max, packing_max
         self._in_chunks = False
         self._lines = self._read()
@@ -211,7 +211,7 @@ class TextLines:
 
     def _unpack(self) -> None:
         if self._content is self._file and self._file.head(_MAGIC_BYTES_MIN).startswith(_GZIP):
-            self._content = _Arriving(_Unpacked(self._file, self._packing_max))
+            self._content = _PeekableReader(_Unpacked(self._file, self._packing_max))
 
     def _open(self) -> None:
         if self._opened:
@@ -288,7 +288,7 @@ def _encoding_of(head: bytes, chosen: str) -> str:
     return chosen or "utf-8"
 
 
-class _Arriving(io.RawIOBase):
+class _PeekableReader(io.RawIOBase):
     """A reader that passes on a file's bytes as they arrive, and allows peeking at the first ones."""
 
     def __init__(self, file: BinaryIO | io.RawIOBase) -> None:
@@ -343,7 +343,7 @@ class _Arriving(io.RawIOBase):
 class _Unpacked(io.RawIOBase):
     """A reader that decompresses a gzip file, and refuses a decompression bomb."""
 
-    def __init__(self, packed: _Arriving, packing_max: int) -> None:
+    def __init__(self, packed: _PeekableReader, packing_max: int) -> None:
         self._packed, self._packing_max = packed, packing_max
         self._gzip = gzip.GzipFile(fileobj=packed)
         self._size = 0

@@ -26,7 +26,7 @@ def id_of(given: object, field: str, attribute: str) -> int:
     return number(given, field, bits=64)
 
 
-def several(given: object, field: str, of: str) -> list[Any]:
+def checked_list(given: object, field: str, of: str) -> list[Any]:
     if isinstance(given, str | bytes | bytearray) or not isinstance(given, Iterable):
         raise wrong_type(field, f"a list of {of}", given)
     return list(given)
@@ -74,7 +74,7 @@ def _set_limits(message: NamespaceLimits, limits: object) -> None:
             setattr(message, name, number(value, f"limits.{name}", bits=64))
 
 
-def check_serves(existing: Namespace, wanted: pb.Namespace) -> None:
+def check_guarantees(existing: Namespace, wanted: pb.Namespace) -> None:
     """Raises InvalidError if the namespace lacks a requested guarantee. Tuning settings may differ."""
     units = (wanted.unit_parts, wanted.unit_separator)
     kept = {

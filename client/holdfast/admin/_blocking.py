@@ -11,7 +11,7 @@ from typing import Self
 from holdfast._blocking.adapters import Adapter, blocking
 from holdfast._blocking.loop_thread import LoopThread
 from holdfast._shared.network.settings import Tls
-from holdfast.admin._client import AdminClient, checked, open_admin
+from holdfast.admin._client import AdminClient, check_admin_settings, open_admin
 from holdfast.errors import ClientUnusableError
 
 
@@ -68,7 +68,7 @@ def connect_blocking(
 
     Takes the same arguments as `holdfast.admin.connect`. Close the client, or use it in a `with` statement.
     """
-    settings = checked(endpoints, timeout_s, tls, api_token)
+    settings = check_admin_settings(endpoints, timeout_s, tls, api_token)
     thread = LoopThread()
     try:
         return BlockingAdminClient(thread, thread.run(open_admin(settings)))

@@ -25,7 +25,7 @@ from holdfast._shared.protocol.argument_types import flag, invalid, octets
 from holdfast._shared.protocol.arguments import checked_namespace, key_bytes
 from holdfast._shared.status.overview import PLANS_MAX
 from holdfast._shared.text import seconds_text
-from holdfast.admin._arguments import check_serves, id_of, number, seconds, set_settings, several
+from holdfast.admin._arguments import check_guarantees, checked_list, id_of, number, seconds, set_settings
 from holdfast.admin._results import Limits, Namespace, Node, Plan, namespace_of, node_of, plan_of
 from holdfast.errors import HoldfastError, InvalidError, NoQuorumError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -134,7 +134,7 @@ class AdminClient:
                 raise
             if not exist_ok:
                 raise invalid("name", f"{exc.message}: pass exist_ok=True to accept that") from None
-            check_serves(namespace := existing, wanted)
+            check_guarantees(namespace := existing, wanted)
         await self._wait_for_nodes(cluster, name, exists=True)
         return namespace
 
@@ -266,7 +266,7 @@ class AdminClient:
             shard: The shard's `group`.
             nodes: The ids of all nodes that should hold the shard afterwards. The first becomes the leader.
         """
-        ids = [number(node, "nodes") for node in several(nodes, "nodes", "node ids")]
+        ids = [number(node, "nodes") for node in checked_list(nodes, "nodes", "node ids")]
         if not ids:
             raise invalid("nodes", "needs the id of at least one node")
         request = pb.MoveShardRequest(group=id_of(shard, "shard", "group"), nodes=ids)
@@ -312,7 +312,7 @@ class AdminClient:
             ConditionFailedError: The plan was cancelled, and the shards are unchanged.
             DeadlineError: The plan was not seen to end in time. The timeout does not stop the plan.
         """
-        ended = await self._ended(self._connection, plan, seconds(timeout_s, "timeout_s"))
+        ended = await self._wait_until_ended(self._connection, plan, seconds(timeout_s, "timeout_s"))
         if ended.phase != "done":
             why = ended.progress or "no reason given"
             raise error(
@@ -338,14 +338,14 @@ class AdminClient:
         cluster = self._connection
         await self._call(Admin.cancel_plan, request)
         try:
-            ended = await self._ended(cluster, plan, timeout_s)
+            ended = await self._wait_until_ended(cluster, plan, timeout_s)
         except HoldfastError as exc:  # a refusal would claim that the request had no effect
             raise error(exc.reason, exc.message, outcome=Outcome.UNKNOWN) from None
         if ended.phase != "cancelled":
             raise error(Reason.CONDITION_FAILED, f"plan {plan} is done: it was too late to cancel it")
         return ended
 
-    async def _ended(self, cluster: Connection, plan: int, timeout_s: float | None) -> Plan:
+    async def _wait_until_ended(self, cluster: Connection, plan: int, timeout_s: float | None) -> Plan:
         request = pb.GetPlanRequest(id=id_of(plan, "plan", "id"))
 
         async def read() -> Plan | None:
@@ -494,13 +494,13 @@ def connect(
     """
 
     async def make() -> AdminClient:
-        return await open_admin(checked(endpoints, timeout_s, tls, api_token))
+        return await open_admin(check_admin_settings(endpoints, timeout_s, tls, api_token))
 
     make.__qualname__ = "holdfast.admin.connect"  # for "... was never awaited"
     return Connecting(make(), "holdfast.admin")
 
 
-def checked(
+def check_admin_settings(
     endpoints: str | Iterable[str] | None,
     timeout_s: float,
     tls: Tls | bool | None,
@@ -531,7 +531,7 @@ def _first_shards(
     shards: int | Literal["auto"] | None, cuts: Iterable[str | bytes], *, hashed: bool
 ) -> tuple[int, list[bytes]]:
     """Returns a new namespace's shard count (0 for one per node) and the boundaries between its shards."""
-    starts = sorted(key_bytes(cut, "cuts") for cut in several(cuts, "cuts", "keys"))
+    starts = sorted(key_bytes(cut, "cuts") for cut in checked_list(cuts, "cuts", "keys"))
     if hashed and starts:
         raise invalid("cuts", "a hashed namespace is split by hash: pass shards= instead")
     if shards == "auto" and not hashed:

@@ -26,7 +26,7 @@ from holdfast._shared.consumers import (
 )
 from holdfast._shared.protocol.argument_types import flag, invalid, octets, real, text, whole, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision, key_bytes
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast._shared.system import elapsed_ms
 from holdfast.changes._follow import Follower, Handled
 from holdfast.changes._reader import Reader, new_id
@@ -146,7 +146,7 @@ class ChangeQueues:
             "copy_number": checked_revision("copy_number", copy_number),
         }
         request = placement_pb2.SetNamespaceRequest(name=self._client.namespace, set_consumer=settings)
-        response = await self._call(request, self._slow(timeout_s))
+        response = await self._call(request, self._slow_timeout(timeout_s))
         return next(
             consumer_of(each, response.namespace, response.incarnation)
             for each in response.namespace.consumers
@@ -170,7 +170,7 @@ class ChangeQueues:
         request = placement_pb2.SetNamespaceRequest(
             name=self._client.namespace, drop_consumer=_name(name), discard_changes=flag(discard, "discard")
         )
-        await self._call(request, self._slow(timeout_s))
+        await self._call(request, self._slow_timeout(timeout_s))
 
     # ---- consuming ----
 
@@ -254,12 +254,12 @@ class ChangeQueues:
         releases = True
         try:
             others = partial(self._cuts, b"", EVERYWHERE)
-            await follower.insist(partial(reader.acquire, self._slow(None), others))
+            await follower.call_with_retries(partial(reader.acquire, self._slow_timeout(None), others))
             self._following[request.consumer] = request
             return await follower.run()
         except HoldfastError as exc:
             # The handler of a blocking client may still be at work on another range.
-            is_of_cluster = may_pass(exc.reason) or exc.field == READER
+            is_of_cluster = is_transient(exc.reason) or exc.field == READER
             releases = not (is_of_cluster and follower.has_cut_off_handler)
             raise
         finally:
@@ -329,7 +329,7 @@ class ChangeQueues:
         request.discard = flag(discard, "discard")
         if not page.receipt:
             return 0
-        return int((await self._call(request, self._slow(timeout_s), page.places.start)).confirmed)
+        return int((await self._call(request, self._slow_timeout(timeout_s), page.places.start)).confirmed)
 
     async def wait(self, key: str | bytes, revision: int = 0, *, timeout_s: float | None = None) -> None:
         """Waits until a write or removal has reached the database.
@@ -388,7 +388,7 @@ class ChangeQueues:
         request = pb.ChangesTakeRequest(until=places.end, wait_ms=round(1000 * wait_s), **fields)
         request.MergeFrom(common)
         # An attempt gets 0.4 of the timeout, and a node waits for half of that at most.
-        limit_s = max(self._slow(None), 5 * wait_s) if timeout_s is None else timeout_s
+        limit_s = max(self._slow_timeout(None), 5 * wait_s) if timeout_s is None else timeout_s
         asked_at = elapsed_ms() / 1000
         return page_of(await self._call(request, limit_s, places.start), places.start, asked_at)
 
@@ -398,7 +398,7 @@ class ChangeQueues:
         wanted = known.units_of(namespace).places_of(KeyRange.of_prefix(prefix)) or EVERYWHERE
         return [shard.range.start for shard in known.overlapping(namespace, places.intersect(wanted))[1:]]
 
-    def _slow(self, timeout_s: float | None) -> float:
+    def _slow_timeout(self, timeout_s: float | None) -> float:
         return max(self._client.timeout_s, SLOW_TIMEOUT_S) if timeout_s is None else timeout_s
 
     async def _call(self, request: Any, timeout_s: float | None, place: bytes | None = None) -> Any:

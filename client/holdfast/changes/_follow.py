@@ -165,7 +165,7 @@ class Follower:
         return handled, complete_ms
 
     async def _take(self, places: KeyRange, handled: Handled | None, may_wait: bool) -> ChangePage:
-        page = await self.insist(partial(self.take, places, handled, may_wait))
+        page = await self.call_with_retries(partial(self.take, places, handled, may_wait))
         self._end_renewal(handled)
         if self.reader and page.receipt:
             self._renewals[page.receipt] = self._renewing.create_task(self.reader.keep(page))
@@ -178,7 +178,7 @@ class Follower:
     async def _handle(self, page: ChangePage) -> Handled | None:
         if page.changes or page.is_copy:
             if self.reader:
-                await self.insist(partial(self.reader.check, page))
+                await self.call_with_retries(partial(self.reader.check, page))
             try:
                 return page, await self.handle(page)
             except asyncio.CancelledError:
@@ -190,17 +190,17 @@ class Follower:
 
     async def _confirm(self, handled: Handled | None) -> None:
         if handled is not None:
-            await self.insist(partial(self.confirm, *handled))
+            await self.call_with_retries(partial(self.confirm, *handled))
             self._end_renewal(handled)
 
-    async def insist(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def call_with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
         """Retries a call for as long as the cluster is not available. With `once` it fails instead."""
         for attempt in count(1):
             try:
                 return await call()
             except HoldfastError as error:
                 self.check()
-                if self.once or not retry.may_pass(error.reason):
+                if self.once or not retry.is_transient(error.reason):
                     raise
                 level = logging.WARNING if attempt == 1 else logging.INFO
                 until = "the other reader ends" if error.field == READER else "the cluster answers"

@@ -59,14 +59,14 @@ class Reader:
         later.
         """
         for start in others():
-            if await self._answers(b""):
+            if await self._is_responding(b""):
                 break
-            if await self._answers(start) and not await self._answers(b""):
+            if await self._is_responding(start) and not await self._is_responding(b""):
                 return
         await self._take(min(TIMEOUT_S_MAX, self._lease_s + timeout_s), until=_BEFORE_ALL_KEYS)
         self._has_first = True
 
-    async def _answers(self, place: bytes) -> bool:
+    async def _is_responding(self, place: bytes) -> bool:
         common = self._common
         request = pb.ChangesTakeRequest(
             namespace=common.namespace, consumer=common.consumer, until=place + b"\0", refused=True, limit=1
@@ -75,7 +75,7 @@ class Reader:
         try:
             await self._call(request, PROBE_S, place)
         except HoldfastError as exc:
-            return not retry.may_pass(exc.reason)
+            return not retry.is_transient(exc.reason)
         return True
 
     async def release(self) -> None:
@@ -93,12 +93,12 @@ class Reader:
                     await self._renew(page, self._call_s)
                 elif self._has_first:
                     await self._take(self._call_s, until=_BEFORE_ALL_KEYS)
-                elif await self._answers(b""):
+                elif await self._is_responding(b""):
                     await self.acquire(self._call_s)
             except HoldfastError as exc:
                 if exc.field == READER:
                     raise error(Reason.CONDITION_FAILED, LEASE_LOST, field=READER) from None
-                if not retry.may_pass(exc.reason):
+                if not retry.is_transient(exc.reason):
                     raise
 
     async def check(self, page: ChangePage) -> None:

@@ -16,7 +16,7 @@ from holdfast.units import EVERYWHERE
 from holdfast.v1 import changes_pb2, placement_pb2
 
 MAP_EVERY_S: Final = 5.0
-NEWS_S: Final = 1.0
+UPGRADE_PROPAGATION_S: Final = 1.0
 """How long a node may take to learn of an upgrade."""
 
 
@@ -41,12 +41,12 @@ class RemoteChanges:
 
         Older nodes would ignore a new consumer, and would appear to be down for all other calls.
         """
-        until = system.monotonic() + min(NEWS_S, timeout_s)
+        until = system.monotonic() + min(UPGRADE_PROPAGATION_S, timeout_s)
         while not self._session.has_queues:
             if system.monotonic() >= until:
                 cure = "update all nodes, then run `holdfast cluster upgrade`"
                 raise error(Reason.INVALID, f"change queues need feature level 4: {cure}")
-            await asyncio.sleep(NEWS_S / 20)
+            await asyncio.sleep(UPGRADE_PROPAGATION_S / 20)
 
     async def call(self, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
         session, rpc = self._session, rpc_of(request)

@@ -46,7 +46,7 @@ from holdfast.errors import InvalidError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
 from holdfast.patterns._loading.loader import bound_here
-from holdfast.patterns._outages.callers import Caller, ThreadCaller, caller_of, finished
+from holdfast.patterns._outages.callers import Caller, ThreadCaller, caller_of, run_blocking
 from holdfast.patterns._outages.shards import WaitPolicy
 
 P = ParamSpec("P")
@@ -121,7 +121,7 @@ def _both(
 
     @wraps(method)
     def plain(self: HoldfastCache, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return finished(method(self, self._alias.caller(blocks=True), *args, **kwargs))
+        return run_blocking(method(self, self._alias.caller(blocks=True), *args, **kwargs))
 
     @wraps(method)
     async def awaited(self: HoldfastCache, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -230,7 +230,9 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         if bound_ms and (hit := caller.cluster.from_memory(name, bound_ms)) is not None:
             change = operations.transactions.find(name)
             return loads(change.current if change else hit.value, default)
-        return self._record_session_miss(operations, name, finished(operations.get(caller, name, default)))
+        return self._record_session_miss(
+            operations, name, run_blocking(operations.get(caller, name, default))
+        )
 
     async def aget(self, key: Any, default: Any = None, version: Version = None) -> Any:
         """Returns the cached value or `default`. This is the async form of `get`."""

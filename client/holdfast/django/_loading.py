@@ -26,11 +26,11 @@ from holdfast.django._values import (
 )
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns._caches.reader import Reader
-from holdfast.patterns._loading.entries import Entry, Fetched, Wanted
+from holdfast.patterns._loading.entries import Entry, Fetched, Lookup
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import Loader, Packer, Prepared, bound_here, call_in_thread
 from holdfast.patterns._loading.settings import Settings
-from holdfast.patterns._outages.callers import Caller, ThreadCaller, finished
+from holdfast.patterns._outages.callers import Caller, ThreadCaller, run_blocking
 from holdfast.patterns._transactions import django_db
 from holdfast.patterns._values.codec import Codec
 from holdfast.types import Reading
@@ -85,7 +85,7 @@ class Load:
     def _plain(self, function: Callable[[], Any]) -> Loaded:
         value = function()
         if inspect.isawaitable(value):
-            value = finished(self._caller.run(_result_of(value)))
+            value = run_blocking(self._caller.run(_result_of(value)))
         return self._loaded(value, dumps(value, self.key))
 
     async def _awaited(self, function: Callable[[], Any]) -> Loaded:
@@ -159,7 +159,7 @@ class _Packer(Packer):
     """Packs entries without a header, so that `get` and `incr` can use them."""
 
     def prepare(
-        self, _wanted: Wanted, loaded: Loaded, _codec: Codec, _ttl: Any, _tags: Mapping[str, str]
+        self, _wanted: Lookup, loaded: Loaded, _codec: Codec, _ttl: Any, _tags: Mapping[str, str]
     ) -> Prepared:
         value, data, ttl_ms = loaded
         if data is None:
@@ -202,7 +202,7 @@ class Loading:
         One caller in all processes loads; a concurrent delete wins.
         """
         while True:
-            fetched = await self._reader.fetch(caller, Wanted(load.key), load.loader)
+            fetched = await self._reader.fetch(caller, Lookup(load.key), load.loader)
             if readable := await load.codec.unpickle(caller, fetched):
                 return readable
 
@@ -210,7 +210,7 @@ class Loading:
         """Returns the cached value without loading it, or None on a miss. Starts a refresh if one is due."""
         began_ms, settings = elapsed_ms(), self.settings
         readings = {
-            Wanted(load.key): await caller.read(load.key, bound_here(settings.bound_ms), settings.limit_s)
+            Lookup(load.key): await caller.read(load.key, bound_here(settings.bound_ms), settings.limit_s)
         }
         hit = (await self._reader.hits(caller, readings, load.loader, began_ms)).get(load.key)
         return await load.codec.unpickle(caller, hit) if hit else None

@@ -20,7 +20,7 @@ from holdfast.patterns._locks.blocks import ThreadBlock
 from holdfast.patterns._locks.claims import Permits
 from holdfast.patterns._locks.holds import B, F, Hold
 from holdfast.patterns._locks.leases import Lease, check_never_evicts
-from holdfast.patterns._outages.callers import caller_of, finished
+from holdfast.patterns._outages.callers import caller_of, run_blocking
 
 try:  # a program that came from Redis catches these
     from redis.exceptions import LockError as RedisLockError
@@ -159,7 +159,7 @@ class Lock:
             raise LockError(f"{self.name!r} is not extended: it must be acquired, and have a `timeout`")
         seconds = real(additional_time, "additional_time") + (0 if replace_ttl else max(0, lease._left_s()))
         ttl_ms = duration_ms(seconds, "additional_time") if lease.is_held else 0
-        if not (ttl_ms and finished(caller_of(self._client, blocks=True).run(lease._restart(ttl_ms)))):
+        if not (ttl_ms and run_blocking(caller_of(self._client, blocks=True).run(lease._restart(ttl_ms)))):
             raise NotOwnedError(f"{self.name!r} is not extended: it has expired")
         return True
 

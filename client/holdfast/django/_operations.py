@@ -48,11 +48,11 @@ class Operations:
         stored = {key: change.current for key in keys if (change := self.transactions.find(key))}
         to_read, store = [key for key in keys if key not in stored], self.store
         for first in range(0, len(to_read), AT_ONCE):
-            some = to_read[first : first + AT_ONCE]
+            batch = to_read[first : first + AT_ONCE]
             readings = await caller.run(
-                caller.cluster.read_many(some, bound_here(store.bound_ms), store.limit_s)
+                caller.cluster.read_many(batch, bound_here(store.bound_ms), store.limit_s)
             )
-            stored.update(zip(some, map(data_of, readings), strict=True))
+            stored.update(zip(batch, map(data_of, readings), strict=True))
         return await all_unpickled(caller, stored)
 
     async def left_ms(self, caller: Caller, key: bytes) -> int | None:

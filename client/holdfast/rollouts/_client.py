@@ -19,7 +19,7 @@ from holdfast._shared.documents import patches
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast._shared.retry import may_pass
+from holdfast._shared.retry import is_transient
 from holdfast._shared.rollouts import BAD, GOOD, UNKNOWN, Outcome, verdict_of
 from holdfast._shared.text import seconds_text
 from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
@@ -170,7 +170,7 @@ class Rollouts:
                     return rollout
                 why = f"it is {rollout.state}" + (f": {rollout.problem}" if rollout.problem else "")
             except HoldfastError as exc:
-                if not may_pass(exc.reason):
+                if not is_transient(exc.reason):
                     raise
                 why = str(exc)
             if clock() >= deadline:

@@ -125,7 +125,7 @@ class Candidacy:
         """Counts a pre-vote and campaigns on a majority. Steps down if a refusal has a later term."""
         if reply.granted:
             may_campaign = not (self._engine.is_leader or self._has_promised(self._clock.monotonic()))
-            if may_campaign and self.election.supported(sender, reply.next_term):
+            if may_campaign and self.election.record_pre_vote(sender, reply.next_term):
                 self.campaign(transfer=False)
         elif term > self._engine.term:
             self._engine.step_down(term)

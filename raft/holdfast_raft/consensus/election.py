@@ -100,7 +100,7 @@ class Election:
         self.due_at = now + self._timeout()
         return self._has_majority()
 
-    def supported(self, voter: int, next_term: int) -> bool:
+    def record_pre_vote(self, voter: int, next_term: int) -> bool:
         """Records a granted pre-vote. Returns True only for the vote that completes a majority."""
         if next_term != self._pre_vote_term or voter not in self._members or voter in self._supporters:
             return False

@@ -483,7 +483,7 @@ class Group:
             self.fail(error)
         self._is_machine_running = False
         if self.leadership is None and self.journal.has_unsynced:
-            self.took_entries(is_due=True)
+            self.on_entries_appended(is_due=True)
         else:
             self.advance()
             self.replicate()
@@ -502,7 +502,7 @@ class Group:
         if self.snapshots.is_wanted:  # a follower may need one
             self._step_snapshot()
 
-    def took_entries(self, *, is_due: bool) -> None:
+    def on_entries_appended(self, *, is_due: bool) -> None:
         """Schedules the sync of a follower's new entries, and the apply of committed ones if `is_due`.
 
         Without `is_due`, committed entries wait for the next tick. The leader waits for this replica's sync

@@ -113,7 +113,9 @@ class MessageHandler:
             return False
         self._election.heard_leader(now)
         behind = engine.commit_index - engine.applied_index
-        group.took_entries(is_due=now < group.eager_until or commit_index > index or behind >= APPLY_TOGETHER)
+        group.on_entries_appended(
+            is_due=now < group.eager_until or commit_index > index or behind >= APPLY_TOGETHER
+        )
         return True
 
     def handle_row_reply(self, sender: int, term: int, index: int, is_patient: int, now: float) -> bool:

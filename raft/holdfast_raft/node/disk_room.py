@@ -33,9 +33,9 @@ from holdfast_raft.wal.wal import Wal
 
 logger = logging.getLogger(__name__)
 
-ROOMY_BYTES = 8 << 30
+AMPLE_BYTES = 8 << 30
 """The free space beyond the need above which no reserve is held, as there is time to claim it."""
-SEGMENTS_LEAST = 4
+SEGMENTS_MIN = 4
 """The minimum disk space besides snapshots, in WAL segments.
 
 Two are for the WAL. The states may grow by one segment before the next check, and are stored twice.
@@ -98,7 +98,7 @@ class DiskSpace:
         self._sizes: dict[int, _Sizes] = {}
         self._sized_at = 0, 0
         self._need = 0
-        self._least = 0  # the space with which the states can continue indefinitely
+        self._min_bytes = 0  # the space with which the states can continue indefinitely
         self._claims: dict[int, int] = {}  # bytes of the snapshots that are being written, by group
         self._waiting: set[int] = set()
         self._failures: dict[int, _Failure] = {}
@@ -107,7 +107,7 @@ class DiskSpace:
         self._used_up_at: float | None = None  # when an entry first did not fit in this segment
         self._is_measuring = self._owes_turns = False
         self._last_error = ""  # the error message of the last job
-        self._is_roomy = False
+        self._is_ample = False
         self.limit_bytes = 0
         self._measure(None)
         wal.on_segment = self._segment_begun
@@ -198,7 +198,7 @@ class DiskSpace:
             self._record_failure(group, error)
         if group in self._groups or group in self._copies:
             self._sizes[group] = self._sizes_of(group)
-        if self._waiting or self.is_tight or not (self._is_roomy or self._claims):
+        if self._waiting or self.is_tight or not (self._is_ample or self._claims):
             self._retain_soon()
 
     def _record_failure(self, group: int, error: BaseException) -> None:
@@ -228,19 +228,19 @@ class DiskSpace:
         """Decides whether the WAL may grow, and how much the reserve holds."""
         wal, now = self._wal, self._node.clock.monotonic()
         position = wal.appended_lsn, sum(group.applied_index for group in self._groups.values())
-        if position != self._sized_at or not self._is_roomy:
+        if position != self._sized_at or not self._is_ample:
             self._sized_at = position
             self._update_sizes()
         claimed = sum(self._claims.values())
         spare = 0 if wal.spare_bytes else self._segment_bytes
         unused = self._unused_bytes()
-        slack = unused - spare - max(self._need, claimed) - (0 if self._is_roomy else self._unapplied_bytes())
+        slack = unused - spare - max(self._need, claimed) - (0 if self._is_ample else self._unapplied_bytes())
         self.is_tight = slack < 2 * self._segment_bytes
         wal.limit(may_grow=slack >= 0)
         if slack >= 0 or self._claims:
             self._relieved_at = now
         is_stuck = slack < 0 and (self._lacking > 0 or now > self._relieved_at + RELIEF_WITHIN)
-        self._lacking = max(0, self._least - self.limit_bytes, -slack if is_stuck else 0)
+        self._lacking = max(0, self._min_bytes - self.limit_bytes, -slack if is_stuck else 0)
         if self._lacking:
             wal.limit(may_grow=False, may_have_spare=slack >= 0)
         self._hold(min(self._need, unused - (spare if wal.segment_count == 1 else 0)) - claimed)
@@ -256,7 +256,7 @@ class DiskSpace:
         chunk = self._reserve.chunk_bytes  # one more, for folders and the ends of blocks
         self._need = (growth + max(map(min, self._sizes.values()), default=0)) // chunk * chunk + 2 * chunk
         staying = [each.next for group, each in self._sizes.items() if not self.is_ending(group)]
-        self._least = SEGMENTS_LEAST * self._segment_bytes + sum(staying) + max(staying, default=0)
+        self._min_bytes = SEGMENTS_MIN * self._segment_bytes + sum(staying) + max(staying, default=0)
 
     def _sizes_of(self, group: int) -> _Sizes:
         try:
@@ -283,7 +283,7 @@ class DiskSpace:
 
         Nothing is reserved while a leader's snapshot is being received, because its size is unknown.
         """
-        holds_none = self._is_roomy or self._wal.is_waiting
+        holds_none = self._is_ample or self._wal.is_waiting
         if holds_none or any(group.is_receiving() for group in self._groups.values()):
             size_bytes = 0
         chunks = max(0, size_bytes // self._reserve.chunk_bytes - bool(self._claims))
@@ -316,8 +316,8 @@ class DiskSpace:
         `stored_bytes` estimates the size of the node's files, which is good enough if there is ample space.
         """
         free = self._disk.free_bytes()
-        self._is_roomy = free >= ROOMY_BYTES + 2 * self._need
-        if self._is_roomy and stored_bytes is not None:
+        self._is_ample = free >= AMPLE_BYTES + 2 * self._need
+        if self._is_ample and stored_bytes is not None:
             self.limit_bytes = free + stored_bytes
             return
         for _ in range(3):  # until no file has come or gone meanwhile

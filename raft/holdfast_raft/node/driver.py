@@ -384,9 +384,9 @@ class Driver:
             self._turn_soon = True
             self._runner.soon(self._run_turn)
 
-    def naps(self, within: float) -> dict[int, IdlePeriod]:
+    def idle_periods(self, within: float) -> dict[int, IdlePeriod]:
         """Returns the sleeping groups whose state is proven to be less than `within` seconds old."""
-        return self._heartbeats.naps(within)
+        return self._heartbeats.idle_periods(within)
 
     def wall_offsets_ms(self) -> dict[int, float]:
         """Returns the wall clocks of this node and its connected peers, minus our `Clock.elapsed`."""

@@ -60,17 +60,17 @@ class HeartbeatExchange:
 
     def awake(self) -> list[Group]:
         """Returns the groups that are not asleep."""
-        if sum([len(sleepers.naps) for sleepers in self._sleepers()]) == len(self._groups):
+        if sum([len(sleepers.idle_periods) for sleepers in self._sleepers()]) == len(self._groups):
             return []
         return [group for group in self._groups.values() if group.asleep is None]
 
-    def naps(self, within: float) -> dict[int, IdlePeriod]:
+    def idle_periods(self, within: float) -> dict[int, IdlePeriod]:
         """Returns the sleeping groups whose state is proven to be less than `within` seconds old."""
-        now, naps = self._clock.monotonic(), {}
+        now, periods = self._clock.monotonic(), {}
         for sleepers in self._sleepers():
             if sleepers.oldest_age(now) < within:
-                naps.update(sleepers.naps)
-        return naps
+                periods.update(sleepers.idle_periods)
+        return periods
 
     def _sleepers(self) -> list[SleepingLeaders | SleepingFollowers]:
         return [*self._leaders.values(), *self._followers.values()]

@@ -62,7 +62,7 @@ def verify_log(disk: Disk) -> WalCheck:
     result = verify(disk, check=compare)
     if result.ok:
         return result
-    return replace(result, damage=f"{result.damage}. {ways_out(describe_path(disk, ''))}")
+    return replace(result, damage=f"{result.damage}. {recovery_advice(describe_path(disk, ''))}")
 
 
 def holds(log: GroupReplay, snapshots: list[int], entry: CommittedEntry) -> bool:
@@ -94,7 +94,7 @@ def _check_snapshots(group: int, log: GroupReplay, snapshots: list[int]) -> None
     raise LogShortened(f"the snapshot of group {group} at index {base} is missing in {FOLDER}/{group}")
 
 
-def ways_out(directory: object) -> str:
+def recovery_advice(directory: object) -> str:
     """Returns advice for the operator of a node whose WAL or snapshots are damaged."""
     return (
         "This node promised to keep that data, so it does not start without it. If you have the files"

@@ -15,19 +15,19 @@ class IdleCache(Generic[T]):
 
     def __init__(self, derive: Callable[[int], T]) -> None:
         self._derive = derive
-        self._naps: Mapping[int, IdlePeriod] = {}
+        self._idle_periods: Mapping[int, IdlePeriod] = {}
         self._values: dict[int, T] = {}
 
-    def values(self, groups: Iterable[int], naps: Mapping[int, IdlePeriod]) -> list[T]:
+    def values(self, groups: Iterable[int], idle_periods: Mapping[int, IdlePeriod]) -> list[T]:
         """Returns each group's value, deriving it again unless the group has slept since the last call."""
-        before, known, derive = self._naps, self._values, self._derive
+        before, known, derive = self._idle_periods, self._values, self._derive
         self._values = {
             group: known[group]
-            if group in known and group in naps and naps[group] is before.get(group)
+            if group in known and group in idle_periods and idle_periods[group] is before.get(group)
             else derive(group)
             for group in groups
         }
-        self._naps = naps
+        self._idle_periods = idle_periods
         return list(self._values.values())
 
     def forget(self, group: int) -> None:

@@ -40,14 +40,14 @@ class _Sleepers:
 
     def __init__(self) -> None:
         self.groups: dict[int, Group] = {}
-        self.naps: dict[int, IdlePeriod] = {}
+        self.idle_periods: dict[int, IdlePeriod] = {}
 
     def _add(self, group: Group) -> None:
         self.groups[group.id] = group
-        self.naps[group.id] = IdlePeriod(group.id, group.term, group.commit_index)
+        self.idle_periods[group.id] = IdlePeriod(group.id, group.term, group.commit_index)
 
     def _remove(self, number: int) -> tuple[Group, IdlePeriod]:
-        return self.groups.pop(number), self.naps.pop(number)
+        return self.groups.pop(number), self.idle_periods.pop(number)
 
     def wake_all(self) -> None:
         for group in list(self.groups.values()):
@@ -82,8 +82,8 @@ class SleepingLeaders(_Sleepers):
 
         At least one group must be asleep.
         """
-        self._columns = self._columns or list(zip(*self.naps.values(), strict=True))
-        return [*self._columns, (quorum_age_ms(self.oldest_age(now)),) * len(self.naps)]
+        self._columns = self._columns or list(zip(*self.idle_periods.values(), strict=True))
+        return [*self._columns, (quorum_age_ms(self.oldest_age(now)),) * len(self.idle_periods)]
 
     def handle_reply(self, peer: int, accepted: Collection[int], sent_at: float, now: float) -> None:
         """Handles a follower's reply to the heartbeats that this node sent at `sent_at`."""
@@ -134,7 +134,7 @@ class SleepingFollowers(_Sleepers):
             return
         latest, columns = self._latest, (message.groups, message.terms, message.commit_indexes)
         if columns != (latest.groups, latest.terms, latest.commit_indexes):
-            for period in sorted(set(self.naps.values()).difference(zip(*columns, strict=True))):
+            for period in sorted(set(self.idle_periods.values()).difference(zip(*columns, strict=True))):
                 self.groups[period.group].wake()
             self._rows = {number: row for row, number in enumerate(message.groups)}
         self._latest, self._heard_at, self._echoed_at = message, now, echoed_at

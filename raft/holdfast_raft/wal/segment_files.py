@@ -32,7 +32,7 @@ SHORT_SPARES = (1, 4, 16)
 _ZEROS = bytes(1 << 20)
 
 
-class Chunk(NamedTuple):
+class SegmentWrite(NamedTuple):
     """Bytes to write to one segment."""
 
     segment: int
@@ -111,7 +111,7 @@ class SegmentFiles:
         self.next_bytes, self.newest = self._spare.size(), number
         return True
 
-    def write(self, chunks: list[Chunk]) -> None:
+    def write(self, chunks: list[SegmentWrite]) -> None:
         """Writes and syncs the chunks one by one, and removes each finished chunk from the list.
 
         They are synced in order because the header of a later segment declares the earlier ones synced. After
@@ -244,7 +244,7 @@ class SyncJob:
 
     __slots__ = ("_chunks", "_files", "lsn")
 
-    def __init__(self, files: SegmentFiles, chunks: list[Chunk], lsn: int) -> None:
+    def __init__(self, files: SegmentFiles, chunks: list[SegmentWrite], lsn: int) -> None:
         self._files = files
         self._chunks = chunks
         self.lsn = lsn

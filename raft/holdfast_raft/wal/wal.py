@@ -71,7 +71,7 @@ from holdfast_raft.wal.recovery import (
     stays_in_place,
 )
 from holdfast_raft.wal.replay import Replay, replay_wal
-from holdfast_raft.wal.segment_files import Chunk, NoSpace, SegmentFiles, SyncJob, create_first
+from holdfast_raft.wal.segment_files import NoSpace, SegmentFiles, SegmentWrite, SyncJob, create_first
 
 __all__ = ["Created", "RecoveredGroup", "SyncJob", "Wal", "WalDamaged", "WalOptions"]
 
@@ -106,9 +106,9 @@ class Wal:
         drop_unfinished_copies(replay)
         self._logs = {group: GroupLog(log.state) for group, log in replay.groups.items()}
         self._segments: OrderedDict[int, Segment] = OrderedDict()  # oldest first
-        self._batch: list[Chunk] = []
+        self._batch: list[SegmentWrite] = []
         self._buffers: list[bytes] = []  # of the last chunk in the batch
-        self._mark_position: tuple[Chunk, int, int] | None = None  # chunk, position in it, and offset
+        self._mark_position: tuple[SegmentWrite, int, int] | None = None  # chunk, position in it, and offset
         self._job: SyncJob | None = None
         self._no_space_message, self._try_again = "", False  # why the job is postponed; whether to retry it
         self._may_grow = True
@@ -477,7 +477,7 @@ class Wal:
 
     def _open_chunk(self, offset: int, buffers: list[bytes]) -> None:
         self._buffers = buffers
-        self._batch.append(Chunk(self._segment.id, offset, buffers))
+        self._batch.append(SegmentWrite(self._segment.id, offset, buffers))
 
     def _reserve_mark(self) -> None:
         # `begin_sync` fills in the mark. Its CRC is therefore not part of the chain.

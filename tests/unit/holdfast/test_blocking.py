@@ -53,7 +53,7 @@ def test_every_method_of_the_client_is_there():
     assert wanted - set(dir(BlockingClient)) == set()
 
 
-def test_the_arguments_are_the_clients():
+def test_signatures_match_those_of_the_async_client():
     """Signatures are those of the asyncio client, for people and type checkers."""
     for name in ("get", "put", "delete_range", "scan", "watch", "txn"):
         assert inspect.signature(getattr(BlockingClient, name)) == inspect.signature(getattr(Client, name))
@@ -89,7 +89,7 @@ def test_many_threads_share_a_client():
         assert client.get("n").value == b"160"
 
 
-def test_errors_arrive_as_they_are():
+def test_errors_are_raised_unchanged_in_the_calling_thread():
     with served() as cluster, holdfast.connect_blocking(cluster.endpoints) as client:
         client.put("k", "v")
         with pytest.raises(RefusedError):
@@ -191,14 +191,14 @@ def test_async_with_is_not_for_a_blocking_client():
 
 def test_a_dropped_client_ends_its_thread(monkeypatch):
     """Also if a watch was held longer than the client."""
-    monkeypatch.setattr("holdfast._blocking.loop_thread.FORGOTTEN_S", 0.1)
+    monkeypatch.setattr("holdfast._blocking.loop_thread.UNCLOSED_GRACE_S", 0.1)
     with served() as cluster:
         watch = holdfast.connect_blocking(cluster.endpoints).watch(or_snapshot=True)
         assert watch.next() is not None
         (thread,) = [thread for thread in threading.enumerate() if thread.name == "holdfast"]
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
-            with watch._thread.turn:  # or the loop could end before the collector has warned
+            with watch._thread.loop_lock:  # or the loop could end before the collector has warned
                 del watch
                 gc.collect()
             thread.join(10)
@@ -209,14 +209,14 @@ def test_a_dropped_client_ends_its_thread(monkeypatch):
 @pytest.mark.parametrize("connect", [holdfast.connect_blocking, holdfast.admin.connect_blocking])
 def test_a_dropped_client_closes_its_sockets_however_soon_its_loop_ends(connect, monkeypatch):
     """After a stall, the loop finds all its timers due at once."""
-    monkeypatch.setattr("holdfast._blocking.loop_thread.FORGOTTEN_S", 0)
+    monkeypatch.setattr("holdfast._blocking.loop_thread.UNCLOSED_GRACE_S", 0)
     with served() as cluster, warnings.catch_warnings(action="ignore", category=ResourceWarning):
         client = connect(cluster.endpoints)
         if connect is holdfast.admin.connect_blocking:
             client._thread.run(client._inner._connection._connect(cluster.endpoints[0], 30))
         thread, transports = client._thread._thread, client._thread._loop._transports.values()
         sockets = [each.get_extra_info("socket") for each in transports]
-        with client._thread.turn:
+        with client._thread.loop_lock:
             del client
             gc.collect()
         thread.join(60)
@@ -226,7 +226,7 @@ def test_a_dropped_client_closes_its_sockets_however_soon_its_loop_ends(connect,
 
 def test_a_dropped_client_is_closed_before_its_loop_ends(monkeypatch):
     """Also while something still refers to its inner client, as a cycle does until it is collected."""
-    monkeypatch.setattr("holdfast._blocking.loop_thread.FORGOTTEN_S", 0.1)
+    monkeypatch.setattr("holdfast._blocking.loop_thread.UNCLOSED_GRACE_S", 0.1)
     with served() as cluster:
         client = holdfast.connect_blocking(cluster.endpoints, timeout_s=30)
         inner = client.run(lambda inner: asyncio.sleep(0, inner))

@@ -13,7 +13,7 @@ from tests.waiting import waiting_until
 
 @pytest.mark.parametrize("cuts", [(), (b"s/0100", b"s/0200")], ids=["one-shard", "three-shards"])
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.__name__)
-def test_a_client_over_the_wire(scenario, cuts):
+def test_all_client_scenarios_pass_over_the_wire(scenario, cuts):
     """Every scenario of a client holds over the wire, on one shard and on several."""
 
     async def run():
@@ -113,7 +113,7 @@ def test_a_token_can_be_passed_to_another_session():
     assert [e.index for e in asyncio.run(run()).token.entries] == [1]
 
 
-def test_a_client_checks_what_it_is_made_with():
+def test_a_client_validates_its_constructor_arguments():
     """A bad namespace, level or timeout is refused before anything is sent."""
     for arguments in ({"namespace": "No!"}, {"level": Level.BOUNDED}, {"timeout_s": 0}):
 

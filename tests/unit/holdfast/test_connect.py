@@ -100,7 +100,7 @@ def test_an_error_names_the_variable_with_the_wrong_address(monkeypatch):
 
 
 @pytest.mark.parametrize("value", [None, ""])
-def test_without_argument_and_variable_the_default_is_the_command_lines(monkeypatch, value):
+def test_the_default_endpoint_matches_the_cli_default(monkeypatch, value):
     """The error of a failed connection then names both ways to give endpoints."""
     monkeypatch.delenv("HOLDFAST_ENDPOINTS", raising=False)
     if value is not None:

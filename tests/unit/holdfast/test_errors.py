@@ -90,7 +90,7 @@ def fail() -> None:
 
 
 @pytest.mark.parametrize("reason", Reason)
-def test_an_unknown_outcome_is_nothing_that_retry_decorators_repeat(reason):
+def test_an_unknown_outcome_is_not_retried_by_retry_decorators(reason):
     """They repeat TimeoutError, ConnectionError and OSError; the write may have taken effect."""
     failure = error(reason, "why", outcome=Outcome.UNKNOWN)
 
@@ -98,7 +98,7 @@ def test_an_unknown_outcome_is_nothing_that_retry_decorators_repeat(reason):
     assert not isinstance(failure, OSError)
 
 
-def test_a_refusal_is_what_retry_decorators_repeat():
+def test_a_refusal_is_retried_by_retry_decorators():
     """Nothing happened, so repeating it is safe."""
     late, gone = error(Reason.DEADLINE, "why"), error(Reason.NO_QUORUM, "why")
 

@@ -24,7 +24,7 @@ from tests.unit.holdfast.scenarios import SCENARIOS
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.__name__)
-def test_the_fake_is_a_client(scenario):
+def test_the_fake_passes_all_client_scenarios(scenario):
     async def run():
         async with FakeClient() as client:
             await scenario(client)
@@ -75,7 +75,7 @@ def test_several_calls_can_fail():
     assert asyncio.run(run()).items == ()
 
 
-def test_what_cannot_be_is_not_injected():
+def test_impossible_failures_cannot_be_injected():
     """A refused operation that happened, or an unknown method, is the test's own mistake."""
     client = FakeClient()
 
@@ -102,7 +102,7 @@ def test_time_passes_with_advance():
     assert asyncio.run(run()) == (True, False, EventKind.EXPIRED)
 
 
-def test_eviction_is_seen_as_such():
+def test_evict_removes_the_key_with_an_eviction_event():
     async def run():
         client = FakeClient()
         async with client.watch(with_previous=True) as watch:

@@ -83,7 +83,7 @@ def test_a_replica_may_serve_what_it_has_applied(merged, position, group, index)
 
 
 @given(st.lists(entries(), max_size=8), st.integers(0, 9), st.integers(1, 3), st.integers(1, 5))
-def test_a_range_needs_what_its_neediest_position_needs(merged, low, width, group):
+def test_a_range_needs_the_highest_index_of_its_positions(merged, low, width, group):
     """`needed` is the greatest index of any position in the range, None where a later group has served."""
     start, end = POINTS[low], POINTS[min(low + width, 11)]
     seen = [seen_at(p, merged) for p in POINTS if start <= p < end]
@@ -140,7 +140,7 @@ def test_a_merge_that_does_not_fit_changes_nothing():
     [TokenEntry(b"b", b"a", 2, 1), TokenEntry(b"a", b"a", 2, 1), TokenEntry(b"a", b"b", 0, 1)],
     ids=["backwards", "empty", "no group"],
 )
-def test_an_entry_that_cannot_be_is_refused(entry):
+def test_an_invalid_entry_is_refused(entry):
     """An empty range or a group that is no id is a BadTokenError, never stored."""
     with pytest.raises(BadTokenError):
         Token("c", [entry])

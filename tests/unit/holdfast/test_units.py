@@ -11,7 +11,7 @@ KEYS = st.lists(st.sampled_from([b"/", b"a", b"b", b"\xff", b"\0"]), max_size=8)
 WHOLE = KeyRange(b"", b"")
 
 
-def test_a_unit_goes_through_its_last_separator():
+def test_a_unit_is_the_key_prefix_through_the_nth_separator():
     assert unit_of(b"site/7/temperature", 2, b"/") == b"site/7/"
 
 
@@ -92,7 +92,7 @@ def test_a_key_can_be_recovered_from_its_place():
         assert units.key_at(units.placed(b"dev/x")) == b"dev/x"
 
 
-def test_a_range_that_leaves_a_unit_is_everywhere():
+def test_a_hashed_range_across_units_has_no_single_range_of_places():
     """In a hashed namespace a prefix shorter than a unit, or a range over units, has no one range."""
     for keys in (KeyRange.of_prefix(b"site/"), KeyRange(b"site/7/", b"site/8"), KeyRange(b"", b"")):
         assert Units(2, hashed=True).places_of(keys) is None

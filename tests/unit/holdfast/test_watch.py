@@ -49,7 +49,7 @@ def point(revision: int, group: int = 2) -> WatchPoint:
     return WatchPoint(group, revision, b"", b"")
 
 
-def test_what_was_received_before_is_dropped():
+def test_already_received_events_are_dropped_after_a_resume():
     """After a resumption, revisions up to the received point come no second time."""
     watch = Watch(Feeder(), "default", ALL)
     part = watch.parts[0]
@@ -155,7 +155,7 @@ def test_points_at_the_same_place_begin_one_part():
     assert [keys for keys, _ in watch.given(ALL, 9)] == [ALL]
 
 
-def test_of_two_points_for_a_key_the_later_groups_counts():
+def test_the_later_groups_point_wins_where_points_overlap():
     """Points gathered over several runs may overlap: the latest is where the caller has come to."""
     watch = Watch(Feeder(), "default", ALL, (WatchPoint(2, 500, b"", b"z"), WatchPoint(9, 5, b"", b"z")))
 
@@ -174,7 +174,7 @@ def test_events_of_an_earlier_group_are_dropped():
     assert watch.points == (point(8, group=9),)
 
 
-def test_a_segment_of_a_group_of_before_leads_to_the_present_one():
+def test_a_watch_continues_from_an_earlier_group_into_the_current_one():
     """Points of the old group, then of the new one: each event once, each point where it belongs."""
     watch = Watch(Feeder(), "default", ALL)
     part = watch.parts[0]

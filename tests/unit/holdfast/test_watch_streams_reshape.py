@@ -88,7 +88,7 @@ def test_after_a_merge_each_part_resumes_at_its_own_point():
     assert sent[2:] == [(b"", b"", 12, 5)]
 
 
-def test_what_a_source_had_left_comes_before_the_targets_own_changes():
+def test_remaining_source_events_come_before_the_targets_changes():
     """A point of a merged group: the rest of its segment, under its id, then the target's line."""
 
     async def run():
@@ -118,7 +118,7 @@ def test_what_a_source_had_left_comes_before_the_targets_own_changes():
     assert after == (WatchPoint(12, 8, b"", b"m", CLUSTER, 1),)
 
 
-def test_what_waited_at_a_split_is_not_counted_as_seen():
+def test_events_buffered_during_a_split_do_not_count_as_seen():
     """`points` covers what was iterated over, also when the part it came from has been cut since."""
 
     async def run():

@@ -42,7 +42,7 @@ class Desk:
             self.generator,
             groups_are_fixed=True,
             fresh_number=lambda: next(self._numbers),
-            hands=hands,
+            in_flight=hands,
             connect=self.connect,
         )
         await process.open()
@@ -54,7 +54,7 @@ class Desk:
             self.recorder,
             self.generator,
             clients=4,
-            hands=2,
+            in_flight=2,
             rate=rate,
             groups_are_fixed=True,
             rng=random.Random(1),

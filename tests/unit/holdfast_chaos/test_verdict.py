@@ -19,7 +19,7 @@ def test_the_worst_verdict_wins(first, second):
     assert overall(reversed(told)) is first
 
 
-def test_no_checker_is_no_pass():
+def test_a_run_without_checkers_does_not_pass():
     """The verdict is VOID."""
     assert overall([]) is Verdict.VOID
 

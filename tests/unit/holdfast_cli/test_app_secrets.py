@@ -79,7 +79,7 @@ def test_the_traceback_of_a_defect_shows_no_secret(capsys):
     try:
         int(TOKEN)
     except ValueError:
-        holdfast_cli._print_defect(*sys.exc_info())
+        holdfast_cli._print_redacted_traceback(*sys.exc_info())
 
     assert capsys.readouterr().err.endswith("'holdfast_3f9c2a7b10d4e865_***'\n")
 

@@ -8,7 +8,7 @@ from holdfast.errors import Reason, error
 from holdfast.types import Outcome
 from holdfast_cli.commands import (
     CommandError,
-    Noun,
+    CommandGroup,
     exit_code_of,
     explain,
     run,
@@ -74,12 +74,12 @@ def test_an_interrupted_write_has_an_unknown_outcome():
 
 def test_a_command_needs_an_example():
     with pytest.raises(ValueError, match="no example"):
-        subcommand(Noun("group"), "thing", "no dollar sign")(lambda: None)
+        subcommand(CommandGroup("group"), "thing", "no dollar sign")(lambda: None)
 
 
 def test_the_help_page_shows_examples_as_written():
     """click does not wrap them."""
-    group = Noun("group")
+    group = CommandGroup("group")
     command = subcommand(group, "thing", "# Does it\n$ holdfast thing")(lambda: None)
 
     assert "  # Does it\n  $ holdfast thing\n" in command.get_help(click.Context(command))

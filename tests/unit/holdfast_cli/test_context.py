@@ -36,7 +36,7 @@ def asked(*words):
     return options["endpoints"], options["namespace"], options["timeout_s"]
 
 
-def test_what_was_typed_beats_the_environment_and_that_the_current_context(file, monkeypatch):
+def test_flags_override_the_environment_which_overrides_the_context(file, monkeypatch):
     """flag > environment > context > default."""
     assert asked("get", "k") == ("127.0.0.1:7400", "default", 5.0)
     run("context", "add", "a", "--endpoints", A, "-n", "fleet", "--timeout", "7s")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from holdfast.errors import HoldfastError
-from holdfast_node.monitoring.memory import Use
+from holdfast_node.monitoring.memory import MemoryUsage
 from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.memory_keeper import MemoryKeeper
 
@@ -33,8 +33,8 @@ class KeptCore(Core):
 
         check()
 
-    def measure(self, _least_bytes: int) -> Use:
-        return Use(self.used_bytes, self.limit_bytes)
+    def measure(self, _least_bytes: int) -> MemoryUsage:
+        return MemoryUsage(self.used_bytes, self.limit_bytes)
 
     def read_by_node(self, name, _kind):
         return dict(self.hints.get(name, {}))

@@ -86,7 +86,7 @@ def test_work_ends_within_a_turn_and_seven_times_its_duration(turn_s: float) -> 
     assert clock.now - began <= 7 * slices.worked_s + turn_s
 
 
-def test_short_works_that_follow_each_other_share_a_slice() -> None:
+def test_consecutive_short_tasks_share_a_time_slice() -> None:
     """Otherwise the digests of many small shards would be computed without any pause."""
     clock = Clock()
     slices = Slices(clock.monotonic, rest_factor=10)

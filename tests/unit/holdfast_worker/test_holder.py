@@ -130,7 +130,7 @@ def test_the_lease_is_held_until_a_cancelled_job_has_ended(hold):
     ],
     ids=["no text", "no object", "too deep", "no id", "bad name", "long kind", "large settings"],
 )
-def test_a_damaged_definition_is_a_flaw_of_its_job_only(path, value):
+def test_a_damaged_definition_affects_only_its_own_job(path, value):
     """Reading it raises nothing."""
     entry = entry_of(path, 1, value, value, value)
 

@@ -30,7 +30,7 @@ Like a heartbeat, a check costs a log entry in each shard of the mirror.
 """
 STATS_S: Final = 5.0
 """How long a queue's stats may still show a copy after it has finished."""
-TELL_S: Final = 0.25
+RETRY_S: Final = 0.25
 CONNECT_S: Final = 3.0
 RENEW_S: Final = 1.0
 RENEWALS: Final = 6
@@ -62,9 +62,9 @@ class _Job:
                 if await self._is_following():
                     raise RetryError(f"cannot follow {self._run.job.destination}: {error}") from None
         unmeasured: dict[str, Any] = {"done": None, "total": None, "lag_s": None}
-        while why := await self._tell_of_successor():
+        while why := await self._announce_successor():
             self._run.report(doing="waiting for the old primary", details={"problem": why}, **unmeasured)
-            await asyncio.sleep(TELL_S)
+            await asyncio.sleep(RETRY_S)
         self._run.report(doing="promoted", details={}, **unmeasured)
 
     # ---- following ----
@@ -237,7 +237,7 @@ class _Job:
         if not settings.fence_after_ms:
             await asyncio.Event().wait()
         while True:
-            await asyncio.sleep(settings.fence_after_ms / 1000 / RENEWALS if is_leased else TELL_S)
+            await asyncio.sleep(settings.fence_after_ms / 1000 / RENEWALS if is_leased else RETRY_S)
             try:
                 # A lease that an operator has lifted returns only if the mirror still applies pages.
                 if pages.complete_ms > lifted_ms and not is_leased:
@@ -252,7 +252,7 @@ class _Job:
 
     # ---- after the promotion ----
 
-    async def _tell_of_successor(self) -> str:
+    async def _announce_successor(self) -> str:
         """Makes the old primary refuse writes.
 
         Returns why that has to wait, or an empty string when it is done.

@@ -103,7 +103,7 @@ class Pages:
 
         async def handle(page: ChangePage) -> None:
             if page.changes or page.is_copy or self._is_beat_due(page, pace.beat_s):
-                await self._insist(page)
+                await self._apply_with_retries(page)
 
         async def rest(ended: Round) -> None:
             start = ended.places.start
@@ -128,14 +128,14 @@ class Pages:
         self._beats[places] = page.asked_at
         return True
 
-    async def _insist(self, page: ChangePage) -> None:
+    async def _apply_with_retries(self, page: ChangePage) -> None:
         """Applies a page, and retries while its shard is down or full. Other ranges continue meanwhile."""
         try:
             for attempt in count(1):
                 try:
                     return await self._apply(page)
                 except HoldfastError as error:
-                    if not (retry.may_pass(error.reason) or error.reason is Reason.OUT_OF_SPACE):
+                    if not (retry.is_transient(error.reason) or error.reason is Reason.OUT_OF_SPACE):
                         raise
                     self.problems[page.start] = f"this cluster does not accept changes: {error}"
                     if error.reason is Reason.OUT_OF_SPACE and time.monotonic() >= self._sweep_at:

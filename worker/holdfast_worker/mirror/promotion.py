@@ -145,7 +145,7 @@ async def _check_lost(mirror: Mirror, failure: Exception | None, began: float) -
     )
     if failure is None:
         raise refusal(f"the source of {mirror.name}, {peer}, is alive. {advice}")
-    if not (isinstance(failure, HoldfastError) and retry.may_pass(failure.reason)):
+    if not (isinstance(failure, HoldfastError) and retry.is_transient(failure.reason)):
         raise refusal(
             f"cannot tell whether the source of {mirror.name} is alive: {str(failure).rstrip('.')}. Name it"
             " with --from, or add --force if you know that it is lost"

@@ -222,7 +222,7 @@ async def _make_mirror(clusters: Clusters, pair: _Pair, options: MirrorOptions, 
     if pair.ours is None:
         await _create_namespace(clusters, pair)
     elif overwrites:
-        await _give_way(clusters, pair, pair.ours, save)
+        await _fence_and_save(clusters, pair, pair.ours, save)
     if not pair.is_following:  # what an earlier consumer has confirmed may not be here
         earlier = pair.stored and consumer_in(pair.theirs, pair.stored.settings)
         for each in pair.theirs.consumers:
@@ -267,7 +267,7 @@ async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
         )
 
 
-async def _give_way(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save) -> None:
+async def _fence_and_save(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save) -> None:
     """Stops the writes here, and saves what the copy will replace."""
     here, name = pair.here, pair.here.namespace
     if ours.mirror.role not in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:

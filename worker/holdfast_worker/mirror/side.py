@@ -97,13 +97,13 @@ class Side:
 
     async def cuts(self) -> list[bytes]:
         """Returns the start of every shard except the first."""
-        answer = await self.admin.get_map(placement_pb2.GetMapRequest(namespace=self.namespace))
-        return sorted(shard.start for shard in answer.map.shards if shard.start)
+        response = await self.admin.get_map(placement_pb2.GetMapRequest(namespace=self.namespace))
+        return sorted(shard.start for shard in response.map.shards if shard.start)
 
     async def describe(self) -> placement_pb2.Namespace | None:
         """Returns the namespace's settings, size and consumers, or None if it is missing or hidden."""
-        answer = await self.admin.list_namespaces(placement_pb2.ListNamespacesRequest())
-        return next((each for each in answer.namespaces if each.name == self.namespace), None)
+        response = await self.admin.list_namespaces(placement_pb2.ListNamespacesRequest())
+        return next((each for each in response.namespaces if each.name == self.namespace), None)
 
     async def status(self) -> mirrors_pb2.MirrorsStatusResponse:
         """Returns the namespace's mirror role, and how complete each of its shards is."""

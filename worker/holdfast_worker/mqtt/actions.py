@@ -30,7 +30,7 @@ from holdfast_worker.mqtt.shadows import Rejected, Request, View
 from holdfast_worker.mqtt.topics import Address, Settings
 from holdfast_worker.run import RetryError, Run
 
-AT_ONCE: Final = 128
+CALLS_AT_ONCE: Final = 128
 """The maximum number of concurrent calls to the cluster.
 
 More would delay the renewal of leases on the same event loop.
@@ -45,7 +45,7 @@ Otherwise firmware that answers each delta with the same report would loop witho
 """
 KEPT_BYTES_MAX: Final = 2048
 """The size of the largest stored document whose notices are kept ready for the watch."""
-_OF_THE_WORKER: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED, Reason.UNKNOWN_NAMESPACE)
+_FATAL_REASONS: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED, Reason.UNKNOWN_NAMESPACE)
 
 log = logging.getLogger(__name__)
 
@@ -56,14 +56,14 @@ class _Stored:
 
     Attributes:
         state: The patches to echo in the `accepted` message.
-        told: The future from `Notices.expect`, or None if nothing has changed.
+        published: The future from `Notices.expect`, or None if nothing has changed.
     """
 
     state: Json
     view: View
     differing: Json
     is_unfetched: bool
-    told: asyncio.Future[None] | None = None
+    published: asyncio.Future[None] | None = None
 
 
 class Actions:
@@ -74,7 +74,7 @@ class Actions:
     ) -> None:
         self._run, self._settings, self._notices = run, settings, notices
         self._records, self._contacts = store, contacts
-        self._now, self._turns = asyncio.get_running_loop().time, asyncio.Semaphore(AT_ONCE)
+        self._now, self._call_slots = asyncio.get_running_loop().time, asyncio.Semaphore(CALLS_AT_ONCE)
         self._reminded: set[tuple[str, int]] = set()
         self._reminded_at = -math.inf
         self._replayed: set[str] = set()
@@ -87,7 +87,7 @@ class Actions:
         """
         if address.shadow is not None:
             self._require("named")
-        if not self._settings.is_spelled(address):
+        if not self._settings.is_canonical(address):
             raise Rejected(400, "Invalid thing name", _advice(self._settings, address))
         await self._contacts.confirm(address.thing)
         # Once a request has been reapplied, the device's later requests must be reapplied too.
@@ -96,9 +96,9 @@ class Actions:
             try:
                 return await self._acts[address.action](address, request)
             except HoldfastError as error:
-                if error.reason in _OF_THE_WORKER:
+                if error.reason in _FATAL_REASONS:
                     raise
-                if not retry.may_pass(error.reason) or self._now() >= give_up_at:
+                if not retry.is_transient(error.reason) or self._now() >= give_up_at:
                     raise _rejection_of(error, address.device) from None
             except (Rejected, RetryError):
                 raise
@@ -125,11 +125,14 @@ class Actions:
     async def _update(self, address: Address, request: Request) -> str:
         stored, device = await self._store(address, request), address.device
         # Some of AWS's SDKs drop a delta that arrives after a response with the same version.
-        if stored.told is not None and stored.differing and not stored.is_unfetched:
-            if not stored.told.done() and not (await asyncio.wait([stored.told], timeout=NOTICE_S))[0]:
+        if stored.published is not None and stored.differing and not stored.is_unfetched:
+            if (
+                not stored.published.done()
+                and not (await asyncio.wait([stored.published], timeout=NOTICE_S))[0]
+            ):
                 self._notices.send_delta(stored.view, stored.differing, request.token)
         elif stored.is_unfetched or (stored.differing and self._may_remind(device, stored.view.version)):
-            async with self._turns:
+            async with self._call_slots:
                 await self._notices.resend(device, request.token, was_requested=True)
         return shadows.accepted(stored.state, stored.view.version)
 
@@ -147,9 +150,9 @@ class Actions:
         checks.check_request(sync)  # before the report is stored
         if request.state:
             await self._store(address, request)
-        answer = await self._call(sync)
-        return f'"patch":{answer.patch or "{}"},' + shadows.members(
-            {"point": answer.point, "full": answer.full}
+        response = await self._call(sync)
+        return f'"patch":{response.patch or "{}"},' + shadows.members(
+            {"point": response.point, "full": response.full}
         )
 
     # ---- updates ----
@@ -187,7 +190,7 @@ class Actions:
             if stored := await write(document, request, state, is_doubted):
                 if is_doubted:
                     self._contacts.doubt(address.thing, document)
-                if request.is_replay and stored.told is not None:
+                if request.is_replay and stored.published is not None:
                     self._replayed.add(device)
                 stored.state = shown
                 return stored
@@ -213,9 +216,9 @@ class Actions:
         value = document.encoded()
         if has_changed and len(value) <= KEPT_BYTES_MAX and not was_unfetched:
             change = Change(previous, stored.view, stored.differing)
-            stored.told = self._notices.expect_value(value, request.token, change)
+            stored.published = self._notices.expect_value(value, request.token, change)
         elif has_changed:
-            stored.told = self._notices.expect(document.device, request.identity, request.token)
+            stored.published = self._notices.expect(document.device, request.identity, request.token)
         self._run.check_held()
         return stored if await self._records.write(document, value, is_optional=not has_changed) else None
 
@@ -234,12 +237,12 @@ class Actions:
             from_device=True,
             unheard=is_doubted,
         )
-        told = self._notices.expect(document.device, request.identity, request.token)
-        if not (answer := await self._write(update, document.version)):
+        published = self._notices.expect(document.device, request.identity, request.token)
+        if not (response := await self._write(update, document.version)):
             return None
-        after = answer.current
+        after = response.current
         stored = _Stored(state, shadows.view_of_message(after), patches.loads(after.delta), after.unfetched)
-        stored.told = told if answer.version != document.version else None
+        stored.published = published if response.version != document.version else None
         return stored
 
     def _permitted(self, request: Request, document: Document) -> tuple[Json, Json]:
@@ -260,7 +263,7 @@ class Actions:
     # ---- calls ----
 
     async def _call(self, request: Any) -> Any:
-        async with self._turns:
+        async with self._call_slots:
             return await call_devices(self._run.client, request)
 
     async def _read(self, device: str, *, fetch: bool = False) -> pb.DeviceDocument | None:

@@ -27,7 +27,7 @@ from holdfast_worker.mqtt import packets
 from holdfast_worker.mqtt.expiries import record_certificate
 from holdfast_worker.run import RetryError
 
-ANSWER_S: Final = 10
+RESPONSE_S: Final = 10
 """The timeout of each step of connecting, and also the keepalive interval."""
 ACK_TIMEOUT_S: Final = 60
 """The timeout for the broker's acknowledgement, which an overloaded broker may drop."""
@@ -51,7 +51,7 @@ NUMBER_MAX: Final = 0xFFFF
 _OLD_VERSION: Final = (1, 0x84)
 """The codes for an unsupported protocol version, in MQTT 3 and in MQTT 5."""
 _NOT_AUTHORIZED: Final = 0x87
-_OF_THE_MESSAGE: Final = (0x80, 0x83, 0x90, 0x95, 0x99)
+_MESSAGE_REFUSALS: Final = (0x80, 0x83, 0x90, 0x95, 0x99)
 """Reason codes that refuse only one message, such as 0x95 (too large).
 
 They do not end the connection: a new one would get them again, so one device could stop all others.
@@ -96,7 +96,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, broker: Broker, client_id: str) -> None:
         self.has_session = self.has_subscribed = False
         self._broker, self._loop = broker, asyncio.get_running_loop()
-        self._client_id, self._keepalive_s, self._heard_at = client_id, ANSWER_S, 0.0
+        self._client_id, self._keepalive_s, self._heard_at = client_id, RESPONSE_S, 0.0
         self._link: asyncio.Transport | None = None
         self._unread, self._number = bytearray(), 0
         self._unwritten: list[bytes] = []
@@ -120,11 +120,11 @@ class Connection(asyncio.Protocol):
         self._receive = receive
         link = await self._connect()
         record_certificate(self._broker, link.get_extra_info("ssl_object"))
-        wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # in Paho
-        wishes.SessionExpiryInterval, wishes.ReceiveMaximum = SESSION_S, UNACKNOWLEDGED_MAX
-        wishes.MaximumPacketSize = PACKET_BYTES_MAX
+        properties: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # in Paho
+        properties.SessionExpiryInterval, properties.ReceiveMaximum = SESSION_S, UNACKNOWLEDGED_MAX
+        properties.MaximumPacketSize = PACKET_BYTES_MAX
         user, password = self._broker.user or "", self._broker.password or ""
-        self._write(packets.connect(self._client_id, user, password, ANSWER_S, wishes.pack()))
+        self._write(packets.connect(self._client_id, user, password, RESPONSE_S, properties.pack()))
         await self.expect(self._answer, "does not answer: check its port, and that it speaks MQTT 5")
         self._answer = self._loop.create_future()
         self._write(packets.subscribe(self._next_number(), dict.fromkeys(filters, 1) | {hints: 0}))
@@ -139,7 +139,7 @@ class Connection(asyncio.Protocol):
         broker = self._broker
         try:
             context = await asyncio.to_thread(_context_of, broker)
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(RESPONSE_S):
                 link, _ = await self._loop.create_connection(
                     lambda: self, broker.host, broker.port, ssl=context
                 )
@@ -154,7 +154,7 @@ class Connection(asyncio.Protocol):
 
     async def expect(self, answer: asyncio.Future[Any], otherwise: str) -> None:
         """Waits for a response from the broker, and raises RetryError with `otherwise` on a timeout."""
-        await asyncio.wait([answer, self._failure], timeout=ANSWER_S, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([answer, self._failure], timeout=RESPONSE_S, return_when=asyncio.FIRST_COMPLETED)
         if self._failure.done() or not answer.done():
             raise self._error(self._failure.result() if self._failure.done() else otherwise)
 
@@ -254,7 +254,7 @@ class Connection(asyncio.Protocol):
             self.has_session = bool(body[0] & 1)
             self._sent_max = min(UNACKNOWLEDGED_MAX, getattr(limits, "ReceiveMaximum", UNACKNOWLEDGED_MAX))
             self._bytes_max = getattr(limits, "MaximumPacketSize", PACKET_BYTES_MAX)
-            self._keepalive_s = min(ANSWER_S, getattr(limits, "ServerKeepAlive", 0) or ANSWER_S)
+            self._keepalive_s = min(RESPONSE_S, getattr(limits, "ServerKeepAlive", 0) or RESPONSE_S)
             self._answer.set_result(None)
 
     def acknowledge(self, message: Message) -> None:
@@ -313,7 +313,7 @@ class Connection(asyncio.Protocol):
         topic, size, _, acked = self._sent.pop(number)
         self._backlog_bytes -= size
         cause = _name(packets.PUBACK, code) if code >= packets.FAILURE else ""
-        if cause and code not in _OF_THE_MESSAGE:
+        if cause and code not in _MESSAGE_REFUSALS:
             advice = ". Check the permissions of the bridge's user" if code == _NOT_AUTHORIZED else ""
             self._fail(f"refuses a message to {topic[:200]}: {cause}{advice}")
             return

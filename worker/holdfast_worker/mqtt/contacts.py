@@ -67,7 +67,7 @@ class Contacts:
 
         `is_present` is False if the contact lies in the past.
         """
-        is_due = document.hear()
+        is_due = document.record_contact()
         if document.record.marks:
             is_due |= marks.record_contact(document, is_sync=False, reported=report)
             if is_present and self._fetches.is_connected(thing) is not False:

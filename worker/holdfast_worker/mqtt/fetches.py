@@ -194,7 +194,7 @@ class Fetches:
             try:
                 await resend(device, is_greeting=is_greeting)
             except HoldfastError as error:  # not every client is a device
-                if retry.may_pass(error.reason):
+                if retry.is_transient(error.reason):
                     await asyncio.sleep(PAUSE_S)
                     self.offer(device)
 

@@ -60,11 +60,11 @@ class Change(NamedTuple):
 class _Request(NamedTuple):
     """A device's request whose change the watch has yet to deliver.
 
-    `told` completes when the change is published.
+    `published` completes when the change is published.
     """
 
     token: str | None
-    told: asyncio.Future[None]
+    published: asyncio.Future[None]
     change: Change | None
 
 
@@ -110,7 +110,7 @@ class Notices:
         self._has_gap = asyncio.Event()
         self._requests: OrderedDict[tuple[str, int | bytes], _Request] = OrderedDict()
         self._being_read: dict[str, object] = {}  # the latest read of each device, until an event follows it
-        self._untold: dict[
+        self._unpublished: dict[
             str, tuple[View | None, int]
         ] = {}  # changes that rollouts hold back: the view before, and the version after
         self._again: dict[str, set[Path]] = {}  # what is to be sent again, once a rollout's change is fetched
@@ -154,7 +154,7 @@ class Notices:
         self._requests.move_to_end(key)
         if len(self._requests) > REQUESTS_KEPT:
             self._requests.popitem(last=False)
-        return request.told
+        return request.published
 
     async def follow(self) -> None:
         """Publishes the watch's events until it is cancelled, or raises HoldfastError."""
@@ -163,7 +163,7 @@ class Notices:
                 async for event in self._watch:
                     assert isinstance(event, Event), "it has asked for no snapshot"
                     try:
-                        last = await self._tell(event)
+                        last = await self._publish_event(event)
                     except HoldfastError as error:
                         if error.reason is not Reason.WRONG_TYPE:  # that key is not a device document
                             self._has_gap.set()
@@ -177,7 +177,7 @@ class Notices:
             self._watch = self._open()
             self._has_gap.set()
 
-    async def _tell(self, event: Event) -> asyncio.Future[bool] | None:
+    async def _publish_event(self, event: Event) -> asyncio.Future[bool] | None:
         """Publishes the notices for a watch event, and returns the future of the last message, if any."""
         try:
             device = event.key.decode()
@@ -186,12 +186,12 @@ class Notices:
         await self._deletions.until_checked(device)
         request = self._requests.pop((device, (event.value or b"")[:-REVISION_BYTES]), None)
         if request is None or request.change is None:
-            return await self._tell_other(device, event)
+            return await self._decode_and_publish(device, event)
         self._being_read.pop(device, None)
-        request.told.set_result(None)
+        request.published.set_result(None)
         return self._send(*request.change, request.token)
 
-    async def _tell_other(self, device: str, event: Event) -> asyncio.Future[bool] | None:
+    async def _decode_and_publish(self, device: str, event: Event) -> asyncio.Future[bool] | None:
         before = None
         if event.previous is not None:
             # The event lacks the previous value's revision. Any revision before the event's own will do.
@@ -200,7 +200,7 @@ class Notices:
             after = Document(device, value := event.value or b"", event.revision, 0)
             if value == ending_with(value, event.revision):
                 await self._deletions.continue_version(device, self.resend)
-                return self._tell_update(before, after)
+                return self._publish_update(before, after)
             return await self.resend(device)  # it is a copy, whose version only a node can tell
         if event.kind is EventKind.TOUCHED:
             return None
@@ -215,7 +215,7 @@ class Notices:
             await self._deletions.check(device, before.version if before else 0, announce)
         return None
 
-    def _tell_update(self, before: Document | None, after: Document) -> asyncio.Future[bool] | None:
+    def _publish_update(self, before: Document | None, after: Document) -> asyncio.Future[bool] | None:
         device, record = after.device, after.record
         if (
             before is not None
@@ -235,8 +235,8 @@ class Notices:
             if again and not is_told and len(self._again) < REQUESTS_KEPT:
                 self._again.setdefault(device, set()).update(again)
             if request is None:  # otherwise the request sends it
-                if len(self._untold) < REQUESTS_KEPT:
-                    self._untold[device] = previous, current.version
+                if len(self._unpublished) < REQUESTS_KEPT:
+                    self._unpublished[device] = previous, current.version
                 self._fetches.offer(device)
             return None
         self._being_read.pop(device, None)
@@ -246,7 +246,7 @@ class Notices:
         last = self._send(previous, current, differing, request.token if request else None)
         if request is None:
             return self._send_change(shadows.view_of(before) if before else None, current)
-        request.told.set_result(None)
+        request.published.set_result(None)
         return last
 
     def send_delta(self, view: View, differing: Json, token: str | None) -> None:
@@ -300,7 +300,7 @@ class Notices:
         if is_offer := document is not None and document.unfetched:
             assert document is not None
             document = await self._fetch(document, was_requested=was_requested, is_greeting=is_greeting)
-        previous, version = self._untold.pop(device, (None, -1))
+        previous, version = self._unpublished.pop(device, (None, -1))
         if document is None:
             return None
         current, differing = shadows.view_of_message(document), patches.loads(document.delta)
@@ -394,7 +394,7 @@ class Notices:
                         names.clear()
                 await self._resend_some(names)
             except HoldfastError as error:
-                if not retry.may_pass(error.reason):
+                if not retry.is_transient(error.reason):
                     raise
                 log.warning("mqtt.resend_waits namespace=%s problem=%r", self._client.namespace, str(error))
                 await asyncio.sleep(PAUSE_S)

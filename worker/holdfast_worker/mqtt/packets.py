@@ -40,8 +40,8 @@ def connect(client_id: str, user: str, password: str, keepalive_s: int, properti
 
 def subscribe(number: int, qos_by_filter: dict[str, int]) -> bytes:
     """Encodes a SUBSCRIBE that excludes retained messages, which would take effect again at each start."""
-    wishes = (_text(each) + bytes((qos | _WITHOUT_RETAINED,)) for each, qos in qos_by_filter.items())
-    return _packet(0x82, number.to_bytes(2) + b"\0" + b"".join(wishes))
+    subscriptions = (_text(each) + bytes((qos | _WITHOUT_RETAINED,)) for each, qos in qos_by_filter.items())
+    return _packet(0x82, number.to_bytes(2) + b"\0" + b"".join(subscriptions))
 
 
 def publish(number: int, topic: str, payload: bytes) -> bytes:

@@ -26,7 +26,7 @@ class Records:
 
     def __init__(self, client: Client, home: int) -> None:
         """Creates a store for the namespace whose `Job.home` is `home`."""
-        self._client, self._drawn = client, home
+        self._client, self._home = client, home
 
     async def read(self, device: str, *, at_ms: int = 0) -> Document:
         """Reads a document linearizably.
@@ -34,7 +34,7 @@ class Records:
         Changes to it are stamped with `at_ms`, or with the cluster's current time if that is 0.
         """
         entry = await self._client.get(key := device.encode(), level=Level.LINEARIZABLE)
-        home, now_ms = home_and_time(self._client, self._drawn, key)
+        home, now_ms = home_and_time(self._client, self._home, key)
         return Document(device, entry.value or b"", entry.revision, at_ms or now_ms, home)
 
     async def write(self, document: Document, value: bytes, *, is_optional: bool = False) -> bool:

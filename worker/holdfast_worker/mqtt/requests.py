@@ -25,7 +25,7 @@ from holdfast_worker.mqtt.shadows import Rejected
 from holdfast_worker.mqtt.topics import NOBODY, Address, Settings
 from holdfast_worker.run import Run
 
-LINE_MAX, LINE_BYTES_MAX = 1000, 1 << 20
+QUEUE_MAX, QUEUE_BYTES_MAX = 1000, 1 << 20
 """The limits on the number and size of one device's waiting requests."""
 WAITING_MAX: Final = 2 * UNACKNOWLEDGED_MAX
 """The limit on all waiting requests. The broker holds back QoS 1 requests before it is reached."""
@@ -54,7 +54,7 @@ class _Waiting(NamedTuple):
     give_up_at: float
 
 
-class _Line(deque[_Waiting]):
+class _Queue(deque[_Waiting]):
     bytes = 0
     """The total size of the payloads, including the request that is being carried out."""
 
@@ -81,7 +81,7 @@ class Requests:
         self._run, self._settings, self._connection, self._actions = run, settings, connection, actions
         self._tasks, self._now = tasks, asyncio.get_running_loop().time
         self._alone_at = self._now() + ALONE_S
-        self._lines: dict[str, _Line] = {}
+        self._queues: dict[str, _Queue] = {}
         self._count = self._bytes = self._rejected = 0
         self._last_rejected: tuple[Address, Rejected] | None = None
         self.has_received: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -114,58 +114,60 @@ class Requests:
             self._connection.acknowledge(message)
         elif (size := len(message.payload)) > shadows.PAYLOAD_BYTES_MAX:
             detail = f"it has {size} bytes, at most {shadows.PAYLOAD_BYTES_MAX} are allowed"
-            self._turn_away(message, address, Rejected(413, shadows.TOO_LARGE, detail))
+            self._reject_now(message, address, Rejected(413, shadows.TOO_LARGE, detail))
         elif self._count >= WAITING_MAX or self._bytes >= WAITING_BYTES_MAX:
-            self._turn_away(message, address, Rejected(429, "Too Many Requests", "the bridge is overloaded"))
+            self._reject_now(message, address, Rejected(429, "Too Many Requests", "the bridge is overloaded"))
         else:
             self._fetches.record_request(address.thing)
-            self._enter(_Waiting(message, address, self._now() + TIMEOUT_S))
+            self._enqueue(_Waiting(message, address, self._now() + TIMEOUT_S))
 
     async def _drop_when_alone(self, message: Message) -> None:
         message.payload = b""
         await asyncio.sleep(self._alone_at - self._now())
         self._connection.acknowledge(message)
 
-    def _enter(self, waiting: _Waiting) -> None:
-        if (level := waiting.address.level) not in self._lines:
-            self._lines[level] = _Line()
+    def _enqueue(self, waiting: _Waiting) -> None:
+        if (level := waiting.address.level) not in self._queues:
+            self._queues[level] = _Queue()
             self._tasks.create_task(self._serve(level))
-        line = self._lines[level]
-        line.append(waiting)
-        self._account(line, waiting, 1)
+        queue = self._queues[level]
+        queue.append(waiting)
+        self._account(queue, waiting, 1)
         # The oldest request is dropped, so that the device's latest state is stored.
-        while len(line) > LINE_MAX or line.bytes > LINE_BYTES_MAX:
-            self._account(line, oldest := line.popleft(), -1)
+        while len(queue) > QUEUE_MAX or queue.bytes > QUEUE_BYTES_MAX:
+            self._account(queue, oldest := queue.popleft(), -1)
             detail = "too many later requests of this device are waiting"
-            self._turn_away(oldest.message, oldest.address, Rejected(429, "Too Many Requests", detail))
+            self._reject_now(oldest.message, oldest.address, Rejected(429, "Too Many Requests", detail))
 
-    def _account(self, line: _Line, waiting: _Waiting, change: int) -> None:
+    def _account(self, queue: _Queue, waiting: _Waiting, change: int) -> None:
         """Counts a request that has entered (1) or left (-1)."""
         size = change * len(waiting.message.payload)
         self._count += change
         self._bytes += size
-        line.bytes += size
+        queue.bytes += size
 
-    def _turn_away(self, message: Message, address: Address, rejection: Rejected) -> None:
+    def _reject_now(self, message: Message, address: Address, rejection: Rejected) -> None:
         self._connection.publish_if_idle(*self._rejection(message, address, rejection))
         self._connection.acknowledge(message)
         self._run.count(1)
 
     async def _serve(self, level: str) -> None:
-        line = self._lines[level]
-        while line:
-            waiting = line.popleft()
+        queue = self._queues[level]
+        while queue:
+            waiting = queue.popleft()
             thing, device = waiting.address.thing, waiting.address.device
-            answer = None if self._revocations.has(thing) else await self._answer(waiting)
-            if answer and not self._revocations.has(thing):
-                self._fetches.record_delivery(device, had_subscriber=await self._connection.publish(*answer))
-                self._fetches.release(thing, but=device if answer[0].endswith("/accepted") else "")
-            self._account(line, waiting, -1)
+            response = None if self._revocations.has(thing) else await self._respond(waiting)
+            if response and not self._revocations.has(thing):
+                self._fetches.record_delivery(
+                    device, had_subscriber=await self._connection.publish(*response)
+                )
+                self._fetches.release(thing, but=device if response[0].endswith("/accepted") else "")
+            self._account(queue, waiting, -1)
             self._connection.acknowledge(waiting.message)
             self._run.count(1)
-        del self._lines[level]
+        del self._queues[level]
 
-    async def _answer(self, waiting: _Waiting) -> tuple[str, bytes]:
+    async def _respond(self, waiting: _Waiting) -> tuple[str, bytes]:
         """Carries out a request, and returns the topic and payload of the response."""
         message, address, request = waiting.message, waiting.address, None
         try:

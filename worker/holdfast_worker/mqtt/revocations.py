@@ -23,7 +23,7 @@ from holdfast_worker.run import RetryError, Run
 
 WAIT_MS: Final = 1000
 """The long-poll time. The node responds at once when permissions change, and otherwise after this."""
-ANSWER_S: Final = 8.0
+CALL_S: Final = 8.0
 """The timeout of a call. A node that doubts its permissions holds calls for up to 4 s."""
 PAUSE_S, PAUSE_OLDER_S = 0.02, 0.5
 """The pauses between calls.
@@ -63,23 +63,23 @@ class Revocations:
         """Refreshes the list, and returns whether the node will wait for a change on the next call."""
         if (incarnation := cluster_of(self._run.client).incarnation) != self._incarnation:
             self._version, self._incarnation = 0, incarnation  # a recovery may set the version back
-        answer = await self._fetch()
-        keys = {*answer.keys, *(each.key for each in answer.revocations)}
-        if not answer.version:  # from the placement leader, through a node of an older release
+        response = await self._fetch()
+        keys = {*response.keys, *(each.key for each in response.revocations)}
+        if not response.version:  # from the placement leader, through a node of an older release
             self._keys, self._version = keys, 0
             return False
-        if answer.version > self._version:
-            self._keys, self._version = keys, answer.version
+        if response.version > self._version:
+            self._keys, self._version = keys, response.version
         else:
             self._keys |= keys
-        return answer.version == self._version
+        return response.version == self._version
 
     async def _fetch(self) -> pb.ListRevocationsResponse:
         request = pb.ListRevocationsRequest(
             namespace=self._run.job.namespace, known_version=self._version, wait_ms=WAIT_MS
         )
         try:
-            return await admin_of(self._run.client).list_revocations(request, timeout_s=ANSWER_S)
+            return await admin_of(self._run.client).list_revocations(request, timeout_s=CALL_S)
         except HoldfastError as error:
             message = f"it serves no device until it can find out which devices are revoked: {error}"
             if error.reason is Reason.PERMISSION_DENIED:

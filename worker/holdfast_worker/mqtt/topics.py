@@ -88,7 +88,7 @@ class Settings:
         shadow = "shadow" if thing == device else "shadow/name" + device.removeprefix(thing)
         return f"{self.prefix}/{spelling(thing)}/{shadow}/{action}"
 
-    def is_spelled(self, address: Address) -> bool:
+    def is_canonical(self, address: Address) -> bool:
         """Returns whether this is the canonical address of its device."""
         thing = self.thing_of(address.device)
         return spelling(thing) == address.level and (thing == address.device) == (address.shadow is None)

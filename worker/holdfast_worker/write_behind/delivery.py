@@ -80,7 +80,7 @@ class Delivery:
     """Delivers the queue to the table for as long as a claim holds.
 
     Attributes:
-        turn: The lock that a task holds while it uses the table.
+        lock: The lock that a task holds while it uses the table.
         retried: How many set-aside rows the last pass stored, and how many it left.
         has_scanned: Set once `retried` is known.
         differences: The latest keys that stayed cached although their rows differ, each with a column.
@@ -90,7 +90,7 @@ class Delivery:
         self._consumer, self._storing, self._store = consumer, storing, store
         self._client, self._changes, self._table = run.client, run.client.changes, storing.table
         self._peers = Peers(run.client, run.job.destination, self._table.neighbours)
-        self.turn, self.order, self._sweep = asyncio.Lock(), Order(), Sweep()
+        self.lock, self.order, self._sweep = asyncio.Lock(), Order(), Sweep()
         storing.is_clear = self.order.is_clear
         self.retried: dict[str, int] = {}
         self.has_scanned = asyncio.Event()
@@ -101,17 +101,17 @@ class Delivery:
 
     # ---- pages ----
 
-    async def hand_in(self, page: ChangePage) -> Refusals:
+    async def submit(self, page: ChangePage) -> Refusals:
         """Queues a page for storing, and returns its refusals once it is stored."""
         self._waiting.put_nowait((page, stored := asyncio.get_running_loop().create_future()))
         reasons: Refusals = await stored
         outdated = self._outdated(page.changes, reasons)
         while outdated:
-            with outages_pass():
+            with suppress_outages():
                 await self._invalidate(outdated)
                 break
         if marks := self._table.marks & marks_of(each for each in page.changes if each.key not in reasons):
-            with outages_pass():  # `follow` does not report when it has confirmed
+            with suppress_outages():  # `follow` does not report when it has confirmed
                 await self._changes.confirm(page, reasons)
                 self._table.marks -= marks
         return reasons
@@ -126,7 +126,7 @@ class Delivery:
                 await self.look_around()
             batch += [self._waiting.get_nowait() for _ in range(self._waiting.qsize())]
             changes = [change for page, _ in batch for change in page.changes]
-            async with self.turn:
+            async with self.lock:
                 self._sweep.saw(changes)
                 due = [each for page, _ in batch for each in await self._due_removals(page)]
                 refusals = await self._try(changes, stages := self.order.stages(changes), due)
@@ -204,7 +204,7 @@ class Delivery:
             else:
                 await self._put_sum(change, number, ttl_ms)
         except HoldfastError as error:
-            return isinstance(error, ConditionFailedError) or retry.may_pass(error.reason)
+            return isinstance(error, ConditionFailedError) or retry.is_transient(error.reason)
         return True
 
     async def _put_sum(self, change: Change, number: int, ttl_ms: int | None) -> None:
@@ -256,7 +256,7 @@ class Delivery:
             try:
                 await self._client.delete(change.key, if_revision=change.revision)
             except HoldfastError as error:  # a namespace that is handed over takes no deletes
-                if retry.may_pass(error.reason):
+                if retry.is_transient(error.reason):
                     raise
                 return not isinstance(error, ConditionFailedError)
             return False
@@ -273,7 +273,7 @@ class Delivery:
         """Forgets the marks that no page can have again. It runs until it is cancelled."""
         while True:
             began = time.monotonic()
-            with outages_pass():
+            with suppress_outages():
                 if self._table.marks:
                     self._sweep.begin_scan(self._table.marks, self.order.tried_ms)
                     async for page in pages_of(self._client, self._consumer, refused=True):
@@ -289,7 +289,7 @@ class Delivery:
         while True:
             self._has_work.clear()
             began, must_go_on = time.monotonic(), True
-            with outages_pass():
+            with suppress_outages():
                 must_go_on = await self._pass()
             await asyncio.sleep(min(max(PUT_OFF_S_MIN, 2 * (time.monotonic() - began)), PUT_OFF_S_MAX))
             if must_go_on:
@@ -298,7 +298,7 @@ class Delivery:
                 async with asyncio.timeout(IDLE_S):
                     await self._has_work.wait()
             except TimeoutError:
-                async with self.turn:
+                async with self.lock:
                     await self._store((), {})
                 self._is_idle = True
                 await self._has_work.wait()
@@ -318,7 +318,7 @@ class Delivery:
             self._knows_all = False
             await self._scan()
             self._knows_all = True
-        async with self.turn:
+        async with self.lock:
             row.notes = msgspec.structs.replace(row.notes, tries=self.order.end_pass(began_ms))
             if others and any(each.needs for each in (row.notes.tries, *others.values())):
                 await self._store((), {})  # somebody waits for the notes
@@ -333,7 +333,7 @@ class Delivery:
 
         Raises Unusable if this job is unsafe beside the others.
         """
-        async with self.turn:
+        async with self.lock:
             now_ms, positions = await self._storing.call(self._table.look_around)
         if self._table.mapping.accepts is not None:  # older jobs report the risk `cascades`
             await self._peers.check_cascades(positions)
@@ -343,7 +343,7 @@ class Delivery:
         """Tries the rows that are put off."""
         start, stored, left = b"", 0, 0
         while True:
-            async with self.turn:  # or a later write of a key could be stored between the take and the store
+            async with self.lock:  # or a later write of a key could be stored between the take and the store
                 page = await self._changes.take(self._consumer, start=start, refused=True, limit=200)
                 before = {each.key: each.refusal for each in page.changes}
                 reasons = {key: reason for key, reason in before.items() if not reason.startswith(NOT_YET)}
@@ -369,10 +369,10 @@ def _refused(changes: Sequence[Change], reasons: Refusals) -> list[Change]:
 
 
 @contextlib.contextmanager
-def outages_pass() -> Iterator[None]:
+def suppress_outages() -> Iterator[None]:
     """Suppresses transient errors, so that a shard that is down does not hold up the others' pages."""
     try:
         yield
     except HoldfastError as error:
-        if not retry.may_pass(error.reason):
+        if not retry.is_transient(error.reason):
             raise

@@ -24,7 +24,7 @@ from holdfast_worker.destinations import Database
 from holdfast_worker.run import RetryError, Run
 from holdfast_worker.write_behind.copies.claim import Claim, undecided
 from holdfast_worker.write_behind.database.dialect import Refusal, Stage, Unusable
-from holdfast_worker.write_behind.delivery import Delivery, outages_pass
+from holdfast_worker.write_behind.delivery import Delivery, suppress_outages
 from holdfast_worker.write_behind.mapping import RISKS
 from holdfast_worker.write_behind.settings import MARKS_LEVEL, Settings
 from holdfast_worker.write_behind.storing import Storing
@@ -84,7 +84,7 @@ class WriteBehind:
 
     async def run(self) -> None:
         await self._claim.make(self._delivery.look_around)
-        self._state, handle = self._claim.state, partial(self._claim.handle, self._hand_in)
+        self._state, handle = self._claim.state, partial(self._claim.handle, self._submit)
         self._works_at = time.monotonic() + DOUBT_S
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -102,9 +102,9 @@ class WriteBehind:
 
     # ---- pages ----
 
-    async def _hand_in(self, page: ChangePage) -> Refusals:
+    async def _submit(self, page: ChangePage) -> Refusals:
         self._state.copied += len(page.changes) * page.is_copy
-        return await self._delivery.hand_in(page)
+        return await self._delivery.submit(page)
 
     async def _store(
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], due: Sequence[Change] = ()
@@ -120,7 +120,7 @@ class WriteBehind:
             return
         self._delivery.order.tried_ms = ended.all_complete_ms
         if self._claim.record_round(ended.all_complete_ms):
-            async with self._delivery.turn:
+            async with self._delivery.lock:
                 await self._store((), {})  # writes the new notes, and saves the state
         self._complete_ms = ended.all_complete_ms
         self._report(done=None, total=None)
@@ -132,7 +132,7 @@ class WriteBehind:
             async with asyncio.timeout(REPORT_S):  # in Python 3.11, `wait_for` can swallow a cancellation
                 await self._delivery.has_scanned.wait()
         while True:
-            with outages_pass():
+            with suppress_outages():
                 for backlog in (c.backlog for c in await self._changes.list() if c.id == self._consumer.id):
                     lag_s = None if backlog.oldest_ms is None else backlog.oldest_ms / 1000
                     self._report(lag_s=lag_s, set_aside=backlog.refused)

@@ -191,7 +191,7 @@ class Neighbours:
             raise Rejected(None, {row.key: refusal for row in present})
         if not (cascades or others):
             return self._statements.apply(connection, verb, rows)
-        meant = self._meant(connection, verb, rows)
+        meant = self._expected_events(connection, verb, rows)
         with self._dialect.counting(connection, [*cascades, *others], self._keys) as counts:
             refusals = self._statements.apply(connection, verb, rows)
         harmed = sorted(counts - meant)
@@ -212,7 +212,7 @@ class Neighbours:
         needs = self.needs(verb) | {name for name, _ in harmed}
         raise Rejected(Refusal(f"it {reason}", True, needs, may_cascade))
 
-    def _meant(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Counter[Event]:
+    def _expected_events(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Counter[Event]:
         """Returns how many events of each kind the statement may cause on its own rows."""
         own, present = self.own, len(self._statements.present(connection, rows))
         if verb != "remove":

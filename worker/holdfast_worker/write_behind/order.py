@@ -112,7 +112,7 @@ class Order:
         """
         for key, wait in list(self._waits.items()):
             if not wait.is_tried:  # its confirmation is on the way
-                self._stir(wait)
+                self._record_activity(wait)
                 if wait.seen_ms + LOST_MS < self.tried_ms:
                     del self._waits[key]
         latest = max(self._passes, default=0) + 1
@@ -181,7 +181,7 @@ class Order:
             key = change.key
             wait, refusal = self._waits.pop(key, None), refusals.get(key)
             if wait and (refusal is None or wait.revision != _revision(change)):
-                self._stir(wait)
+                self._record_activity(wait)
                 wait = None
             if refusal is None:
                 continue
@@ -197,7 +197,7 @@ class Order:
                 wait.before_ms = min(wait.before_ms, page.complete_ms)
             has_new_cause = refusal._replace(reason=wait.refusal.reason) != wait.refusal
             if refusal.is_lock or Stage.FRESH in (stage, wait.stage) or has_new_cause:
-                self._stir(wait)
+                self._record_activity(wait)
             wait.refusal, wait.stage, wait.needs = refusal, stage, wait.needs | refusal.needs
             wait.is_write = change.value is not None and not (refusal.is_held and self._is_in_cycle)
             wait.is_tried, wait.seen_ms = True, page.complete_ms
@@ -209,7 +209,7 @@ class Order:
         is_orphan = change.value is not None and bool(refusal.needs) and OF_REMOVAL not in refusal.reason
         return is_orphan and any(job.held_ms > wait.after_ms for job in self._needed_by(wait))
 
-    def _stir(self, wait: _Wait) -> None:
+    def _record_activity(self, wait: _Wait) -> None:
         self._quiet_ms = min(self._quiet_ms, wait.after_ms)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from holdfast._admin.clients import client_of, cluster_of
 from holdfast._admin.jobs import Jobs
-from holdfast._shared.retry import NOT_YET, may_pass
+from holdfast._shared.retry import NOT_YET, is_transient
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
 
@@ -84,7 +84,7 @@ class Peers:
                     order.tried_ms = idle_ms
                     reports[name] = order.end_pass(now_ms)
             except HoldfastError as error:
-                if not may_pass(error.reason):
+                if not is_transient(error.reason):
                     self._advice[name] = (
                         f"the worker must read the queue of job {positions[name].job}: {error}"
                     )

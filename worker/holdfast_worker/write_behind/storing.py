@@ -187,14 +187,14 @@ class Storing:
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], refusals: dict[bytes, Refusal]
     ) -> list[Row]:
         """Converts the changes, and adds those that do not fit the table to `refusals`."""
-        rows, made = [], self.table.rows
+        rows, builder = [], self.table.rows
         for change in filter(is_data, changes):
             key, value, stage = change.key, change.value, stages.get(change.key, Stage.FRESH)
             try:
                 if value is None and self.table.mapping.only_updates:
                     refusals[key] = _ONLY_UPDATES
                 elif value is None:
-                    rows.append(Row(key, "remove", made.key_cells(key), stage))
+                    rows.append(Row(key, "remove", builder.key_cells(key), stage))
                 elif value.startswith(RESERVED):
                     if not (change.copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
@@ -208,10 +208,12 @@ class Storing:
         return sorted(rows, key=lambda row: row.verb != "remove")  # a removal may free a unique value
 
     def _write_of(self, change: Change, value: bytes, stage: Stage) -> Row:
-        key, verb, made = change.key, self._verb_of(change), self.table.rows
+        key, verb, builder = change.key, self._verb_of(change), self.table.rows
         if self.table.mapping.devices:
-            return Row(key, verb, made.key_cells(key), stage, device=made.device(change))
-        row = Row(key, verb, made.cells(key, value, may_be_loaded=change.copied and change.ttl_ms > 0), stage)
+            return Row(key, verb, builder.key_cells(key), stage, device=builder.device(change))
+        row = Row(
+            key, verb, builder.cells(key, value, may_be_loaded=change.copied and change.ttl_ms > 0), stage
+        )
         return self._with_premise(row, change) if assumed_at(change) else row
 
     def _with_premise(self, row: Row, change: Change) -> Row:

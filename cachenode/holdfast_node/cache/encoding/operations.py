@@ -188,14 +188,16 @@ def _range(
     keys = _keys(prefix, part, is_read=is_read)
     field = prefix + "places"
     if part.HasField("places") != (units is not None):
-        why = "must be absent: the namespace is not hashed" if units is None else "is required: it is hashed"
-        raise DecodeError(field, f"{why}; ask for the map", Reason.CROSS_SHARD)
+        message = (
+            "must be absent: the namespace is not hashed" if units is None else "is required: it is hashed"
+        )
+        raise DecodeError(field, f"{message}; ask for the map", Reason.CROSS_SHARD)
     if units is None:
         return keys, None
-    within, standing = _places(field, part.places), units.places_of(keys)
-    if standing is None:
+    within, key_places = _places(field, part.places), units.places_of(keys)
+    if key_places is None:
         return within, None if keys == EVERYWHERE else keys
-    overlap = within.intersect(standing)
+    overlap = within.intersect(key_places)
     return (KeyRange(overlap.start, overlap.start) if overlap.is_empty() else overlap), None
 
 

@@ -16,19 +16,22 @@ from holdfast_node.v1 import snapshot_pb2 as pb
 
 
 def chunks_of(
-    starts: list[bytes], pages: list[Page], owner: pb.Records, numbers: dict[Dictionary | None, int]
+    starts: list[bytes],
+    pages: list[Page],
+    owner: pb.Records,
+    dictionary_numbers: dict[Dictionary | None, int],
 ) -> Iterator[pb.Chunk]:
     """Yields chunks of pages, which it pops from the end of `starts` and `pages`.
 
-    `numbers` maps each dictionary that has been written so far to its number.
+    `dictionary_numbers` maps each dictionary that has been written so far to its number.
     """
     while pages:
         chunk, bytes_left = pb.Chunk(records=owner), CHUNK_BYTES_MAX
         add = chunk.records.pages.add
         while pages and (bytes_left == CHUNK_BYTES_MAX or pages[-1].counted_bytes <= bytes_left):
             page = pages.pop()
-            if page.dictionary is not None and page.dictionary not in numbers:
-                numbers[page.dictionary] = len(numbers) + 1
+            if page.dictionary is not None and page.dictionary not in dictionary_numbers:
+                dictionary_numbers[page.dictionary] = len(dictionary_numbers) + 1
                 yield pb.Chunk(dictionary=page.dictionary.data)
             add(
                 start=starts.pop(),
@@ -38,7 +41,7 @@ def chunks_of(
                 deadline_count=page.deadline_count,
                 due=page.due,
                 outside=chain.from_iterable(page.outside.items()) if page.outside else None,
-                dictionary=numbers.get(page.dictionary),
+                dictionary=dictionary_numbers.get(page.dictionary),
                 shift_ms=page.shift_ms,
             )
             bytes_left -= page.counted_bytes if page.outside else len(page.data)

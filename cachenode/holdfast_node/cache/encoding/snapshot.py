@@ -158,11 +158,11 @@ class Image:
 
     def chunks(self) -> Iterator[bytes]:
         """Yields the state in chunks of up to about 256 KiB, or more if a single value is larger."""
-        seal = _seal_for(self._format())
+        checksum = _new_checksum(self._format())
         for chunk in self._parts():
             data = chunk.SerializeToString()
-            seal.update(_SIZE.pack(len(data)))
-            seal.update(data)
+            checksum.update(_SIZE.pack(len(data)))
+            checksum.update(data)
             yield data
         tail = pb.Tail(
             keys=self.key_count,
@@ -172,9 +172,9 @@ class Image:
             events=self._event_count,
         )
         if self._format() == XXH3_FORMAT:
-            tail.xxh3 = seal.digest()
+            tail.xxh3 = checksum.digest()
         else:
-            tail.sha256 = seal.digest()
+            tail.sha256 = checksum.digest()
         yield pb.Chunk(tail=tail).SerializeToString()
 
     def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
@@ -194,7 +194,7 @@ class Image:
             for owner in list(self._pages):
                 starts, pages = self._pages.pop(owner)
                 starts, pages = starts[::-1], pages[::-1]
-                yield from page_chunks.chunks_of(starts, pages, _no_records(*owner), numbers)
+                yield from page_chunks.chunks_of(starts, pages, _empty_records(*owner), numbers)
         else:
             for owner, records in self._pages_read():
                 yield from _record_chunks(records, owner)
@@ -252,13 +252,13 @@ class Image:
         for session_id, mark, until, applied in self._applied:
             message = part.sessions.add(id=session_id, answered_below=mark, until_ms=until)
             size += 64
-            for sequence, what in applied.items():
+            for sequence, record in applied.items():
                 if size >= CHUNK_BYTES_MAX or count >= _APPLIED_PER_CHUNK:
                     yield pb.Chunk(sessions=part)
                     part, size, count = pb.Sessions(), 0, 0
                     message = part.sessions.add(id=session_id, answered_below=mark, until_ms=until)
-                message.applied.append(_applied_message(sequence, what))
-                size += 64 + value_bytes(what[3])
+                message.applied.append(_applied_message(sequence, record))
+                size += 64 + value_bytes(record[3])
                 count += 1
             count += 1
         if part.sessions:
@@ -324,7 +324,7 @@ class Image:
         return digest
 
 
-def _seal_for(snapshot_format: int) -> hashlib._Hash | xxh3_128:
+def _new_checksum(snapshot_format: int) -> hashlib._Hash | xxh3_128:
     """Returns a new hash for the checksum over all chunks. It detects damage, but is not a signature."""
     return xxh3_128() if snapshot_format == XXH3_FORMAT else hashlib.sha256()
 
@@ -347,7 +347,7 @@ def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
     yield b"".join(parts)
 
 
-def _no_records(consumer: int, at: int) -> pb.Records:
+def _empty_records(consumer: int, at: int) -> pb.Records:
     return pb.Records(
         consumer=consumer,
         refused=at == _REFUSED,
@@ -367,7 +367,7 @@ def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterat
     while start < len(keys):
         fitting_end = bisect_right(bytes_before, bytes_before[start] + CHUNK_BYTES_MAX) - 1
         end = max(start + 1, fitting_end)
-        chunk = pb.Chunk(records=_no_records(*owner))
+        chunk = pb.Chunk(records=_empty_records(*owner))
         chunk.records.keys.extend(keys[start:end])
         chunk.records.records.extend(values[start:end])
         yield chunk
@@ -379,7 +379,7 @@ def _event_chunks(line: int, chunks: list[Chunk], level: int) -> Iterator[pb.Chu
 
     A chunk may be empty if many consecutive events belong to other shards' keys.
     """
-    part, size, looked = pb.Events(line=line), 0, 0
+    part, size, visited = pb.Events(line=line), 0, 0
     for chunk in chunks:
         keeps_blocks = level >= feature_levels.PAGES_LEVEL and chunk.keys == EVERYWHERE
         while chunk.events:  # frees each event after it was read
@@ -387,7 +387,7 @@ def _event_chunks(line: int, chunks: list[Chunk], level: int) -> Iterator[pb.Chu
                 data = cast("bytes", block.content)
                 if part.events or (size and size + len(data) > CHUNK_BYTES_MAX):
                     yield pb.Chunk(events=part)
-                    part, size, looked = pb.Events(line=line), 0, 0
+                    part, size, visited = pb.Events(line=line), 0, 0
                 part.blocks.add(
                     data=data, count=block.count, counted_bytes=block.counted_bytes, revision=block.revision
                 )
@@ -395,10 +395,10 @@ def _event_chunks(line: int, chunks: list[Chunk], level: int) -> Iterator[pb.Chu
                 continue
             event = chunk.events.oldest().popleft()
             kind, key, revision, record, previous, count = event[:6]
-            if looked >= _EVENTS_PER_CHUNK or (size and size + count > CHUNK_BYTES_MAX):
+            if visited >= _EVENTS_PER_CHUNK or (size and size + count > CHUNK_BYTES_MAX):
                 yield pb.Chunk(events=part)
-                part, size, looked = pb.Events(line=line), 0, 0
-            looked += 1
+                part, size, visited = pb.Events(line=line), 0, 0
+            visited += 1
             if key in chunk.keys:
                 added = part.events.add(
                     kind=kind, key=key, revision=revision, record=record, previous=previous
@@ -461,7 +461,7 @@ class Builder:
         self.seal_state = SealState()
         # The line that the latest events belonged to. Closed lines precede the shard's own line.
         self._line = 0
-        self._seal = _seal_for(FORMAT)
+        self._checksum = _new_checksum(FORMAT)
         self._dictionaries: list[Dictionary | None] = [None]
         self._has_head = False
         self._is_done = False
@@ -473,8 +473,8 @@ class Builder:
             self._load_chunk(pb.Chunk.FromString(chunk))
         except (WireError, ValueError, LookupError, struct.error) as error:
             raise CorruptImageError(f"snapshot chunk refused: {error}") from error
-        self._seal.update(_SIZE.pack(len(chunk)))
-        self._seal.update(chunk)
+        self._checksum.update(_SIZE.pack(len(chunk)))
+        self._checksum.update(chunk)
 
     def finish(self) -> None:
         """Checks that the snapshot is complete, and raises CorruptImageError if chunks are missing."""
@@ -507,7 +507,7 @@ class Builder:
             raise ValueError(
                 f"format {head.format} is not known; this release reads {FORMAT} to {XXH3_FORMAT}"
             )
-        self._seal = _seal_for(head.format)
+        self._checksum = _new_checksum(head.format)
         space = self.space
         space.level = feature_levels.known(head.level)
         space.set_policy(policy_of(head.policy))
@@ -619,6 +619,6 @@ class Builder:
         seen = (pages.key_count, pages.byte_count, len(sessions.table), sessions.record_count, events)
         if seen != (tail.keys, tail.bytes, tail.sessions, tail.applied, tail.events):
             raise ValueError(f"counts differ: the chunks hold {seen}")
-        if (tail.xxh3 or tail.sha256) != self._seal.digest():
+        if (tail.xxh3 or tail.sha256) != self._checksum.digest():
             raise ValueError("the digest over the chunks differs")
         self._is_done = True

@@ -34,7 +34,7 @@ FULL_RETRY_MS = 1000
 _BEHIND = OpResult(int(Reason.BUSY), message="eviction is behind the writes", retry_after_ms=20)
 # Recency is part of the record, so changing it copies the value. A visit therefore counts as one more visit
 # for every this many bytes.
-_LOOK_BYTES = 16 * 1024
+_BYTES_PER_VISIT = 16 * 1024
 
 
 def make_room(space: Keyspace, growth: Size, written: Size, spared: Collection[bytes]) -> OpResult | None:
@@ -126,7 +126,7 @@ def touch_samples(space: Keyspace, keys: Iterable[bytes]) -> None:
             return
         record = pages.get(key)
         if record is not None and record[0] < RECENCY_MAX:
-            space.visits_left -= 1 + len(record) // _LOOK_BYTES
+            space.visits_left -= 1 + len(record) // _BYTES_PER_VISIT
             pages.set(key, bytes((record[0] + 1,)) + record[1:])
 
 
@@ -145,7 +145,7 @@ def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[
         for key in keys:
             record = pages.get(key)
             assert record is not None, "keys_from returned a key that is not there"
-            space.visits_left -= 1 + len(record) // _LOOK_BYTES
+            space.visits_left -= 1 + len(record) // _BYTES_PER_VISIT
             if key not in spared:
                 if record[0]:
                     pages.set(key, bytes((record[0] - 1,)) + record[1:])

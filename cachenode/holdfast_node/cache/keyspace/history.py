@@ -42,7 +42,12 @@ from holdfast.units import EVERYWHERE
 from holdfast_node.cache.keyspace.event_log import Block, Change, EventLog
 from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
 from holdfast_node.feature_levels import REJOINED_LEVEL
-from holdfast_node.limits import EVENT_OVERHEAD_BYTES, HISTORY_TRIM_MAX, LINEAGE_GROUPS_MAX, SIFTED_AN_ENTRY
+from holdfast_node.limits import (
+    EVENT_OVERHEAD_BYTES,
+    FILTERED_EVENTS_PER_ENTRY,
+    HISTORY_TRIM_MAX,
+    LINEAGE_GROUPS_MAX,
+)
 
 # Plain integers save the look-up of an enum member on every write.
 PUT, DELETED, EXPIRED, EVICTED = map(
@@ -78,13 +83,13 @@ class Inherited:
 
     def sift(self, count: int) -> int:
         """Filters up to `count` events. Returns the part of `count` that is left over."""
-        look = min(count, len(self.rest))
-        events = [self.rest.oldest().popleft() for _ in range(look)]
+        visited = min(count, len(self.rest))
+        events = [self.rest.oldest().popleft() for _ in range(visited)]
         matching = [event for event in events if event[1] in self._keys]
         self.kept.newest += matching
         self.kept.pack()
         self.kept_bytes += sum([event[5] for event in matching])
-        return count - look
+        return count - visited
 
     def chunks(self) -> list[Chunk]:
         """Returns copies of the filtered and the unfiltered events."""
@@ -275,7 +280,7 @@ class History:
     def sift(self) -> None:
         """Filters the next chunk of the inherited events. It is called once for each entry."""
         self.sift_entries -= 1
-        left = SIFTED_AN_ENTRY
+        left = FILTERED_EVENTS_PER_ENTRY
         for line in self._lines():
             if left and line.inherited is not None:
                 left = line.inherited.sift(left)
@@ -448,7 +453,7 @@ class History:
             part.add_closed(new_line)
         part._forget(level)
         left = sum(len(line.inherited.rest) for line in part._lines() if line.inherited is not None)
-        part.sift_entries = -(-left // SIFTED_AN_ENTRY)
+        part.sift_entries = -(-left // FILTERED_EVENTS_PER_ENTRY)
         return part
 
     @staticmethod

@@ -167,13 +167,13 @@ def served_as(space: MirroredKeyspace, span: KeyRange, now_ms: int, level: Level
             return None
         message = f"the namespace may lack any number of changes: read from its successor, {mirror.peer}"
         return _lagging(message) if bound_ms else (Level.ANY, None)
-    progress, what = space.mirrored.least(span), f"the namespace is a mirror of {mirror.peer}"
+    progress, prefix = space.mirrored.least(span), f"the namespace is a mirror of {mirror.peer}"
     if progress is None:
         advice = "read there, or see `holdfast mirror status`"
-        return _lagging(f"{what}, and the copy of these keys is not complete: {advice}")
+        return _lagging(f"{prefix}, and the copy of these keys is not complete: {advice}")
     age_ms = min(max(1, now_ms - progress.asked_ms), AGE_MS_MAX)
     if 0 < bound_ms < age_ms:
-        return _lagging(f"{what}, and up to {age_ms} ms behind; the bound is {bound_ms} ms")
+        return _lagging(f"{prefix}, and up to {age_ms} ms behind; the bound is {bound_ms} ms")
     return max(level, Level.BOUNDED), age_ms
 
 

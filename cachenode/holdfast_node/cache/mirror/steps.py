@@ -136,7 +136,7 @@ def _describe(space: MirroredKeyspace, span: KeyRange, result: pb.MirrorStepResu
     result.revision = max([space.revision, *(each.progress.revision for each in space.mirrored.ranges)])
 
 
-def _held(space: MirroredKeyspace, span: KeyRange) -> tuple[list[bytes], bytes]:
+def _keys_to_visit(space: MirroredKeyspace, span: KeyRange) -> tuple[list[bytes], bytes]:
     """Returns as many keys as one step may visit, and the next key, or b'' if there is none."""
     held = space.pages.first_keys(*span, limits.DELETE_VISITS_MAX + 1)
     return held, held.pop() if len(held) > limits.DELETE_VISITS_MAX else b""
@@ -148,7 +148,7 @@ def _renumber(space: MirroredKeyspace, span: KeyRange, revision: int) -> bytes:
     This creates no events, because the history restarts when the promotion ends.
     """
     # A source that is reopened keeps the revisions of its keys: its queues and watches continue.
-    held, following = _held(space, span) if space.policy.mirror.role == Role.PROMOTING else ([], b"")
+    held, following = _keys_to_visit(space, span) if space.policy.mirror.role == Role.PROMOTING else ([], b"")
     for key in held:
         if (record := space.pages.get(key)) and HEADER.unpack_from(record)[1] < revision:
             space.pages.set(key, renumbered(record, revision))
@@ -166,7 +166,7 @@ def _page(
         return refusal
     changes = step.changes
     if step.is_copy:
-        held, result.next = _held(space, span)
+        held, result.next = _keys_to_visit(space, span)
         span = KeyRange(span.start, result.next or span.end)
         named = set(map(_KEY, changes))
         surplus = (MirroredChange(DELETED, key, b"", 0) for key in held if key not in named)

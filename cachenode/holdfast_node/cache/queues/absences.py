@@ -47,32 +47,32 @@ def inserts(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[Count]
         return []
     marks = _inherited(space, op, stored)
     for key in _assumed_absent(space, op, steps):
-        own = [step for step in stored if step.key == key]
+        key_steps = [step for step in stored if step.key == key]
         for queue in space.storing(key):
-            if isinstance(outcome := _insert(queue, key, own), OpResult):
+            if isinstance(outcome := _insert(queue, key, key_steps), OpResult):
                 return outcome
             marks += outcome
     return marks
 
 
-def _insert(queue: ChangeQueue, key: bytes, own: list[Op]) -> list[Count] | OpResult:
+def _insert(queue: ChangeQueue, key: bytes, key_steps: list[Op]) -> list[Count] | OpResult:
     """Returns the marks, or the refusal, for a write that assumes that the key is absent.
 
-    `own` holds the steps that write the key.
+    `key_steps` holds the steps that write the key.
     """
     change = queue.change_of(key)
     if change and change.refusal and not change.refusal.startswith(NOT_YET):
         change = None  # A refused change says nothing about the row.
     if (change and change.value is None) or key.startswith(DELETED_PREFIX, queue.consumer.hash_bytes):
         return []  # there is no row
-    if not own or any(step.meaning == REMOVAL for step in own):
+    if not key_steps or any(step.meaning == REMOVAL for step in key_steps):
         return _UNKNOWN
-    if all(step.kind == INCREMENT for step in own):
+    if all(step.kind == INCREMENT for step in key_steps):
         return []  # see counting.py
     if change:
-        return _EXISTS if own[0].presence == ABSENT else _UNSTORED
+        return _EXISTS if key_steps[0].presence == ABSENT else _UNSTORED
     # A new device document is merged into its row.
-    return [] if own[0].ends_with_revision else [Count(queue, key, 0, 0, NO_ROW)]
+    return [] if key_steps[0].ends_with_revision else [Count(queue, key, 0, 0, NO_ROW)]
 
 
 def _inherited(space: QueuedKeyspace, op: Op, stored: list[Op]) -> list[Count]:

@@ -194,7 +194,7 @@ class ChangeQueue:
         record = self.refused.get(key)
         return None if record is None else _refused_change_of(key, record, 0)
 
-    def doubts(self, key: bytes, record: bytes) -> bool:
+    def row_may_differ(self, key: bytes, record: bytes) -> bool:
         """Returns whether the row may lack the key's current record, although no change is pending."""
         _, revision, deadline_ms = HEADER.unpack_from(record)
         if (
@@ -611,11 +611,11 @@ def _remove_up_to(records: Pages, span: KeyRange, revision: int) -> tuple[int, b
 
 def _visits_end(records: Pages, span: KeyRange) -> bytes:
     """Returns the first key beyond what one confirmation may visit, or b'' if there is none."""
-    most = 2 * limits.DELETE_VISITS_MAX  # a page, and as many keys that came after it
-    if records.count_at_most(*span) <= most:
+    visits_max = 2 * limits.DELETE_VISITS_MAX  # a page, and as many keys that came after it
+    if records.count_at_most(*span) <= visits_max:
         return b""
-    keys = records.first_keys(*span, most + 1)
-    return keys[most] if len(keys) > most else b""
+    keys = records.first_keys(*span, visits_max + 1)
+    return keys[visits_max] if len(keys) > visits_max else b""
 
 
 def _existing(records: Pages, keys: list[bytes]) -> Iterable[tuple[bytes, bytes]]:

@@ -71,8 +71,8 @@ def take(space: QueuedKeyspace, op: Op, now_ms: int) -> OpResult:
     ) is None or queue.consumer.copy_number < request.copy_number:
         return _NO_CONSUMER
     now_ms = now_ms or space.stamp_ms
-    if answer := _by_leases(queue, request, op.range, space.revision, now_ms):
-        return answer
+    if response := _by_leases(queue, request, op.range, space.revision, now_ms):
+        return response
     limit = PageLimit(op.limit, min(request.page_bytes or SCAN_BYTES_MAX, SCAN_BYTES_MAX))
     if request.is_set_aside:
         return OpResult(changes=queue.take_refused(op.range, limit, space.revision, now_ms))

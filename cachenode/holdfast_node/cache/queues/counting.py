@@ -44,7 +44,12 @@ def is_plain(space: QueuedKeyspace, key: bytes) -> bool:
     """Returns whether the key can be incremented without this module's checks."""
     record = space.live(key)
     for queue in space.storing(key):
-        if record is None or queue.doubts(key, record) or queue.marks.get(key) or queue.refused.get(key):
+        if (
+            record is None
+            or queue.row_may_differ(key, record)
+            or queue.marks.get(key)
+            or queue.refused.get(key)
+        ):
             return False
     return True
 
@@ -78,7 +83,7 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
             if change:
                 is_doubtful = _is_doubtful(queue, change, space.level)
             else:
-                is_doubtful = record is None or queue.doubts(step.key, record)
+                is_doubtful = record is None or queue.row_may_differ(step.key, record)
             if is_doubtful:
                 counts.append(Count(queue, step.key, start, 0, premise))
     if op.txn is None or not steps:

@@ -26,7 +26,15 @@ from holdfast._shared.text import count_text
 from holdfast.errors import Reason
 from holdfast.units import even_cuts
 
-from holdfast_node.placement.cluster import REPLICAS_USUAL, Namespace, Node, PlannerRule, Refusal, ids, some
+from holdfast_node.placement.cluster import (
+    REPLICAS_DEFAULT,
+    Namespace,
+    Node,
+    PlannerRule,
+    Refusal,
+    ids,
+    names_text,
+)
 from holdfast_node.placement.commands import CreateNamespace
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.namespaces import creation_refusal, shard_count_refusal
@@ -163,7 +171,7 @@ def _initial_replicas(cluster: ProjectedCluster, namespace: Namespace) -> int:
     """
     members = cluster.content.members()
     staying = [node.id for node in members.values() if node.keeps_replicas]
-    least = min(REPLICAS_USUAL, replicas_permitted(cluster.hosts, namespace, 0, members))
+    least = min(REPLICAS_DEFAULT, replicas_permitted(cluster.hosts, namespace, 0, members))
     return max(least, replicas_permitted(cluster.hosts, namespace, 0, staying))
 
 
@@ -286,14 +294,14 @@ def spread(cluster: ProjectedCluster) -> None:
     """Gives each shard the wanted number of replicas, in distinct zones and on distinct hosts."""
     policy, held = PlannerRule.BALANCE, cluster.held()
     able = {node.id for node in cluster.participants()}
-    places = cluster.topology.places(able)
+    domain_counts = cluster.topology.domain_counts(able)
     waiting: dict[str, list[str]] = {}
     for shard in cluster.everything():
         if not shard.may_be_planned:
             continue
         namespace, nodes = cluster.content.space_of(shard.stored), able.union(shard.replicas)
         count = replicas_permitted(cluster.hosts, namespace, len(shard.replicas), nodes)
-        change = _better(cluster, shard, count, held, places)
+        change = _better(cluster, shard, count, held, domain_counts)
         if change is None:
             if why := _host_obstacle(cluster, shard, count, len(nodes)):
                 waiting.setdefault(why, []).append(shard.name)
@@ -304,7 +312,7 @@ def spread(cluster: ProjectedCluster) -> None:
         for node in set(change.replicas) - set(shard.replicas):
             held[node] += shard.size
     for why, names in waiting.items():
-        cluster.explain_idle(policy, f"{some(names)}: {why}. {HOST_ADVICE}")
+        cluster.explain_idle(policy, f"{names_text(names)}: {why}. {HOST_ADVICE}")
 
 
 def _host_obstacle(cluster: ProjectedCluster, shard: ProjectedShard, count: int, available: int) -> str:
@@ -327,11 +335,11 @@ def _better(
     shard: ProjectedShard,
     count: int,
     held: Mapping[int, int],
-    places: Sequence[int],
+    domain_counts: Sequence[int],
 ) -> _Change | None:
     """Returns the next step towards `count` well-spread replicas, or None if there is none.
 
-    `places` gives the numbers of zones, machines and hosts.
+    `domain_counts` gives the numbers of zones, machines and hosts.
     """
     present = shard.replicas
     if count != len(present) and (resized := _resized(cluster, shard, count, held)):
@@ -341,7 +349,7 @@ def _better(
         replicas = _swapped(cluster, shard, cluster.takers(shard), held) or _reduced(cluster, shard, held)
         return _Change(replicas, f"it has {cluster.hosts.majority_text(present)}") if replicas else None
     if count != len(present) or cluster.topology.crowding(present) == tuple(
-        _pairs_min(count, n) for n in places
+        _pairs_min(count, n) for n in domain_counts
     ):
         return None
     roomy = [node for node in cluster.takers(shard) if cluster.stays_roomy(node.id, shard)]

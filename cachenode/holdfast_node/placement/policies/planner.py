@@ -18,7 +18,7 @@ from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.policies import balance, load_splits, node_choice, replacement, split_and_merge
 from holdfast_node.placement.policies.projection import ProjectedCluster, Proposal
-from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, Memory
+from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, PlannerMemory
 
 __all__ = ["PlanningRound", "Proposal", "propose", "propose_in_steps"]
 
@@ -49,10 +49,10 @@ class PlanningRound(NamedTuple):
     proposals: tuple[Proposal, ...]
     idle: tuple[str, ...]
     cancels: tuple[tuple[int, str], ...]
-    memory: Memory
+    memory: PlannerMemory
 
 
-def propose(content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEMORY) -> PlanningRound:
+def propose(content: Content, loads: Loads, now_ms: int, memory: PlannerMemory = NO_MEMORY) -> PlanningRound:
     """Runs all policies that are not paused."""
     *_, planned = propose_in_steps(content, loads, now_ms, memory)
     assert planned is not None, "the last item is the result"
@@ -60,7 +60,7 @@ def propose(content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEM
 
 
 def propose_in_steps(
-    content: Content, loads: Loads, now_ms: int, memory: Memory
+    content: Content, loads: Loads, now_ms: int, memory: PlannerMemory
 ) -> Iterator[PlanningRound | None]:
     """Runs the policies in steps, yielding None between the steps and the result last.
 
@@ -76,5 +76,5 @@ def propose_in_steps(
             yield None
             part(cluster)
     cancels = () if PlannerRule.REPLACE in paused else tuple(replacement.stuck_plans(cluster))
-    memory = Memory(cluster.recent, tuple(cluster.trials))
+    memory = PlannerMemory(cluster.recent, tuple(cluster.trials))
     yield PlanningRound(tuple(cluster.proposals), tuple(cluster.idle), cancels, memory)

@@ -28,7 +28,14 @@ from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.plans import why_cordons_forbid
 from holdfast_node.placement.policies.disk_space import disk_obstacle
-from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, Loads, Memory, ShardLoad, Trial
+from holdfast_node.placement.policies.reported_loads import (
+    NO_MEMORY,
+    ROUNDS,
+    Loads,
+    PlannerMemory,
+    ShardLoad,
+    Trial,
+)
 from holdfast_node.placement.policies.ties import Topology
 
 SHARD_BYTES = 64 * 1024
@@ -112,7 +119,9 @@ class ProjectedCluster:
         earlier_trials, trials: The trials inherited from the last round, and the trials passed to the next.
     """
 
-    def __init__(self, content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEMORY) -> None:
+    def __init__(
+        self, content: Content, loads: Loads, now_ms: int, memory: PlannerMemory = NO_MEMORY
+    ) -> None:
         self.content = content
         self.loads = loads
         self.recent = (*memory.recent, loads)[-ROUNDS:]

@@ -13,7 +13,14 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 
 from holdfast._shared.hosts import HOST_ADVICE
 
-from holdfast_node.placement.cluster import REPLICAS_USUAL, START_OR_RECOVER, Node, PlannerRule, ids, some
+from holdfast_node.placement.cluster import (
+    REPLICAS_DEFAULT,
+    START_OR_RECOVER,
+    Node,
+    PlannerRule,
+    ids,
+    names_text,
+)
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Phase
 from holdfast_node.placement.policies.node_choice import filled_up
@@ -95,7 +102,7 @@ def _move_away(
         for newcomer in set(wanted) - set(shard.replicas):
             held[newcomer] += shard.size
     for why, names in waiting.items():
-        cluster.explain_idle(policy, f"no node can take the replicas of {some(names)} now: {why}")
+        cluster.explain_idle(policy, f"no node can take the replicas of {names_text(names)} now: {why}")
 
 
 def _successors(
@@ -110,9 +117,9 @@ def _successors(
     stays = [node for node in present if node not in leaving]
     able = [node for node in takers if node.id not in leaving]
     wanted = filled_up(cluster, stays, able, len(present), held, present)
-    if wanted is None and shard.stored.is_placement and len(present) > REPLICAS_USUAL:
+    if wanted is None and shard.stored.is_placement and len(present) > REPLICAS_DEFAULT:
         # Too few nodes are left for five. Three that are up survive as many further failures.
-        return filled_up(cluster, (), able, REPLICAS_USUAL, held, present)
+        return filled_up(cluster, (), able, REPLICAS_DEFAULT, held, present)
     return wanted
 
 
@@ -141,7 +148,7 @@ def drain_warnings(content: Content, loads: Loads, now_ms: int, node: int) -> li
     cluster = ProjectedCluster(drained, loads, now_ms)
     able = cluster.participants()
     if not cluster.hosts.applies:
-        ends_rule = content.host_rule().applies and len(able) >= REPLICAS_USUAL
+        ends_rule = content.host_rule().applies and len(able) >= REPLICAS_DEFAULT
         warning = "Warning: only two hosts remain, so the loss of one can stop shards and lose writes"
         return [warning] if ends_rule else []
     held = cluster.held()
@@ -154,7 +161,9 @@ def drain_warnings(content: Content, loads: Loads, now_ms: int, node: int) -> li
     ]
     if not waiting:
         return []
-    return [f"Those of {some(waiting)} must wait, because one host would get the majority. {HOST_ADVICE}"]
+    return [
+        f"Those of {names_text(waiting)} must wait, because one host would get the majority. {HOST_ADVICE}"
+    ]
 
 
 def stuck_plans(cluster: ProjectedCluster) -> Iterator[tuple[int, str]]:

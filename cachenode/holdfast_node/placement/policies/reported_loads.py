@@ -139,7 +139,7 @@ class Trial(NamedTuple):
     busy_percent: int
 
 
-class Memory(NamedTuple):
+class PlannerMemory(NamedTuple):
     """What one round of the planner leaves to the next. A new placement leader starts without it.
 
     Attributes:
@@ -150,4 +150,4 @@ class Memory(NamedTuple):
     trials: tuple[Trial, ...] = ()
 
 
-NO_MEMORY = Memory()
+NO_MEMORY = PlannerMemory()

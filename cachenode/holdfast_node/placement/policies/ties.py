@@ -26,7 +26,7 @@ class Topology:
         # The latest report from a host counts for all its nodes: one that is down may predate a boot.
         heard = sorted(nodes, key=lambda node: (-loads.node(node).heard_ms_ago, node))
         known = {nodes[node].host: machine for node in heard if (machine := loads.node(node).machine)}
-        self._places = {
+        self._domains = {
             number: (node.zone or f"\0{number}", known.get(node.host, node.host), node.host)
             for number, node in nodes.items()
         }
@@ -34,29 +34,29 @@ class Topology:
 
     def machine(self, node: int) -> str:
         """Returns an id that is the same for nodes known to share their CPUs."""
-        return self._places[node][1]
+        return self._domains[node][1]
 
     def crowding(self, replicas: Iterable[int]) -> tuple[int, ...]:
         """Counts the pairs of replicas that share a zone, a machine and a host. Fewer is better."""
         zones = machines = hosts = 0
-        for one, other in combinations([self._places[node] for node in replicas], 2):
+        for one, other in combinations([self._domains[node] for node in replicas], 2):
             zones += one[0] == other[0]
             machines += one[1] == other[1]
             hosts += one[2] == other[2]
         return zones, machines, hosts
 
-    def places(self, nodes: Iterable[int]) -> tuple[int, ...]:
+    def domain_counts(self, nodes: Iterable[int]) -> tuple[int, ...]:
         """Counts the zones, machines and hosts of these nodes.
 
         A node without a zone counts as its own zone.
         """
-        domains = [self._places[node] for node in nodes]
-        return tuple(len({place[kind] for place in domains}) for kind in range(3))
+        domains = [self._domains[node] for node in nodes]
+        return tuple(len({domain[kind] for domain in domains}) for kind in range(3))
 
     def neighbours(self, nodes: Sequence[int]) -> Callable[[int], list[int]]:
         """Returns a function that counts how many of `nodes` share a node's zone, machine and host."""
-        counts = Counter(each for node in nodes for each in enumerate(self._places[node]))
-        return lambda node: [counts[each] for each in enumerate(self._places[node])]
+        counts = Counter(each for node in nodes for each in enumerate(self._domains[node]))
+        return lambda node: [counts[each] for each in enumerate(self._domains[node])]
 
     def shared(self, node: int, others: Iterable[int]) -> int:
         """Sums the numbers of shards that a node shares with each of the others."""

@@ -79,7 +79,7 @@ def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int
     reachable = limit - sum(claim.held for claim in claims.values() if not claim.leads)
     targets = _with_spare(reachable, {group: least[group] for group in led})
     kept = (max(c.expected, targets[g] if c.wanted else min(c.staying, targets[g])) for g, c in led.items())
-    lack = sum(kept) - reachable
+    shortfall = sum(kept) - reachable
     available = limit - sum(claim.used for claim in claims.values())
 
     def grant(group: int, size: int) -> Grant:
@@ -91,10 +91,10 @@ def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int
     orders: dict[int, Grant] = {}
     for group in sorted(ready, key=lambda group: targets[group] - led[group].granted):
         surplus = led[group].granted - targets[group]
-        if lack <= 0 or surplus <= 0:
+        if shortfall <= 0 or surplus <= 0:
             break
         orders[group] = grant(group, targets[group])
-        lack -= surplus
+        shortfall -= surplus
     is_settled = not orders and len(ready) == len(led)  # no more capacity is about to be freed
     for group in ready:
         claim = led[group]

@@ -61,17 +61,17 @@ class _Claim:
     Attributes:
         ordered: The slice in the last order, until the state machine has applied it and finished evicting.
         followed: The number of orders that have taken effect.
-        under_way: The growth from writes that are proposed and have no outcome yet.
-        lacked: The growth that did not fit since the last order.
-        waiting: The growth from the waiting write, plus `under_way`.
+        in_flight: The growth from writes that are proposed and have no outcome yet.
+        shortfall: The growth that did not fit since the last order.
+        waiting: The growth from the waiting write, plus `in_flight`.
     """
 
     ordered: int | None = None
     followed: int = 0
     full_until: float = 0.0
     others: int = 0
-    under_way: int = 0
-    lacked: int = 0
+    in_flight: int = 0
+    shortfall: int = 0
     waiting: int = 0
     needed: int = 0
 
@@ -149,8 +149,8 @@ class SliceHolder:
         for unit in units:
             claim = self._claims[unit]
             if claim.full_until or total[unit] > self._available(unit, self._granted(unit)):
-                claim.lacked += total[unit]
-            claim.under_way += total[unit]
+                claim.shortfall += total[unit]
+            claim.in_flight += total[unit]
         return partial(_release, [(self._claims[unit], total[unit]) for unit in units])
 
     def _granted(self, unit: int) -> int:
@@ -159,7 +159,7 @@ class SliceHolder:
         return granted if ordered is None else min(granted, ordered)
 
     def _available(self, unit: int, granted: int) -> int:
-        return granted - self._shard.state.used()[unit] - self._claims[unit].under_way
+        return granted - self._shard.state.used()[unit] - self._claims[unit].in_flight
 
     def _must_wait(self, unit: int, growth: int, largest: int) -> bool:
         shard, claim, granted = self._shard, self._claims[unit], self._granted(unit)
@@ -176,7 +176,7 @@ class SliceHolder:
                 return False
             if not claim.needed:
                 self.report_soon()
-            claim.waiting, claim.needed = growth + claim.under_way, largest
+            claim.waiting, claim.needed = growth + claim.in_flight, largest
         if self._wait is None:
             self._wait = object()
             shard.driver.call_later(WAIT_TIMEOUT, partial(self._give_up, self._wait))
@@ -215,7 +215,7 @@ class SliceHolder:
         for unit in self.units:
             claim = self._claims[unit]
             # An empty namespace counts as full only if the demand exceeds the limit.
-            wanted = min(claim.lacked + claim.waiting, self._limit[unit] + 1)
+            wanted = min(claim.shortfall + claim.waiting, self._limit[unit] + 1)
             yield SliceReport(
                 shard.entry.group, unit, group.applied_index, used[unit],
                 max(granted[unit], claim.ordered or 0), now - self._last_used[1] > IDLE_AFTER,
@@ -234,18 +234,18 @@ class SliceHolder:
         claim, state = self._claims[unit], shard.state
         if order.ticket != self._ticket(unit) or claim.ordered is not None:
             return
-        in_use = 0 if order.evicts else min(state.granted()[unit], state.used()[unit] + claim.under_way)
+        in_use = 0 if order.evicts else min(state.granted()[unit], state.used()[unit] + claim.in_flight)
         claim.ordered = min(max(order.granted, in_use), self._limit[unit])
         claim.others = order.others
         if order.is_full:
             claim.full_until = shard.clock.monotonic() + FULL_FOR
-        elif claim.ordered > state.granted()[unit] or not claim.under_way:  # else refusals may still come
+        elif claim.ordered > state.granted()[unit] or not claim.in_flight:  # else refusals may still come
             claim.full_until = 0.0
-        claim.lacked = claim.waiting = claim.needed = 0
+        claim.shortfall = claim.waiting = claim.needed = 0
         self._has_given_up = False
         shard.request_turn()
 
 
 def _release(growths: list[tuple[_Claim, int]]) -> None:
     for claim, growth in growths:
-        claim.under_way -= growth
+        claim.in_flight -= growth

@@ -35,7 +35,7 @@ class _Promise(NamedTuple):
     is_first: bool
 
 
-class _Known(NamedTuple):
+class _NodeReport(NamedTuple):
     """A slice report and the node that sent it."""
 
     report: SliceReport
@@ -64,7 +64,7 @@ class SliceLedger:
             self._divide_at = now if waits else now + DIVIDE_EVERY
             self._divide(controller.replica.state, known, now)
 
-    def _divide(self, state: Content, known: dict[tuple[int, int], _Known], now: float) -> None:
+    def _divide(self, state: Content, known: dict[tuple[int, int], _NodeReport], now: float) -> None:
         self._ordered &= known.keys()
         for key, promise in list(self._promises.items()):
             last = known.get(key)
@@ -90,7 +90,7 @@ class SliceLedger:
                 for group, grant in grants(space.limits[unit], claims, evicts=space.eviction.evicts).items():
                     self._order(known[group, unit], grant, used - claims[group].used, now)
 
-    def _has_voided_old_orders(self, shards: list[_Known], now: float) -> bool:
+    def _has_voided_old_orders(self, shards: list[_NodeReport], now: float) -> bool:
         """Sends a first order to each leader that has had none, and returns whether all have followed it."""
         led = {(each.report.group, each.report.unit): each for each in shards if each.report.leads}
         for key, each in led.items():
@@ -98,14 +98,14 @@ class SliceLedger:
                 self._order(each, Grant(each.report.granted), 0, now)
         return not any(self._promises[key].is_first for key in led.keys() & self._promises.keys())
 
-    def _order(self, shard: _Known, grant: Grant, others: int, now: float) -> None:
+    def _order(self, shard: _NodeReport, grant: Grant, others: int, now: float) -> None:
         group, unit = key = shard.report.group, shard.report.unit
         order = SliceOrder(group, unit, shard.report.ticket, *grant, others)
         self._promises[key] = _Promise(order, now, key not in self._ordered)
         self._ordered.add(key)
         self._send(shard.node, order)
 
-    def _claim(self, shard: _Known) -> Claim:
+    def _claim(self, shard: _NodeReport) -> Claim:
         report = shard.report
         promise = self._promises.get((report.group, report.unit))
         wanted, needed = (report.wanted, report.needed) if report.leads else (0, 0)
@@ -116,23 +116,23 @@ class SliceLedger:
         )
 
 
-def _newest(controller: PlacementController, now: float) -> dict[tuple[int, int], _Known]:
+def _newest(controller: PlacementController, now: float) -> dict[tuple[int, int], _NodeReport]:
     """Returns the best report for each group and unit.
 
     That is the leader's report, or else the report of the replica that has applied the most.
     """
-    replicas: dict[tuple[int, int], list[_Known]] = defaultdict(list)
+    replicas: dict[tuple[int, int], list[_NodeReport]] = defaultdict(list)
     for node, last in controller.last_reports.items():
         is_down = now - last.at > DOWN_AFTER
         for report in last.report.slices:
             seen = report._replace(leads=False, is_idle=True) if is_down else report
-            replicas[report.group, report.unit].append(_Known(seen, node))
+            replicas[report.group, report.unit].append(_NodeReport(seen, node))
     return {key: _combined(reports) for key, reports in replicas.items()}
 
 
-def _combined(replicas: list[_Known]) -> _Known:
+def _combined(replicas: list[_NodeReport]) -> _NodeReport:
     report, node = max(replicas, key=lambda each: (each.report.leads, each.report.applied))
     # The next leader may commit the entry for an order that only the last one has reported.
     granted = report.granted if report.leads else max(each.report.granted for each in replicas)
     is_idle = all(each.report.is_idle for each in replicas)
-    return _Known(report._replace(granted=granted, is_idle=is_idle), node)
+    return _NodeReport(report._replace(granted=granted, is_idle=is_idle), node)

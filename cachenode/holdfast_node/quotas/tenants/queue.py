@@ -172,7 +172,7 @@ class LightTraffic:
         self._until = {name: until for name, until in self._until.items() if now < until}
         return set(self._until)
 
-    def is_beside(self, namespace: str, now: float) -> bool:
+    def has_other_than(self, namespace: str, now: float) -> bool:
         """Returns whether another namespace has light traffic, on any node."""
         for name, until in reversed(self._until.items()):
             if name != namespace:
@@ -265,7 +265,7 @@ class Queue:
         if work.unary is None:
             return self.rates.refusal(exhausted, now)
         operations, reads, written_bytes, _ = _measure([work.unary])
-        at = self.rates.return_at(operations, written_bytes, reads, now, work.deadline - LIMIT_WAIT_S / 2)
+        at = self.rates.retry_at(operations, written_bytes, reads, now, work.deadline - LIMIT_WAIT_S / 2)
         return self.rates.refusal(exhausted, now, at - max(now, self._rest_until))  # it rests first
 
     def end(self, chunk: Chunk) -> None:
@@ -351,7 +351,7 @@ class Queue:
         if not self._is_shared:
             return False
         cost_max, call_cost = IN_PROGRESS_COST, 0
-        if self._light.is_beside(self.rates.namespace, now):
+        if self._light.has_other_than(self.rates.namespace, now):
             cost_max, call_cost = GIVING_WAY_COST, CALL_COST
             if (left_s := self._paced_until - now) > 0:
                 self._run_after(left_s)

@@ -197,7 +197,7 @@ class Rates:
             if self._reads > 1000:
                 self._reads, self._read_bytes = self._reads / 2, self._read_bytes / 2
 
-    def return_at(self, operations: int, written_bytes: int, reads: int, now: float, latest: float) -> float:
+    def retry_at(self, operations: int, written_bytes: int, reads: int, now: float, latest: float) -> float:
         """Returns when a refused call should retry: after the calls refused before it have been served.
 
         gRPC adds no jitter to a wait that a server names, so with equal waits a burst would return all at

@@ -20,7 +20,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_node.quotas.tenants.rates import limit_refusal
 
-NEWS_S: Final = 0.25
+COUNT_REFRESH_S: Final = 0.25
 """How long a watch waits for the count of the other nodes, and how long that count stays valid."""
 RESUMED_FACTOR: Final = 2
 """Watches resume up to this multiple of the limit, for each shard of the namespace."""
@@ -43,7 +43,7 @@ class Watches:
         self._nodes = 1
         self._elsewhere = self._allowance = 0
         self._learned_at = -math.inf
-        self._news = asyncio.Event()
+        self._count_updated = asyncio.Event()
 
     def set_limit(self, limit: int, nodes: int) -> None:
         if limit != self.limit:
@@ -54,22 +54,22 @@ class Watches:
         """Records the number of watches on the other nodes."""
         self._elsewhere, self._learned_at = elsewhere, self._now()
         self._allowance = math.ceil((self.limit - self.count - elsewhere) / self._nodes)
-        self._news.set()
-        self._news.clear()
+        self._count_updated.set()
+        self._count_updated.clear()
 
     async def wait_for_count(self) -> None:
         """Waits until `refusal` can decide. Without the placement group, the last count is used."""
         while self.limit and not self._can_decide():
             self._report_soon()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(NEWS_S):
-                    await self._news.wait()
-            if self._now() - self._learned_at >= NEWS_S:
+                async with asyncio.timeout(COUNT_REFRESH_S):
+                    await self._count_updated.wait()
+            if self._now() - self._learned_at >= COUNT_REFRESH_S:
                 self.learn(self._elsewhere)
 
     def _can_decide(self) -> bool:
         is_full = self.count + self._elsewhere >= self.limit
-        return self._now() - self._learned_at < NEWS_S and (is_full or self._allowance > 0)
+        return self._now() - self._learned_at < COUNT_REFRESH_S and (is_full or self._allowance > 0)
 
     def refusal(self, resumes_in_shards: int) -> HoldfastError | None:
         """Returns a BUSY error if the limit allows no further watch, or else None.

@@ -293,7 +293,7 @@ class Frame(Batch):
         if isinstance(outcome, HoldfastError | list):
             outcomes = outcome if isinstance(outcome, list) else [outcome] * len(reply.ops)
             for op, result in zip(reply.ops, outcomes, strict=True):
-                if isinstance(result, HoldfastError) and retry.may_pass(result.reason):
+                if isinstance(result, HoldfastError) and retry.is_transient(result.reason):
                     self._failed.add(op, result)
 
 

@@ -41,7 +41,7 @@ class Parsed(Struct):
     is_for_device: bool = False
 
 
-def message_of(data: bytes) -> pb.Operation:
+def parse_operation(data: bytes) -> pb.Operation:
     """Parses an Operation message, or raises INVALID."""
     try:
         return parse(pb.Operation, data)

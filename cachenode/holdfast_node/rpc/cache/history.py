@@ -63,9 +63,9 @@ class HistoryCalls:
         units = context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
         if (map_entry := context.routing.map.at(namespace, place)) and (
-            alone := context.cut_off_refusal(map_entry)
+            refusal := context.cut_off_refusal(map_entry)
         ):
-            raise alone
+            raise refusal
         shard = context.routing.locate(namespace, place)
         if not isinstance(shard, HoldfastError):
             async with self._one_at_a_time:

@@ -27,7 +27,7 @@ _ATTEMPT_S_MAX: Final = limits.IDEMPOTENCY_ATTEMPT_MS_MAX / 1000
 _hasher = partial(blake2b, digest_size=8)
 
 
-def identified(request: RequestSpec, call: Call, context: NodeContext) -> RequestSpec:
+def with_idempotency_key(request: RequestSpec, call: Call, context: NodeContext) -> RequestSpec:
     """Puts the write under the call's idempotency key, and shortens the deadline. Raises HoldfastError."""
     if request.session:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")

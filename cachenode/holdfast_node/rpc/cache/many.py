@@ -31,7 +31,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done
-from holdfast_node.requests.request import Answered, Request
+from holdfast_node.requests.request import Request, Success
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache.unary import Items
 from holdfast_node.shard.origin import Origin
@@ -53,7 +53,7 @@ ITEM_BYTES: Final = 512
 """The memory counted for an item without its value, and the size to which its error is cut."""
 
 
-class Success(NamedTuple):
+class ItemSuccess(NamedTuple):
     """The successful result of one item.
 
     The result is kept encoded, because a parsed one would keep its node's whole response in memory.
@@ -63,7 +63,7 @@ class Success(NamedTuple):
     result: bytes
 
 
-ItemOutcome = Success | HoldfastError
+ItemOutcome = ItemSuccess | HoldfastError
 Answer = Callable[[list[ItemOutcome]], bytes | Exception]
 """Builds the response of a call, or its error."""
 
@@ -116,15 +116,17 @@ class Runner:
         """
         for at, outcome in enumerate(outcomes):
             result = response.results.add()
-            if isinstance(outcome, Success):
+            if isinstance(outcome, ItemSuccess):
                 result.MergeFromString(outcome.result)
             else:
-                result.error.MergeFromString(errors.fitting(outcome, ITEM_BYTES))
+                result.error.MergeFromString(errors.encode_within(outcome, ITEM_BYTES))
                 result.revision = outcome.revision
                 response.failed += 1
                 self.context.traffic.failed(outcome.reason)
             result.sequence = first_sequence and first_sequence + at
-        self.merge({outcome.origin for outcome in outcomes if isinstance(outcome, Success)}, response.header)
+        self.merge(
+            {outcome.origin for outcome in outcomes if isinstance(outcome, ItemSuccess)}, response.header
+        )
         return response
 
     def merge(self, origins: Collection[Origin], merged: pb.Header) -> None:
@@ -146,7 +148,7 @@ class Runner:
 
 
 def _size_of(outcome: ItemOutcome) -> int:
-    return sum(map(len, outcome.origin.span)) + len(outcome.result) if isinstance(outcome, Success) else 0
+    return sum(map(len, outcome.origin.span)) + len(outcome.result) if isinstance(outcome, ItemSuccess) else 0
 
 
 class _Run:
@@ -163,7 +165,7 @@ class _Run:
         self._answer = answer
         self._done = done
         self._outcomes: list[ItemOutcome] = [_NOT_STARTED] * items.total
-        self._under_way: dict[int, Request] = {}
+        self._in_flight: dict[int, Request] = {}
         self._next = 0  # the first item that has not been started
         self._end = items.total  # the first item that is left out
         self._wave_end = WAVE_ITEMS_MIN if items.keys else items.total
@@ -186,9 +188,9 @@ class _Run:
             return
         self._is_closed = True
         self._stop_timer()
-        for request in self._under_way.values():
+        for request in self._in_flight.values():
             self._runner.gateway.cancel(request)
-        self._under_way, self._outcomes = {}, []
+        self._in_flight, self._outcomes = {}, []
         self._hold(self._next - self._items.total, -self._own_bytes - self._results_bytes)
 
     def _stop_timer(self) -> None:
@@ -212,7 +214,7 @@ class _Run:
             if self._next < self._end and self._runner.context.now() < self._call.deadline:
                 self._start_items()
                 return
-            if self._under_way:
+            if self._in_flight:
                 return
             outcome = self._answer(self._outcomes)
         except Exception as defect:  # noqa: BLE001 - `done` logs it
@@ -231,28 +233,28 @@ class _Run:
             self._hold(-1, 0)  # the gateway counts it from here
             try:
                 request, key = self._items.request_at(at), self._items.keys[at] if self._items.keys else b""
-                self._under_way[at] = self._runner.gateway.submit(
+                self._in_flight[at] = self._runner.gateway.submit(
                     request, self._call, partial(self._end_item, at), key
                 )
             except HoldfastError as exc:
                 self._outcomes[at] = exc.with_traceback(None)
-        if self._next < stop or not self._under_way:
+        if self._next < stop or not self._in_flight:
             self._wake()
         elif self._next < self._end:
             self._timer = asyncio.get_running_loop().call_later(WAVE_S_MAX, self._wake)
 
     # ---- results ----
 
-    def _end_item(self, at: int, outcome: Answered | HoldfastError) -> None:
-        self._under_way.pop(at, None)
-        if isinstance(outcome, Answered):
-            self._keep(at, Success(outcome.origin, outcome.encoded(0)))
+    def _end_item(self, at: int, outcome: Success | HoldfastError) -> None:
+        self._in_flight.pop(at, None)
+        if isinstance(outcome, Success):
+            self._keep(at, ItemSuccess(outcome.origin, outcome.encoded(0)))
         else:
             self._outcomes[at] = outcome
-        if not self._under_way:
+        if not self._in_flight:
             self._wake()
 
-    def _keep(self, at: int, success: Success) -> None:
+    def _keep(self, at: int, success: ItemSuccess) -> None:
         size_bytes, is_read = _size_of(success), bool(self._items.keys)
         if is_read and (refusal := admission.refusal(self._runner.context, self._tenant, size_bytes, 1, 0)):
             self._outcomes[at] = refusal
@@ -263,7 +265,7 @@ class _Run:
             self._end -= 1
             self._count(-_size_of(self._outcomes[self._end]))
             self._outcomes[self._end] = _LEFT_OUT
-            if request := self._under_way.pop(self._end, None):
+            if request := self._in_flight.pop(self._end, None):
                 self._runner.gateway.cancel(request)
 
     def _count(self, size_bytes: int) -> None:

@@ -23,7 +23,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, RequestSpec
+from holdfast_node.requests.request import RequestSpec, Success
 from holdfast_node.shard.origin import Origin
 
 SCAN_STEPS_MAX: Final = 64
@@ -35,7 +35,7 @@ Each step is a commit, and all of them must fit into one attempt.
 SCAN_TIME_SHARE: Final = 0.25
 """After this share of its time, a scan answers with an empty page."""
 
-Finished = Callable[[Answered | HoldfastError, list[Origin]], None]
+Finished = Callable[[Success | HoldfastError, list[Origin]], None]
 """A callback that receives the result for the caller, and the origins of the earlier parts."""
 
 
@@ -52,7 +52,7 @@ class _Walk:
         self._done = done
         self._earlier: list[Origin] = []
 
-    def _submit(self, operation: pb.Operation, callback: Callable[[Answered | HoldfastError], None]) -> None:
+    def _submit(self, operation: pb.Operation, callback: Callable[[Success | HoldfastError], None]) -> None:
         try:
             if not self._call.is_over:
                 self._gateway.submit(replace(self._request, operation=operation), self._call, callback)
@@ -63,12 +63,12 @@ class _Walk:
 class ScanWalk(_Walk):
     """Reads pages until one has a key."""
 
-    _empty: Answered | None = None
+    _empty: Success | None = None
 
     def start(self) -> None:
         self._submit(self._request.operation, self._handle_result)
 
-    def _handle_result(self, outcome: Answered | HoldfastError) -> None:
+    def _handle_result(self, outcome: Success | HoldfastError) -> None:
         if isinstance(outcome, HoldfastError):  # after progress, the next call meets the error
             self._done(self._empty or outcome, self._earlier)
             return
@@ -130,7 +130,7 @@ class DeleteWalk(_Walk):
                 keys.prefix, (keys.start, keys.end) = b"", part
         self._submit(operation, self._handle_result)
 
-    def _handle_result(self, outcome: Answered | HoldfastError) -> None:
+    def _handle_result(self, outcome: Success | HoldfastError) -> None:
         if isinstance(outcome, HoldfastError):
             self._failed(outcome)
             return
@@ -155,7 +155,7 @@ class DeleteWalk(_Walk):
     def _finish(self, following: bytes | None) -> None:
         """Completes the page. `following` becomes the field `next`, and is None if no key is left."""
         self._total.more, self._total.next = following is not None, following or b""
-        self._done(Answered(self._earlier[-1], self._total), self._earlier[:-1])
+        self._done(Success(self._earlier[-1], self._total), self._earlier[:-1])
 
     def _failed(self, exc: HoldfastError) -> None:
         first = next((each.range for each in exc.shards if self._part.start in each.range), None)

@@ -42,7 +42,7 @@ from holdfast_node.requests import admission, messages, responses
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, Request, RequestSpec, for_gets
+from holdfast_node.requests.request import Request, RequestSpec, Success, for_gets
 from holdfast_node.requests.write_run import VERDICTS
 from holdfast_node.rpc.cache import frame_operations, ranges
 from holdfast_node.rpc.cache.device_operations import DeviceOperations
@@ -248,9 +248,9 @@ class Relay:
             of = self._may_start[0].of if self._may_start else self._frames[0]
             self._relays.pacer_of(of.frame.tenant).defer(self._step)
 
-    def _guarded(self, act: Callable[[Operation], None], operation: Operation) -> None:
+    def _guarded(self, action: Callable[[Operation], None], operation: Operation) -> None:
         try:
-            act(operation)
+            action(operation)
         except HoldfastError as exc:
             self._fail(operation, exc.with_traceback(None))
         except Exception:  # no timer would end the operation
@@ -261,7 +261,7 @@ class Relay:
     def _read(self, operation: Operation) -> None:
         of, frame = operation.of, operation.of.frame
         self._unsent[operation] = None
-        message = frame_operations.message_of(operation.data)
+        message = frame_operations.parse_operation(operation.data)
         operation.sequence = message.sequence or operation.sequence
         if frame.spans:  # the node's own sampling does not know the position
             spans = frame.spans.pop(operation.sequence, []) or frame.spans.pop(message.sequence, [])
@@ -334,7 +334,7 @@ class Relay:
         if frame.session and turn.access not in _READS and (refusal := operation.of.order.refusal_of(turn)):
             raise refusal
         if operation.parsed is None:
-            operation.parsed = _parsed(frame_operations.message_of(operation.data), frame)
+            operation.parsed = _parsed(frame_operations.parse_operation(operation.data), frame)
         if turn.access in _READS and frame.token:
             operation.parsed = self._seeing_own_writes(operation.parsed, frame)
         self._submit(operation)
@@ -422,10 +422,10 @@ class Relay:
         if isinstance(outcome, HoldfastError):
             self._fail(operation, outcome, origin)
         else:
-            self._handle_result(operation, Answered(origin, outcome))
+            self._handle_result(operation, Success(origin, outcome))
 
     def _handle_result(
-        self, operation: Operation, outcome: Answered | HoldfastError, earlier: Sequence[Origin] = ()
+        self, operation: Operation, outcome: Success | HoldfastError, earlier: Sequence[Origin] = ()
     ) -> None:
         if operation.is_over:  # nothing cancels the walk of a range
             return
@@ -440,7 +440,7 @@ class Relay:
             add_text(
                 result, keys_only=operation.parsed is not None and operation.parsed.operation.scan.keys_only
             )
-            outcome = Answered(outcome.origin, result)
+            outcome = Success(outcome.origin, result)
         for origin in earlier:
             operation.passed += responses.answers_field(origin, (), operation.of.frame.tag)
         self._succeed(operation, outcome.origin, outcome.encoded(operation.sequence))
@@ -480,7 +480,12 @@ class Relay:
         if exc.reason in VERDICTS:
             self._record_progress(operation)
         turn, request = operation.turn, operation.request
-        if turn and turn.access not in _READS and operation.of.frame.session and retry.may_pass(exc.reason):
+        if (
+            turn
+            and turn.access not in _READS
+            and operation.of.frame.session
+            and retry.is_transient(exc.reason)
+        ):
             operation.of.order.refuse_writes(turn, exc.under(Outcome.REFUSED))
         self._context.traffic.failed(exc.reason)
         origin = origin or (request.refused_by if request else None) or Origin(self._context.node)
@@ -507,14 +512,14 @@ class Relay:
             context.tracer.export(span, METHOD, {"rpc.method": METHOD})
         self._add_result(operation)
         if operation in self._at_devices:
-            self._pass_on_place(operation)
+            self._pass_on_slot(operation)
         if operation.turn is not None:
             operation.of.order.end(operation, operation.turn)
             operation.turn = None
             if self._may_start:
                 self._step_soon()
 
-    def _pass_on_place(self, ended: Operation) -> None:
+    def _pass_on_slot(self, ended: Operation) -> None:
         """Lets the next waiting operation go to Devices."""
         self._at_devices.remove(ended)
         while self._before_devices:

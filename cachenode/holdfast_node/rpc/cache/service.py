@@ -23,7 +23,7 @@ from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
-from holdfast_node.requests.request import Answered, RequestSpec
+from holdfast_node.requests.request import RequestSpec, Success
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import idempotency, many, ranges, unary
 from holdfast_node.rpc.cache.device_operations import DeviceOperations
@@ -50,7 +50,7 @@ class CacheService:
         self._gateway = gateway
         self.history = HistoryCalls(context, forwarder).history
         self._streams: dict[CacheStream, None] = {}
-        self._news: object = None  # what the streams were last told about
+        self._announced: object = None  # what the streams were last told about
         self._many = many.Runner(context, gateway)
         self._relays = Relays(context, gateway, self._many.pacer_of)
 
@@ -95,8 +95,8 @@ class CacheService:
 
         Also call this when the feature level may have risen.
         """
-        if (news := (stored, self._context.feature_level)) != self._news:
-            self._context.stored, self._news = stored, news
+        if (news := (stored, self._context.feature_level)) != self._announced:
+            self._context.stored, self._announced = stored, news
             self.tell_stored()
 
     def tell_stored(self) -> None:
@@ -123,10 +123,8 @@ class CacheService:
         decoded, wants_text, key = unary.get_of(request)
         self._gateway.submit(decoded, call, partial(self._answer_get, key, wants_text, done), key)
 
-    def _answer_get(
-        self, key: bytes, wants_text: bool, done: Done, outcome: Answered | HoldfastError
-    ) -> None:
-        if not isinstance(outcome, Answered):
+    def _answer_get(self, key: bytes, wants_text: bool, done: Done, outcome: Success | HoldfastError) -> None:
+        if not isinstance(outcome, Success):
             done(outcome)
             return
         response = responses.get_response(
@@ -140,7 +138,7 @@ class CacheService:
     def _unary(self, shape: Shape, request: Any, call: Call, done: Done) -> None:
         decoded = unary.decode_request(request)
         if call.metadata and call.idempotency_key and shape is not _scan:
-            decoded = idempotency.identified(decoded, call, self._context)
+            decoded = idempotency.with_idempotency_key(decoded, call, self._context)
         if call.is_repeated and not decoded.session and (refusal := unary.retry_error(decoded.operation)):
             raise refusal
         answer = partial(self._answer, shape, request, decoded, call, done)
@@ -173,7 +171,7 @@ class CacheService:
         decoded: RequestSpec,
         call: Call,
         done: Done,
-        outcome: Answered | HoldfastError,
+        outcome: Success | HoldfastError,
         earlier: Sequence[Origin] = (),
     ) -> None:
         """Builds the response or error of a unary call, and passes it to `done`.
@@ -223,7 +221,7 @@ class CacheService:
         if call.idempotency_key:
             plain = items.request_at
             items = items._replace(
-                request_at=lambda at: idempotency.identified(plain(at), call, self._context)
+                request_at=lambda at: idempotency.with_idempotency_key(plain(at), call, self._context)
             )
         elif call.is_repeated and (refusal := unary.put_many_retry_error(request)):
             raise refusal

@@ -11,7 +11,7 @@ from holdfast.errors import BusyError, Reason, error
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered, RequestSpec
+from holdfast_node.requests.request import RequestSpec, Success
 
 PAUSE_S: Final = 0.025
 """The minimum pause before retrying a request to something that was not ready."""
@@ -23,7 +23,7 @@ async def request_with_retries(
     request: RequestSpec,
     call: Call,
     before_retry: Callable[[], Awaitable[object]],
-) -> Answered:
+) -> Success:
     """Sends a request to a shard, retrying while it is busy or has not learned of a setting yet.
 
     `before_retry` should raise if the setting is gone, since waiting cannot help then. Failures are raised as

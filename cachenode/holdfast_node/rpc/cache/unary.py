@@ -53,7 +53,7 @@ def key_of(name: pb.Key) -> tuple[str, bytes]:
     return name.namespace or DEFAULT_NAMESPACE, key
 
 
-def _named(namespace: str, operation: pb.Operation, request: Any) -> RequestSpec:
+def _with_request_id(namespace: str, operation: pb.Operation, request: Any) -> RequestSpec:
     """Wraps a write, with the request id that the caller chose, if any."""
     if not request.HasField("request_id"):
         return RequestSpec(namespace, operation)
@@ -159,7 +159,7 @@ def _put(request: pb.PutRequest) -> RequestSpec:
     operation = pb.Operation(key=key)
     (put := operation.put).CopyFrom(request.put)
     fill_value(put, request, "put")
-    return _named(namespace, operation, request)
+    return _with_request_id(namespace, operation, request)
 
 
 def _delete(request: pb.DeleteRequest) -> RequestSpec:
@@ -178,24 +178,24 @@ def _delete(request: pb.DeleteRequest) -> RequestSpec:
         raise messages.invalid("key", "must be absent when a range is deleted; only its namespace counts")
     else:
         namespace = request.key.namespace or DEFAULT_NAMESPACE
-    return _named(namespace, operation, request)
+    return _with_request_id(namespace, operation, request)
 
 
 def _compare_and_set(request: pb.CompareAndSetRequest) -> RequestSpec:
     namespace, key = key_of(request.key)
     operation = pb.Operation(key=key, compare_and_set=request.compare_and_set)
     fill_value(operation.compare_and_set, request, "compare_and_set")
-    return _named(namespace, operation, request)
+    return _with_request_id(namespace, operation, request)
 
 
 def _increment(request: pb.IncrementRequest) -> RequestSpec:
     namespace, key = key_of(request.key)
-    return _named(namespace, pb.Operation(key=key, increment=request.increment), request)
+    return _with_request_id(namespace, pb.Operation(key=key, increment=request.increment), request)
 
 
 def _touch(request: pb.TouchRequest) -> RequestSpec:
     namespace, key = key_of(request.key)
-    return _named(namespace, pb.Operation(key=key, touch=request.touch), request)
+    return _with_request_id(namespace, pb.Operation(key=key, touch=request.touch), request)
 
 
 def _scan(request: pb.ScanRequest) -> RequestSpec:
@@ -213,7 +213,7 @@ def _txn(request: pb.TxnRequest) -> RequestSpec:
         operation.txn.CopyFrom(plain_txn(request.txn_text))
     elif not request.HasField("txn"):
         raise messages.invalid("txn", "is required: txn, or txn_text")
-    return _named(request.namespace or DEFAULT_NAMESPACE, operation, request)
+    return _with_request_id(request.namespace or DEFAULT_NAMESPACE, operation, request)
 
 
 def plain_txn(txn: pb.TxnText) -> pb.Txn:

@@ -31,7 +31,7 @@ from holdfast_node.placement.commands import ChangeAccess
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
-from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
+from holdfast_node.rpc.placement.leader import LeaderAction, LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
 WAIT_MS_MAX: Final = 1000
@@ -135,7 +135,7 @@ class AccessService:
 
     def methods(self) -> list[Method]:
         """Returns the methods for the ports to serve."""
-        acts: dict[str, Act] = {name: partial(self._change, name) for name in _CHANGES}
+        acts: dict[str, LeaderAction] = {name: partial(self._change, name) for name in _CHANGES}
         acts |= {"GetAccess": self._get, "ListUsers": _users, "ListRoles": _roles, "ListTokens": _tokens}
         acts["ListRevocations"] = _revocations
         handlers = {name: self._writer.leader.handler(act) for name, act in acts.items()}
@@ -233,4 +233,4 @@ async def _roles(leading: Leading, request: Any) -> pb.ListRolesResponse:
 
 
 async def _tokens(leading: Leading, request: Any) -> pb.ListTokensResponse:
-    return pb.ListTokensResponse(tokens=map(changes.listed, _listed(leading, TOKEN, request.id)))
+    return pb.ListTokensResponse(tokens=map(changes.without_hash, _listed(leading, TOKEN, request.id)))

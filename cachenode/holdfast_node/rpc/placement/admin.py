@@ -39,7 +39,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert as placement_convert
 from holdfast_node.rpc.placement.confirmation import confirm_settings
-from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
+from holdfast_node.rpc.placement.leader import LeaderAction, LeaderCalls, Leading
 
 LIST_TIMEOUT_S = 1.0
 CONFIRM_TIMEOUT_S = 1.0
@@ -65,10 +65,10 @@ class PlacementAdmin:
 
     def handlers(self) -> dict[str, Handler]:
         """Returns the handlers by method name."""
-        acts: dict[str, Act] = {
-            "SplitShard": self._informed(self._reshape),
-            "MergeShards": self._informed(self._reshape),
-            "MoveShard": self._informed(self._reshape),
+        acts: dict[str, LeaderAction] = {
+            "SplitShard": self._after_reports(self._reshape),
+            "MergeShards": self._after_reports(self._reshape),
+            "MoveShard": self._after_reports(self._reshape),
             "ListPlans": self._list_plans,
             "GetPlan": self._get_plan,
             "CancelPlan": self._cancel_plan,
@@ -76,7 +76,7 @@ class PlacementAdmin:
             "AddNode": self._add_node,
             "SetNode": self._set_node,
             "RemoveNode": self._remove_node,
-            "CreateNamespace": self._informed(self._create_namespace),
+            "CreateNamespace": self._after_reports(self._create_namespace),
             "SetNamespace": self._set_namespace,
             "DeleteNamespace": self._delete_namespace,
             "GetPlanning": self._get_planning,
@@ -86,7 +86,7 @@ class PlacementAdmin:
         handlers = {name: self._leader.handler(act) for name, act in acts.items()}
         return handlers | {"ListNamespaces": self._list_namespaces}
 
-    def _informed(self, act: Act) -> Act:
+    def _after_reports(self, act: LeaderAction) -> LeaderAction:
         """Wraps a handler so that it waits briefly for the first reports of a new cluster or shard.
 
         Without them, nodes look dead. A split in the middle also waits for the next report of its shard,
@@ -115,8 +115,8 @@ class PlacementAdmin:
     # ---- plans -----------------------------------------------------------------------------------------
 
     async def _reshape(self, leading: Leading, request: Any) -> Any:
-        desk = AdminPlanner(leading.state, leading.loads, leading.now_ms)
-        shape: Shape = placement_convert.requested_shape(desk, request)
+        planner = AdminPlanner(leading.state, leading.loads, leading.now_ms)
+        shape: Shape = placement_convert.requested_shape(planner, request)
         responses = {
             pb.SplitShardRequest: pb.SplitShardResponse,
             pb.MergeShardsRequest: pb.MergeShardsResponse,
@@ -466,7 +466,7 @@ class PlacementAdmin:
             idle.append(f"split_by_size: {what}, because no leader reports them")
         return pb.ExplainPlanningResponse(
             proposals=(
-                placement_convert.wish_message(leading.state, proposal, leading.now_ms)
+                placement_convert.proposal_message(leading.state, proposal, leading.now_ms)
                 for proposal in result.proposals
             ),
             idle=idle,

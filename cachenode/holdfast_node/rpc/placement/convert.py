@@ -64,21 +64,21 @@ def convert_text(request: Any) -> None:
 
 
 def requested_shape(
-    desk: AdminPlanner, request: pb.SplitShardRequest | pb.MergeShardsRequest | pb.MoveShardRequest
+    planner: AdminPlanner, request: pb.SplitShardRequest | pb.MergeShardsRequest | pb.MoveShardRequest
 ) -> Shape:
     """Returns the shape of the plan that a request describes, or raises HoldfastError."""
     if isinstance(request, pb.SplitShardRequest):
-        shape = _requested_split(desk, request)
+        shape = _requested_split(planner, request)
     elif isinstance(request, pb.MergeShardsRequest):
-        shape = desk.merge(request.group, request.other)
+        shape = planner.merge(request.group, request.other)
     elif request.nodes and (request.from_node or request.to_node):
         raise messages.invalid(
             "nodes", "excludes from_node and to_node: name the target nodes in one of the two ways"
         )
     elif request.nodes:
-        shape = desk.move(request.group, tuple(request.nodes))
+        shape = planner.move(request.group, tuple(request.nodes))
     elif request.from_node and request.to_node:
-        shape = desk.move_one(request.group, request.from_node, request.to_node)
+        shape = planner.move_one(request.group, request.from_node, request.to_node)
     else:
         raise messages.invalid("nodes", "is required, or from_node and to_node")
     if isinstance(shape, Refusal):
@@ -86,16 +86,16 @@ def requested_shape(
     return shape
 
 
-def _requested_split(desk: AdminPlanner, request: pb.SplitShardRequest) -> Shape | Refusal:
+def _requested_split(planner: AdminPlanner, request: pb.SplitShardRequest) -> Shape | Refusal:
     where = request.WhichOneof("where")
     if where == "key":
-        return desk.split_at(request.group, request.key)
+        return planner.split_at(request.group, request.key)
     if where == "place":
-        return desk.split_at_position(request.group, request.place)
+        return planner.split_at_position(request.group, request.place)
     if where == "by_load" and request.by_load:
-        return desk.split_by_load(request.group)
+        return planner.split_by_load(request.group)
     if where == "middle" and request.middle:
-        return desk.split_middle(request.group)
+        return planner.split_middle(request.group)
     raise messages.invalid("where", "is required: a key, a place, middle or by_load")
 
 
@@ -131,7 +131,7 @@ def _shard(
     return shard_message(entry)
 
 
-def wish_message(content: Content, proposal: Proposal, now_ms: int) -> pb.Proposal:
+def proposal_message(content: Content, proposal: Proposal, now_ms: int) -> pb.Proposal:
     """Converts a policy's proposal to its protobuf message."""
     message = pb.Proposal(
         policy=pb.Planning.Policy.ValueType(proposal.policy),
@@ -183,15 +183,15 @@ def requested_namespace(message: pb.Namespace, level: int = 0) -> Namespace:
     """Converts a requested namespace for a cluster at this feature level, or raises HoldfastError."""
     if len(message.unit_separator) > 1:
         raise messages.invalid("namespace.unit_separator", "is one byte, or empty for '/'")
-    usual = Namespace(message.name)
+    defaults = Namespace(message.name)
     return Namespace(
         message.name,
-        message.budget_bytes or usual.budget_bytes,
-        requested_eviction(message.eviction, "namespace.eviction") or usual.eviction,
+        message.budget_bytes or defaults.budget_bytes,
+        requested_eviction(message.eviction, "namespace.eviction") or defaults.eviction,
         message.strict_ttl,
-        message.replicas or usual.replicas,
+        message.replicas or defaults.replicas,
         message.unit_parts,
-        message.unit_separator or usual.unit_separator,
+        message.unit_separator or defaults.unit_separator,
         message.hashed,
         Limits(**_limits_set(message.limits, "namespace.limits")),
         requested_eviction_policy(message.eviction_policy, "namespace.eviction_policy", level) or "",

@@ -25,7 +25,7 @@ from holdfast._redaction import has_token
 from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast._shared.retry import Policy, may_pass
+from holdfast._shared.retry import Policy, is_transient
 from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
 from holdfast.types import Outcome
 from holdfast_raft.errors import Busy, DiskFull, NoQuorum, NotLeader, RaftError, Stopped, Superseded, Unknown
@@ -68,7 +68,7 @@ class Leading(NamedTuple):
     call: Call
 
 
-Act = Callable[[Leading, Any], Awaitable[Any]]
+LeaderAction = Callable[[Leading, Any], Awaitable[Any]]
 
 
 class LeaderCalls:
@@ -79,7 +79,7 @@ class LeaderCalls:
         self._core = core
         self._forwarder = forwarder
 
-    def handler(self, act: Act, if_unknown: Callable[[], Any] | None = None) -> Handler:
+    def handler(self, act: LeaderAction, if_unknown: Callable[[], Any] | None = None) -> Handler:
         """Returns a handler that runs `act` on the placement leader.
 
         `if_unknown` answers locally if the leader's version lacks the method.
@@ -98,7 +98,7 @@ class LeaderCalls:
 
         return handle
 
-    async def at_leader(self, act: Act, message: Any, call: Call, *, waits: bool = True) -> Any:
+    async def at_leader(self, act: LeaderAction, message: Any, call: Call, *, waits: bool = True) -> Any:
         """Runs `act` here if this node leads, or else forwards the call to the leader or another member.
 
         A node that does not answer may have carried out the call, so only calls that may be retried are sent
@@ -113,7 +113,7 @@ class LeaderCalls:
                     raise
         return await self._forward(act, message, call, waits=waits)
 
-    async def _forward(self, act: Act, message: Any, call: Call, *, waits: bool) -> Any:
+    async def _forward(self, act: LeaderAction, message: Any, call: Call, *, waits: bool) -> Any:
         if self._context.cut_off_refusal(self._core.placement_entry()):
             raise error(Reason.NO_QUORUM, self.why_no_leader())
         name = rpc_of(message).name
@@ -127,7 +127,9 @@ class LeaderCalls:
             if address == own:
                 return await self._act(act, message, call)
             # Silent nodes share one timeout, or a round would outlast the caller.
-            if not await self._forwarder.lives(address, HEALTH_TIMEOUT_S / max(1, len(self._unconnected()))):
+            if not await self._forwarder.is_alive(
+                address, HEALTH_TIMEOUT_S / max(1, len(self._unconnected()))
+            ):
                 raise error(Reason.STOPPED, f"the node at {address} does not answer")
             timeout_s = left_s if call.timeout_s else max(left_s, TIMEOUT_S)
             answer = self._forwarder.ask(address, message, timeout_s, metadata=headers, is_write=is_write)
@@ -146,7 +148,9 @@ class LeaderCalls:
         try:
             return await call_any(self._addresses, send, policy, left_s, is_write=is_write)
         except HoldfastError as failure:
-            is_silence = may_pass(failure.reason) and failure.outcome is Outcome.REFUSED and not failure.field
+            is_silence = (
+                is_transient(failure.reason) and failure.outcome is Outcome.REFUSED and not failure.field
+            )
             if failure.reason is Reason.NOT_LEADER or (is_silence and not self._reaches_majority()):
                 raise error(Reason.NO_QUORUM, self.why_no_leader(), outcome=failure.outcome) from None
             raise
@@ -157,14 +161,14 @@ class LeaderCalls:
         try:
             while not task.done():
                 await asyncio.wait([task], timeout=CHECK_EVERY_S)
-                if not (task.done() or await self._forwarder.lives(address) or task.done()):
+                if not (task.done() or await self._forwarder.is_alive(address) or task.done()):
                     outcome = Outcome.UNKNOWN if is_write else Outcome.REFUSED
                     raise error(Reason.STOPPED, f"the node at {address} does not answer", outcome=outcome)
             return task.result()
         finally:
             task.cancel()
 
-    async def if_led(self, act: Act, message: Any, call: Call, *, within_s: float = 0.0) -> Any:
+    async def if_led(self, act: LeaderAction, message: Any, call: Call, *, within_s: float = 0.0) -> Any:
         """Runs a read on the leader, or returns None if this node must answer it by itself.
 
         `within_s` limits the time for all attempts, which then do not wait for an election.
@@ -178,11 +182,11 @@ class LeaderCalls:
             if call.is_forwarded:
                 raise self.not_leading() from None
         except HoldfastError as exc:
-            if call.is_forwarded or not may_pass(exc.reason):
+            if call.is_forwarded or not is_transient(exc.reason):
                 raise  # the first node asks another member
         return None
 
-    async def _act(self, act: Act, message: Any, call: Call) -> Any:
+    async def _act(self, act: LeaderAction, message: Any, call: Call) -> Any:
         leading = await self.confirmed(call)
         if leading is None:
             raise self.not_leading()

@@ -142,22 +142,22 @@ class PlacementService:
     async def watch_map(self, request: pb.WatchMapRequest, call: Call) -> None:
         """Sends the map now, and again whenever its epoch changes, or what the caller may see of it."""
         sent = None
-        news = asyncio.Event()
+        changed = asyncio.Event()
         caller = call.caller
-        self._core.metadata_listeners.add(news.set)
-        self._context.authorizer.listeners.add(news.set)
+        self._core.metadata_listeners.add(changed.set)
+        self._context.authorizer.listeners.add(changed.set)
         try:
             while not self._context.closing:
-                news.clear()
+                changed.clear()
                 known, grants = self._core.routing.map, caller.grants("Placement/WatchMap")
                 if (view := (known.epoch, set(filter(grants.sees, known.namespaces())))) != sent:
                     sent = view
                     shards = map_message(caller.visible(self._context.routing.live_map()), request.namespace)
                     await call.send(pb.WatchMapResponse(cluster_id=self._context.cluster_id, map=shards))
-                await news.wait()
+                await changed.wait()
         finally:
-            self._core.metadata_listeners.discard(news.set)
-            self._context.authorizer.listeners.discard(news.set)
+            self._core.metadata_listeners.discard(changed.set)
+            self._context.authorizer.listeners.discard(changed.set)
 
     async def list_nodes(self, request: pb.ListNodesRequest, call: Call) -> pb.ListNodesResponse:
         """Lists all nodes as this node sees them, with the placement group's data if its leader answers."""

@@ -6,7 +6,7 @@ the groups that have its keys now. A feed has its own streams, so holding it bac
 
 Invariants:
 - The parts are in order and cover the feed's places. Each has at most one watch at a time.
-- `stands` changes in the same step in which the readers get the events up to it. So a point that is made of
+- `cursors` changes in the same step in which the readers get the events up to it. So a point that is made of
   it covers exactly what a reader was given.
 - The time in which a reader holds the feed back does not count against a replica.
 
@@ -88,7 +88,7 @@ class Topic(NamedTuple):
         return self._replace(subject=self.subject._replace(prefix=prefix, is_exact=False))
 
 
-class Stand(NamedTuple):
+class Cursor(NamedTuple):
     """How far the readers have received the events of a part.
 
     Attributes:
@@ -117,7 +117,7 @@ class Reader(Protocol):
         """Tells the reader that a new snapshot of these places follows."""
 
     def lose(self, feed: Feed, failure: Exception) -> None:
-        """Tells the reader that the feed has failed at its current `stands`."""
+        """Tells the reader that the feed has failed at its current `cursors`."""
 
 
 @dataclass(slots=True, eq=False)
@@ -127,7 +127,7 @@ class _Part:
     Attributes:
         position: How far the part has come, or None if its snapshot is incomplete or a watch from now has not
             started.
-        quiet_since, token: The values for the part's next `Stand`.
+        quiet_since, token: The values for the part's next `Cursor`.
         heard_at, proven_at: The part's own values of these attributes of `Feed`.
         hints: Map entries from refusals, which the node's own map may not have yet.
         has_events: Whether any events have been passed on.
@@ -184,7 +184,9 @@ class Feed:
     def __init__(self, context: NodeContext, serve_at: ServeAt, topic: Topic, parts: Parts) -> None:
         self.topic, self.keys = topic, topic.subject.keys
         self.places = KeyRange(parts[0][0].start, parts[-1][0].end)
-        self.stands = [Stand(places, position, position[1] if position else 0) for places, position in parts]
+        self.cursors = [
+            Cursor(places, position, position[1] if position else 0) for places, position in parts
+        ]
         self.heard_at = self.proven_at = -math.inf
         self.waiting: dict[Reader, None] = {}
         self.or_snapshot = self.is_partial = False
@@ -198,7 +200,7 @@ class Feed:
         self._links: dict[int, WatchLink] = {}  # by node
         self._responses: list[pb.WatchResponse] = []  # whose events the readers have yet to get
         self._size_bytes = 0
-        self._body = b""  # the cached body of the point at `stands`
+        self._body = b""  # the cached body of the point at `cursors`
         self._is_held = False
         self._held_s = 0.0
         self._probed_at = -math.inf
@@ -216,9 +218,9 @@ class Feed:
         if reader.keys not in self._readers:
             self._index.add(reader.keys, reader.keys)
         self._readers.setdefault(reader.keys, {})[reader] = None
-        self.await_news(reader)
+        self.await_progress(reader)
 
-    def await_news(self, reader: Reader) -> None:
+    def await_progress(self, reader: Reader) -> None:
         """Adds the reader to `waiting`."""
         if not self.waiting:
             self._wake.set()
@@ -240,24 +242,24 @@ class Feed:
             self._wake.set()
         self._is_held = is_held
 
-    def stands_in(self, places: KeyRange) -> Iterator[Stand]:
-        """Yields the `Stand` of each part that overlaps the places."""
-        return (stand for stand in self.stands if not stand.places.intersect(places).is_empty())
+    def cursors_in(self, places: KeyRange) -> Iterator[Cursor]:
+        """Yields the `Cursor` of each part that overlaps the places."""
+        return (cursor for cursor in self.cursors if not cursor.places.intersect(places).is_empty())
 
     def parts_in(self, places: KeyRange) -> Parts:
-        return [(stand.places.intersect(places), stand.position) for stand in self.stands_in(places)]
+        return [(cursor.places.intersect(places), cursor.position) for cursor in self.cursors_in(places)]
 
     def point_body(self, places: KeyRange) -> bytes:
         """Returns the body of the current point for a reader with these places."""
-        if places != self.places and len(self.stands) > 1:
+        if places != self.places and len(self.cursors) > 1:
             return point.body(self.parts_in(places))
-        self._body = self._body or point.body([stand[:2] for stand in self.stands])
+        self._body = self._body or point.body([cursor[:2] for cursor in self.cursors])
         return self._body
 
     # ---- its task ----
 
     def start(self) -> asyncio.Task[None]:
-        self._parts = [_Part(*stand) for stand in self.stands]
+        self._parts = [_Part(*cursor) for cursor in self.cursors]
         self.task = asyncio.create_task(self._run(), name="holdfast-prefix-feed")
         return self.task
 
@@ -546,9 +548,9 @@ class Feed:
         parts, responses, count = self._parts, self._responses, 0
         self._responses, self._size_bytes = [], 0
         self._has_capacity.set()
-        stands = [Stand(part.places, part.position, part.quiet_since, part.token) for part in parts]
-        if stands != self.stands:
-            self.stands, self._body = stands, b""
+        cursors = [Cursor(part.places, part.position, part.quiet_since, part.token) for part in parts]
+        if cursors != self.cursors:
+            self.cursors, self._body = cursors, b""
         self.heard_at = min(part.heard_at if part.position else -math.inf for part in parts)
         self.proven_at = min(part.proven_at for part in parts)
         for keys, shared in self._by_keys(responses).items():

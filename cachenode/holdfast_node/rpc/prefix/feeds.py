@@ -93,8 +93,8 @@ class Feeds:
         if (existing := self.find(topic)) is not None:
             return existing
         feeds, prefix = self._shared.setdefault(topic.subject.namespace, {}), topic.subject.prefix
-        if len(feeds) >= FEEDS_APART and (kin := self._alike(topic, list(feeds.values()))):
-            lengths = sorted(len(commonprefix([prefix, feed.topic.subject.prefix])) for feed in kin)  # noqa: RUF071 - keys, not paths
+        if len(feeds) >= FEEDS_APART and (similar := self._alike(topic, list(feeds.values()))):
+            lengths = sorted(len(commonprefix([prefix, feed.topic.subject.prefix])) for feed in similar)  # noqa: RUF071 - keys, not paths
             wider = topic.of_prefix(prefix[: lengths[(len(lengths) - 1) // 2]])
             topic, parts = wider, [(wider.subject.places.intersect(self._shards_of(topic)), None)]
         feed = self.own(topic, parts)

@@ -4,7 +4,7 @@ A call that needs a snapshot or older changes first reads a feed of its own. It 
 when both have given the same events.
 
 Invariants:
-- Only the events of `_feed` are sent. A response gets its point when it is closed, from the `stands` of that
+- Only the events of `_feed` are sent. A response gets its point when it is closed, from the `cursors` of that
   feed. So the point covers exactly what was sent.
 - The token of a response covers the parts of its events. With `caught_up` it covers all parts.
 - A response proves a time only if it, or an earlier one, has every event that its feed has given by then.
@@ -39,7 +39,7 @@ from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.outbox import Outbox
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.prefix import point
-from holdfast_node.rpc.prefix.feed import RESPONSE_BYTES, Feed, Stand, Topic
+from holdfast_node.rpc.prefix.feed import RESPONSE_BYTES, Cursor, Feed, Topic
 from holdfast_node.rpc.prefix.feeds import Feeds
 from holdfast_node.rpc.prefix.point import Parts, Subject
 
@@ -121,7 +121,7 @@ class PrefixWatch:
         self._seen = NOTHING_SEEN  # what its `caught_up` rests on
         self._size_bytes = 0
         self._is_due = False  # the open response must be sent
-        self._point, self._point_of = b"", list[Stand]()  # the cached point field, and its source
+        self._point, self._point_of = b"", list[Cursor]()  # the cached point field, and its source
         self._end: Exception | None = None  # follows the closed responses
         self._waiter: asyncio.Future[None] | None = None
         self._outbox = Outbox(context.outboxes, call.stream, self._give_up, limits.WATCHER_QUEUE_BYTES_MAX)
@@ -247,7 +247,7 @@ class PrefixWatch:
             self._has_caught_up = self._is_due = True
             self._fields += _CAUGHT_UP
             if self._topic.with_token:
-                self._seen = frozenset(stand.token for stand in feed.stands_in(self._places))
+                self._seen = frozenset(cursor.token for cursor in feed.cursors_in(self._places))
             self._wake()
         if self._topic.with_proofs and self._has_caught_up:
             self._prove(feed.proven_at)
@@ -270,7 +270,7 @@ class PrefixWatch:
 
     def _meets(self, own: Feed, shared: Feed) -> bool:
         """Returns whether both feeds have delivered the same events of the prefix."""
-        for ours, theirs in _overlapping(own.stands, shared.stands):
+        for ours, theirs in _overlapping(own.cursors, shared.cursors):
             if ours.position is None or theirs.position is None or ours.position[0] != theirs.position[0]:
                 return False
             quiet_since = self._quiet.setdefault((theirs.places, theirs.position[0]), theirs.quiet_since)
@@ -356,10 +356,10 @@ class PrefixWatch:
     def _point_field(self) -> bytes:
         feed = self._feed
         assert feed is not None, "there is a point"
-        if feed.stands is not self._point_of:
+        if feed.cursors is not self._point_of:
             sealed = point.sealed(self._head + feed.point_body(self._places))
             self._point = pb.WatchPrefixResponse(point=sealed).SerializeToString()
-            self._point_of = feed.stands
+            self._point_of = feed.cursors
         return self._point
 
     async def _send(self, rest: bytes, events: Sequence[Events]) -> None:
@@ -438,17 +438,17 @@ class PrefixWatch:
         self._seen, self._proof = NOTHING_SEEN, b""
 
 
-def _overlapping(ours: Sequence[Stand], theirs: Sequence[Stand]) -> list[tuple[Stand, Stand]]:
+def _overlapping(ours: Sequence[Cursor], theirs: Sequence[Cursor]) -> list[tuple[Cursor, Cursor]]:
     """Returns the pairs that have places in common. Both lists must be in order and without gaps."""
     pairs, at = [], 0
-    for stand in ours:
-        start, end = stand.places
+    for cursor in ours:
+        start, end = cursor.places
         while theirs[at].places.end and theirs[at].places.end <= start:
             at += 1
-        pairs.append((stand, theirs[at]))
+        pairs.append((cursor, theirs[at]))
         while theirs[at].places.end and (not end or theirs[at].places.end < end):
             at += 1
-            pairs.append((stand, theirs[at]))
+            pairs.append((cursor, theirs[at]))
     return pairs
 
 

@@ -39,7 +39,7 @@ NOTICE, WARNING = pb.Finding.SEVERITY_NOTICE, pb.Finding.SEVERITY_WARNING
 
 
 @dataclass
-class Memo:
+class EventsHeader:
     """The header of the `events` file.
 
     Attributes:
@@ -71,11 +71,11 @@ class EventStore:
         self._began = clock.elapsed()
         self._offset_ms: float | None = None  # the median clock minus `Clock.elapsed`
         self._writer = files.Writer(
-            directory.store_record, directory.date_record, new_thread("holdfast-events")
+            directory.store_record, directory.set_record_time, new_thread("holdfast-events")
         )
         self._saved: object = None
         self._uncorrected: list[tuple[Event, str]] = []  # each with the field that holds a local clock time
-        self.events, self.memo, self.ring = EventList(), Memo(), Ring()
+        self.events, self.header, self.ring = EventList(), EventsHeader(), Ring()
         ran_until_ms = self._load(directory)
         for subject in list(self.events.ongoing):
             if subject[0] not in (kinds.STOPPED, kinds.CRASHED):
@@ -84,7 +84,7 @@ class EventStore:
             ran_until_ms = max(ran_until_ms, min(crashed_ms, self.now_ms()))
         self._record_last_end(crashed_ms is not None, ran_until_ms)
         self._downtime = self._end_downtime(self.now_ms())
-        self._record_start(version, is_first=not (directory.has_replicas or self.memo.starts))
+        self._record_start(version, is_first=not (directory.has_replicas or self.header.starts))
         self._writer.write(files.RUNNING, b"")
         self.save()
         self.record_running()
@@ -118,12 +118,12 @@ class EventStore:
 
     def runs(self) -> NodeRuns:
         uptime_ms = int(1000 * (self.clock.elapsed() - self._began))
-        return NodeRuns(uptime_ms=uptime_ms, restarts=self.memo.starts - 1, crashes=self.memo.crashes)
+        return NodeRuns(uptime_ms=uptime_ms, restarts=self.header.starts - 1, crashes=self.header.crashes)
 
     def recent_crashes(self) -> int:
         """Returns the number of crashes within the last `CRASHES_MS`."""
         now_ms = self.now_ms()
-        return sum(abs(now_ms - ms) < CRASHES_MS for ms in self.memo.crash_times_ms)
+        return sum(abs(now_ms - ms) < CRASHES_MS for ms in self.header.crash_times_ms)
 
     def problems(self) -> list[str]:
         """Returns the text of the node-crashing finding, or an empty list if it does not apply."""
@@ -148,7 +148,7 @@ class EventStore:
         """Records that the node has opened its ports. The time spent loading data counts as downtime."""
         for event in self._downtime:
             event.last_ms = max(event.time_ms, self.now_ms())
-        self.memo.phase = _SERVING
+        self.header.phase = _SERVING
         self.save()
 
     def close(self, error: BaseException | str | None) -> None:
@@ -161,16 +161,16 @@ class EventStore:
         if not error or isinstance(error, asyncio.CancelledError | KeyboardInterrupt):
             self._record_end(kinds.STOPPED, f"{name} was stopped", now_ms)
         else:
-            what = "could not start" if self.memo.phase == _STARTING else "ended by itself"
+            what = "could not start" if self.header.phase == _STARTING else "ended by itself"
             why = one_line(redact(str(error) or type(error).__name__))  # a path may not be UTF-8
             self._record_end(kinds.CRASHED, f"{name} {what}: {why}", now_ms)
-        self.memo.phase = _ENDED
+        self.header.phase = _ENDED
         self._writer.write(files.RUNNING, None)
         self.save()
         self._writer.close()
 
     def _record_last_end(self, has_crashed: bool, at_ms: int) -> None:
-        name, phase, at_ms = f"node {self.node}", self.memo.phase, at_ms or self.now_ms()
+        name, phase, at_ms = f"node {self.node}", self.header.phase, at_ms or self.now_ms()
         if has_crashed:
             what = "ended before it was ready" if phase == _STARTING else "crashed or was killed"
             self._end_downtime(at_ms)  # an earlier downtime, if the last process could write nothing
@@ -185,9 +185,9 @@ class EventStore:
         severity = WARNING if kind == kinds.CRASHED else NOTICE
         self.events.begin(Event(time_ms=at_ms, kind=kind, severity=severity, text=text, node=self.node))
         if kind == kinds.CRASHED:
-            self.memo.crashes += 1
-            recent = [ms for ms in self.memo.crash_times_ms if abs(at_ms - ms) < CRASHES_MS]
-            self.memo.crash_times_ms = [*recent, at_ms][-CRASH_TIMES_MAX:]
+            self.header.crashes += 1
+            recent = [ms for ms in self.header.crash_times_ms if abs(at_ms - ms) < CRASHES_MS]
+            self.header.crash_times_ms = [*recent, at_ms][-CRASH_TIMES_MAX:]
 
     def _end_downtime(self, at_ms: int) -> list[Event]:
         ended = list(self.events.ongoing.values())
@@ -196,19 +196,19 @@ class EventStore:
         return ended
 
     def _record_start(self, version: str, *, is_first: bool) -> None:
-        memo, now_ms, name = self.memo, self.now_ms(), f"node {self.node}"
+        header, now_ms, name = self.header, self.now_ms(), f"node {self.node}"
         self._uncorrected += [(event, "last_ms") for event in self._downtime]
         text = f"{name} started" + (" for the first time" if is_first else "")
-        if not (memo.starts or is_first):
+        if not (header.starts or is_first):
             text += ", and has no record of what happened before"
         new = [Event(kind=kinds.STARTED, text=text)]
-        if memo.version not in ("", version):
-            new.append(version_event(self.node, memo.version, version))
+        if header.version not in ("", version):
+            new.append(version_event(self.node, header.version, version))
         for event in new:
             event.time_ms, event.node, event.severity = now_ms, self.node, NOTICE
             kept = self.events.add(event)
             self._uncorrected += [(kept, "last_ms"), *([(kept, "time_ms")] if kept is event else [])]
-        memo.starts, memo.phase, memo.version = memo.starts + 1, _STARTING, version
+        header.starts, header.phase, header.version = header.starts + 1, _STARTING, version
 
     # ---- files -----------------------------------------------------------------------------------------
 
@@ -233,14 +233,14 @@ class EventStore:
                 text=text, node=self.node, count=1,
             )  # fmt: skip
         self.events = EventList(stored.events)
-        self.memo = Memo(**{name: head[name] for name in asdict(self.memo) if name in head})
-        return max(int(ran_until_ms), self.memo.saved_ms)
+        self.header = EventsHeader(**{name: head[name] for name in asdict(self.header) if name in head})
+        return max(int(ran_until_ms), self.header.saved_ms)
 
     def save(self) -> None:
         """Queues a write of the events, if anything has changed."""
-        if (self.events.changes, vars(self.memo)) != self._saved:
-            self.memo.saved_ms = self.now_ms()
-            head = asdict(self.memo)
+        if (self.events.changes, vars(self.header)) != self._saved:
+            self.header.saved_ms = self.now_ms()
+            head = asdict(self.header)
             self._saved = self.events.changes, head
             self._writer.write(
                 files.EVENTS, files.packed(head, pb.ListEventsResponse(events=self.events.events))

@@ -38,7 +38,7 @@ SAVE_S: Final = 5.0
 """The least time between two writes of the events, unless a node has come or gone."""
 MEET_S: Final = 10.0
 """How long another node may take to connect after a start or a join."""
-NEWS_S: Final = 3.0
+NEW_CONNECTION_S: Final = 3.0
 """The time after connecting in which a new leader is not recorded, as it may be long established."""
 PAUSED_S: Final = 2.5
 """The gap between two ticks that counts as a pause.
@@ -46,7 +46,7 @@ PAUSED_S: Final = 2.5
 Whatever the node learns after a pause may have happened at any time during it.
 """
 WATCHERS: Final = 3
-LOOK_S_MIN, LOOK_FACTOR = 15.0, 15
+CHECK_S_MIN, CHECK_FACTOR = 15.0, 15
 """The minimum pause between checks for findings, in seconds and as a multiple of `refresh_ms`."""
 OF_A_KIND_MAX: Final = 20
 """How many findings of one kind a check records separately. The rest become one event."""
@@ -161,25 +161,25 @@ class Recorder:
                 event.address = event.address or self._addresses.get(event.node, "")
 
     def _record_cluster(self, members: list[int], now_ms: int) -> None:
-        memo, level = self._event_store.memo, self._core.level
+        header, level = self._event_store.header, self._core.level
 
         def record(kind: str, text: str, node: int = 0, topic: str = "") -> None:
             self._events.add(
                 Event(time_ms=now_ms, kind=kind, topic=topic, severity=NOTICE, text=text, node=node)
             )
 
-        if memo.members is not None and members != memo.members:
-            for node in sorted({*members} - {*memo.members}):
+        if header.members is not None and members != header.members:
+            for node in sorted({*members} - {*header.members}):
                 record(kinds.JOINED, f"node {node} joined the cluster", node)
-            for node in sorted({*memo.members} - {*members}):
+            for node in sorted({*header.members} - {*members}):
                 record(kinds.REMOVED, f"node {node} was removed from the cluster", node)
-        if memo.level is not None and level > memo.level:
+        if header.level is not None and level > header.level:
             record(
                 kinds.UPGRADE,
                 f"the upgrade was finalized: the feature level is {level}",
                 topic=f"level {level}",
             )
-        memo.members, memo.level = members, max(level, memo.level or 0)
+        header.members, header.level = members, max(level, header.level or 0)
 
     # ---- shards ----------------------------------------------------------------------------------------
 
@@ -193,7 +193,7 @@ class Recorder:
         for number, group in groups.items():
             if group.term == self._terms.get(number) or (leader := group.leader) is None:
                 continue
-            is_news = now - self._connected_at.get(leader, now) > NEWS_S
+            is_news = now - self._connected_at.get(leader, now) > NEW_CONNECTION_S
             if is_news and group.term > max(1, self._terms.get(number, group.term)):
                 won[leader].append(number)
             self._terms[number] = group.term
@@ -212,18 +212,18 @@ class Recorder:
 
     def _record_plans(self, now_ms: int) -> None:
         """Records newly ended plans with their own times, on each node that has a placement replica."""
-        memo, placement = self._event_store.memo, self._core.placement
+        header, placement = self._event_store.header, self._core.placement
         ended = placement.state.ended if placement is not None else {}
-        if not ended or next(reversed(ended)) == memo.plan:
+        if not ended or next(reversed(ended)) == header.plan:
             return
         plans = list(ended.values())
-        if memo.plan in ended:
-            plans = plans[list(ended).index(memo.plan) + 1 :]
+        if header.plan in ended:
+            plans = plans[list(ended).index(header.plan) + 1 :]
         else:  # the replica is far ahead of the event store, or still behind it
-            plans = [plan for plan in plans if plan.ended_ms > memo.plan_ms]
+            plans = [plan for plan in plans if plan.ended_ms > header.plan_ms]
         for plan in plans:
             self._events.add(*_plan_event(plan, now_ms))
-            memo.plan, memo.plan_ms = plan.id, plan.ended_ms
+            header.plan, header.plan_ms = plan.id, plan.ended_ms
 
     # ---- charts ----------------------------------------------------------------------------------------
 
@@ -254,13 +254,15 @@ class Recorder:
 
     # ---- findings --------------------------------------------------------------------------------------
 
-    async def watch_findings(self, look: Callable[[], Awaitable[Gathered]], stopping: asyncio.Event) -> None:
+    async def watch_findings(
+        self, gather: Callable[[], Awaitable[Gathered]], stopping: asyncio.Event
+    ) -> None:
         """Periodically records the cluster's findings if this node is a watcher, until it stops."""
-        pause_s, seen_ms = LOOK_S_MIN, self._event_store.now_ms()
+        pause_s, seen_ms = CHECK_S_MIN, self._event_store.now_ms()
         while True:
             await asyncio.sleep(pause_s)
             is_watcher = self._core.node in sorted(self._connected_at)[:WATCHERS]
-            gathered = await look() if is_watcher and not stopping.is_set() else None
+            gathered = await gather() if is_watcher and not stopping.is_set() else None
             if stopping.is_set():
                 return
             if gathered is not None:
@@ -279,7 +281,7 @@ class Recorder:
         record_findings(
             self._events, gathered.problems, unanswered, seen_ms, self._event_store.now_ms(), homes
         )
-        return max(LOOK_S_MIN, LOOK_FACTOR * gathered.refresh_ms / 1000)
+        return max(CHECK_S_MIN, CHECK_FACTOR * gathered.refresh_ms / 1000)
 
 
 def record_findings(

@@ -161,20 +161,20 @@ class EventsService:
                 return pb.ListSamplesResponse(step_ms=samples.STEP_MS)
         spaces = self._core.namespaces
         homes = {name: spaces[name].home for name in names if name in spaces}
-        question = pb.ListSamplesRequest(local=True, namespaces=names, homes=homes)
-        key = question.SerializeToString(deterministic=True), grants.may_monitor
+        local_request = pb.ListSamplesRequest(local=True, namespaces=names, homes=homes)
+        key = local_request.SerializeToString(deterministic=True), grants.may_monitor
         async with self._turn:
             if (task := self._summing.get(key)) is None:
                 await asyncio.sleep(max(0.0, self._next_turn_at - self._context.now()))
-                task = self._summing[key] = asyncio.create_task(self._summed(question, grants))
+                task = self._summing[key] = asyncio.create_task(self._summed(local_request, grants))
                 task.add_done_callback(lambda _: self._summing.pop(key))
                 await asyncio.wait([task], timeout=TURN_S)
         return await asyncio.shield(task)  # others wait for it, too
 
-    async def _summed(self, question: pb.ListSamplesRequest, grants: Grants) -> pb.ListSamplesResponse:
-        answers, missing = await self._ask_others(question)
+    async def _summed(self, request: pb.ListSamplesRequest, grants: Grants) -> pb.ListSamplesResponse:
+        answers, missing = await self._ask_others(request)
         began, now_ms = system.thread_cpu(), self._event_store.now_ms()
-        own = self._event_store.ring.answer(question.namespaces or [samples.ALL], now_ms, question.homes)
+        own = self._event_store.ring.answer(request.namespaces or [samples.ALL], now_ms, request.homes)
         ahead_ms = self._context.wall_ms() - now_ms
         totals = samples.summed([own, *answers.values()], is_partial=bool(missing))
         for sample in totals:

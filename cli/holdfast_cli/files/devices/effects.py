@@ -50,7 +50,7 @@ def sections_of(document: pb.DeviceDocument) -> Sections:
 def merged(before: Sections, given: Sections) -> Sections:
     """Returns the result of merging each given section into the stored one."""
     return {
-        name: patches.merged(before.get(name), _without_idle_nulls(before.get(name), patch))
+        name: patches.merged(before.get(name), _without_redundant_nulls(before.get(name), patch))
         for name, patch in given.items()
     }
 
@@ -72,12 +72,12 @@ def check(before: Sections, after: Sections, rules: str) -> None:
             schema.check(rules, after[name])
 
 
-def _without_idle_nulls(before: object, patch: Json) -> Json:
+def _without_redundant_nulls(before: object, patch: Json) -> Json:
     """Removes nulls for missing fields from a patch, because they would create empty parents."""
     stored, kept = before if type(before) is dict else {}, {}
     for name, value in patch.items():
         if type(value) is dict and value:
-            if inner := _without_idle_nulls(stored.get(name), value):
+            if inner := _without_redundant_nulls(stored.get(name), value):
                 kept[name] = inner
         elif value is not None or name in stored:
             kept[name] = value

@@ -48,22 +48,22 @@ _TOPIC: Final = re.compile(r"\$aws/things/([^/]+)/shadow(?:/name/([^/]+))?/(get/
 _DOUBLE_DIGITS: Final = 15
 
 # These fields are imported, or only describe the response, the connection or the copy that was read.
-_OF_SHADOWS: Final = frozenset(
+_SHADOW_FIELDS: Final = frozenset(
     ("state", "metadata", "version", "timestamp", "clientToken", "hasDelta", "delta", "previous", "current")
 ).union(_NAMES, _SECTIONS, ("shadow", "payload", "shadowName", "topic", "attributes", "thingId", "thingArn"))
-_OF_REGISTRY: Final = frozenset(
+_REGISTRY_FIELDS: Final = frozenset(
     "thingName thingId thingArn thingTypeName thingGroupNames billingGroupName defaultClientId"  # noqa: SIM905 - a list would take a line for each
     " attributes connectivity deviceDefender shadow version".split()
 )
-_OF_TWINS: Final = frozenset(
+_TWIN_FIELDS: Final = frozenset(
     "deviceId id moduleId tags properties desired reported version etag eTag twinETag deviceEtag status"  # noqa: SIM905 - a list would take a line for each
     " statusReason statusUpdateTime connectionState lastActivityTime cloudToDeviceMessageCount importMode"
     " authenticationType".split()
 )
-_OF_THINGS: Final = frozenset(
+_THING_FIELDS: Final = frozenset(
     ("thingId", "attributes", "features", "_revision", "_modified", "_created", "_namespace")
 )
-_OF_OURS: Final = frozenset(
+_HOLDFAST_FIELDS: Final = frozenset(
     ("device", "desired", "reported", "labels", "version", "row_version", "times", "stamps")
 ) | {"delta", "revisions", "created_ms", "heard_ms", "point"}
 
@@ -128,7 +128,7 @@ class Formats:
         elif "deviceId" in keys or ("id" in keys and keys & {"properties", "tags", "authentication", "eTag"}):
             yield self._twin(value)
         elif "device" in keys and keys & {*_SECTIONS, "labels"}:
-            yield self._ours(value)
+            yield self._holdfast_device(value)
         elif value and all(type(each) is dict and type(each.get("state")) is dict for each in value.values()):
             things = [{"thingName": name, "shadow": shadow} for name, shadow in value.items()]
             yield from (entry for thing in things for entry in self._shadows(thing, name_of_file))
@@ -160,7 +160,7 @@ class Formats:
 
     def _shadows(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
         """Yields the entries in a get-thing-shadow response, update/documents message or indexed thing."""
-        self._leave_out(value, _OF_SHADOWS)
+        self._leave_out(value, _SHADOW_FIELDS)
         name, labels = _name_of_shadow(value), _labels(value, "attributes")
         if name is None:
             name = no_name() if value.keys() & _NAMES else name_of_file()
@@ -177,7 +177,7 @@ class Formats:
             shadow = object_at(shadow, "current")
         if shadow.keys() & {"state", *_SECTIONS} or (shadow is not value and "version" in shadow):
             yield _shadow(name, shadow, labels, is_message=is_message)
-        elif shadow.keys() - (_OF_REGISTRY if shadow is value else ("name", "hasDelta")):
+        elif shadow.keys() - (_REGISTRY_FIELDS if shadow is value else ("name", "hasDelta")):
             raise _unknown(shadow)
         elif not named:
             self._warn("things without a shadow bring only their attributes")
@@ -207,7 +207,7 @@ class Formats:
             raise RowError(f"{shown(name)} has the importMode delete, but an import deletes nothing")
         if not twin.keys() & {"properties", "tags", "status", "authentication", *_SECTIONS}:
             raise RowError(f"{shown(name)} has neither properties nor tags", "query with select *")
-        self._leave_out(twin, _OF_TWINS)
+        self._leave_out(twin, _TWIN_FIELDS)
         if str(twin.get("status")).lower() == "disabled":
             self._warn("disabled in Azure, and imported all the same: give them no credentials")
         if twin.get("moduleId") and type(name) is str:
@@ -235,7 +235,7 @@ class Formats:
     # ---- Ditto ----
 
     def _thing(self, thing: Json) -> Entry:
-        self._leave_out(thing, _OF_THINGS)
+        self._leave_out(thing, _THING_FIELDS)
         entry = Entry("Ditto thing", thing["thingId"], labels=_labels(thing, "attributes"))
         entry.version = thing.get("_revision")
         if "features" in thing:
@@ -252,9 +252,9 @@ class Formats:
 
     # ---- Holdfast ----
 
-    def _ours(self, value: Json) -> Entry:
+    def _holdfast_device(self, value: Json) -> Entry:
         """Converts a device from `device export`, or from `device list` or `show` with -o json."""
-        self._leave_out(value, _OF_OURS)
+        self._leave_out(value, _HOLDFAST_FIELDS)
         entry = Entry("Holdfast device", value["device"], version=value.get("version"))
         entry.row_version = value.get("row_version")
         for section in value.keys() & {*_SECTIONS, "labels"}:
@@ -299,8 +299,8 @@ def _add_feature(section: Json, name: str, properties: Json) -> None:
 
 
 def _unknown(value: Json) -> RowError:
-    if said := value.get("message") or value.get("Message"):
-        return RowError("this is an error message, not a device", shown(said))
+    if message := value.get("message") or value.get("Message"):
+        return RowError("this is an error message, not a device", shown(message))
     return RowError(
         f"an object with the fields {shown([*value])} is not a device",
         "an AWS shadow has state, an Azure twin deviceId, a Ditto thing thingId, and a Holdfast device has"

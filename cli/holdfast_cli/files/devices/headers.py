@@ -127,8 +127,8 @@ class Header:
         return parsed
 
     def _device_at(self) -> int:
-        if (said := self._options.device_column) is not None:
-            matches = [title for title in self._free if title in matching(said, self._titles)]
+        if (requested := self._options.device_column) is not None:
+            matches = [title for title in self._free if title in matching(requested, self._titles)]
             if len(matches) > 1:
                 raise FileError(f"--device-column fits the columns {shown(matches)}: rename one")
             title = next(iter(matches), None)

@@ -120,11 +120,11 @@ class Sources:
             raise FileError("it is empty: has the export failed?")
         before = self.bytes_read
         is_json = layout.is_json(first) or first.startswith(("//", "/*", "```json"))  # for a better error
-        for item in self._of_json(lines, block, shadow_name) if is_json else self._of_table(lines, block):
+        for item in self._read_json(lines, block, shadow_name) if is_json else self._read_table(lines, block):
             self.bytes_read = before + lines.bytes_read
             yield item
 
-    def _of_table(self, lines: TextLines, block: Sequence[str]) -> Iterator[Entry | Mistake]:
+    def _read_table(self, lines: TextLines, block: Sequence[str]) -> Iterator[Entry | Mistake]:
         shown_file, table = (
             self.place,
             Spreadsheet(find_header(block, self._table), self._table, self._warn),
@@ -135,7 +135,7 @@ class Sources:
         self._titles |= table.titles
         self.guessed |= table.guessed
 
-    def _of_json(
+    def _read_json(
         self, lines: TextLines, block: Sequence[str], shadow_name: _ShadowName
     ) -> Iterator[Entry | Mistake]:
         shown_file, line_before = self.place, 0

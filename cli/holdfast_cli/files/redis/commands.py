@@ -53,11 +53,11 @@ def read(content: BinaryIO) -> Iterator[RedisKey]:
         if len(data) > BYTES_MAX:
             raise FileError(f"a file of Redis commands may have at most {BYTES_MAX >> 30} GiB: {ADVICE}")
     is_resp = RESP_BEGINS.match(data)
-    keys = _Replay().run((_of_resp if is_resp else _of_text)(bytes(data)))
-    return (key._replace(value=collection(key.kind, key.value), is_of_text=not is_resp) for key in keys)
+    keys = _Replay().run((_parse_resp if is_resp else _parse_text)(bytes(data)))
+    return (key._replace(value=collection(key.kind, key.value), is_from_text=not is_resp) for key in keys)
 
 
-def _of_resp(data: bytes) -> Iterator[Command]:
+def _parse_resp(data: bytes) -> Iterator[Command]:
     array, bulk = re.compile(rb"(?:#.*\n|\r?\n)*+(?:\*(\d{1,9})\r\n|\Z)"), re.compile(rb"\$(\d{1,10})\r\n")
     at, line = 0, 1
     while (head := array.match(data, at)) and head[1]:
@@ -77,7 +77,7 @@ def _of_resp(data: bytes) -> Iterator[Command]:
         raise FileError(f"line {line}: this Redis command is cut off or damaged")
 
 
-def _of_text(data: bytes) -> Iterator[Command]:
+def _parse_text(data: bytes) -> Iterator[Command]:
     at, line = 3 * data.startswith(b"\xef\xbb\xbf"), 1
     while at < len(data):
         start, words = at, []

@@ -66,11 +66,11 @@ class Connection:
         """Raises FileError if the server may lack keys, or has been restarted or replaced."""
         self.pipeline([])
 
-    def one(self, *command: str | bytes | int) -> Any:
+    def execute(self, *command: str | bytes | int) -> Any:
         """Sends a command that must succeed, and returns its reply."""
-        return self.sure(self.pipeline([command])[0])
+        return self.unwrap(self.pipeline([command])[0])
 
-    def sure(self, reply: Any) -> Any:
+    def unwrap(self, reply: Any) -> Any:
         """Returns the reply, or raises FileError if it is an error."""
         if isinstance(reply, Exception):
             advice = f": {_PERMISSIONS}" if isinstance(reply, self._errors.NoPermissionError) else ""
@@ -89,7 +89,7 @@ class Connection:
         while True:
             try:
                 if must_check:
-                    self._check(self.sure(self._exchange([("INFO",)])[0]))
+                    self._check(self.unwrap(self._exchange([("INFO",)])[0]))
                 return self._exchange(commands)
             except FileError:  # it is a ValueError, but not a connection failure
                 raise
@@ -101,7 +101,7 @@ class Connection:
                     f" {PASSWORD_VARIABLES[0]}, and name a user as in redis://USER@HOST"
                 ) from None
             except self._errors.ResponseError as error:  # AUTH or SELECT failed
-                self.sure(error)
+                self.unwrap(error)
             except (self._errors.RedisError, OSError, ValueError) as error:
                 self.close()
                 if self._by_cluster_name is not None and _lacks_ip_address(error):

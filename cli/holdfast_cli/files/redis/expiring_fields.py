@@ -25,9 +25,9 @@ def names(path: Path) -> set[bytes]:
     """Returns the keys of all hashes with expiring fields, along with some false positives."""
     keys = set()
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        for place in _TYPE.finditer(data):
+        for match in _TYPE.finditer(data):
             with suppress(IndexError):
-                keys.add(_key(data, place.end()))
+                keys.add(_key(data, match.end()))
     return keys - {b""}
 
 

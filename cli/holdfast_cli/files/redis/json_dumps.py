@@ -24,10 +24,10 @@ from holdfast_cli.files.rows import BadRow, Number, RepeatedFields, bad_row, jso
 
 _DOCUMENTS: Final = ("json", "rejson-rl")  # RedisJSON's types, which are stored as text
 _TYPES: Final = (*STORED_TYPES, *_DOCUMENTS, "stream", "timeseries", "tsdb-type", "none")
-_OF_A_TOOL: Final = {"db", "memoryUsage", "mem", "event", "absoluteTTL"}
+_TOOL_FIELDS: Final = {"db", "memoryUsage", "mem", "event", "absoluteTTL"}
 _VALUES: Final = ("value", "hash", "values", "members", "entries")
 _FIELDS: Final = {
-    *_OF_A_TOOL, *_VALUES,
+    *_TOOL_FIELDS, *_VALUES,
     "key", "type", "ttl", "expireat", "expiration", "time", "timestamp", "size", "encoding", "lru", "lfu",
 }  # fmt: skip
 # A greater `ttl` is a point in time, in milliseconds since 1970, as RIOT writes it.
@@ -43,7 +43,7 @@ def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
     first = next(json_rows.across_lines([block], is_all=False), None)
     fields = first[1] if first and not isinstance(first, BadRow) and isinstance(first[1], dict) else {}
     if any(isinstance(value, str) for value in fields.values()):
-        if not _is_of_a_tool(fields):
+        if not _is_from_dump_tool(fields):
             return None
         items = json_rows.across_lines(lines)
     elif _NAMED.match(block) or any(map(_has_type_and_value, fields.values())):
@@ -54,7 +54,7 @@ def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
     return map(_key, items)
 
 
-def _is_of_a_tool(fields: dict[str, Any]) -> bool:
+def _is_from_dump_tool(fields: dict[str, Any]) -> bool:
     """Returns whether an object comes from a dump tool.
 
     A field `type` is not enough, because users' own files may have one too.
@@ -63,7 +63,7 @@ def _is_of_a_tool(fields: dict[str, Any]) -> bool:
     has_type = isinstance(kind, str) and kind.lower() in _TYPES
     if "key" not in fields or fields.keys() - _FIELDS or not has_type:
         return False
-    return bool(_OF_A_TOOL & fields.keys()) or (
+    return bool(_TOOL_FIELDS & fields.keys()) or (
         isinstance(ttl, Number) and math.isfinite(float(ttl)) and not 0 <= float(ttl) < _SECONDS_MAX
     )
 
@@ -107,7 +107,7 @@ def _key(item: json_rows.Parsed) -> RedisKey | BadRow:
             kind = "hash whose fields expire"
         elif kind in STORED_TYPES and not isinstance(value, list | dict):
             raise TypeError(kind)  # noqa: TRY301 - like a missing field
-        return RedisKey(line, db, name, kind, value, _expires_ms(fields), is_of_text=True)
+        return RedisKey(line, db, name, kind, value, _expires_ms(fields), is_from_text=True)
     except RowError as error:
         return bad_row(line, error)
     except (LookupError, TypeError, AttributeError, ValueError, OverflowError):
@@ -148,6 +148,6 @@ def _expires_ms(fields: dict[str, Any]) -> int | None:
         return ttl_ms and now_ms() + ttl_ms
     seconds = float(ttl)
     # redis-dump-load divides the -1 of PTTL by 1000. Only RIOT, which names no database, writes 0 for never.
-    if seconds in (-1, -0.001) or (seconds == 0 and fields.keys() & _OF_A_TOOL and "db" not in fields):
+    if seconds in (-1, -0.001) or (seconds == 0 and fields.keys() & _TOOL_FIELDS and "db" not in fields):
         return None
     return round(seconds) if seconds >= _SECONDS_MAX else now_ms() + round(seconds * 1000)

@@ -33,7 +33,7 @@ class RedisKey(NamedTuple):
         value: The bytes of a string, or a JSON-like structure whose text may be bytes, or a RowError that
             says why there is no value.
         expires_ms: The expiry in ms since 1970, or None if the key never expires.
-        is_of_text: Whether the tool wrote text, and so may have replaced undecodable bytes.
+        is_from_text: Whether the tool wrote text, and so may have replaced undecodable bytes.
     """
 
     line: int
@@ -42,7 +42,7 @@ class RedisKey(NamedTuple):
     kind: str
     value: Any
     expires_ms: int | None
-    is_of_text: bool = False
+    is_from_text: bool = False
 
 
 def now_ms() -> int:
@@ -91,7 +91,7 @@ def _row(key: RedisKey, db: int, left_ms: int | None) -> Row:
         )
     value = _value(key)
     check_sizes(key.name, value)
-    if key.is_of_text and _REPLACEMENT in key.name + value:
+    if key.is_from_text and _REPLACEMENT in key.name + value:
         raise RowError("the tool has replaced binary data by U+FFFD", ADVICE)
     ttl_ms = None if left_ms is None else ttl_ms_of(str(left_ms))
     return Row(key.line, key.name, value, ttl_ms, key.expires_ms)

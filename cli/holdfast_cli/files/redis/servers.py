@@ -95,7 +95,7 @@ class Server:
         cursor = None
         while cursor != b"0":
             self._before_read()
-            cursor, names = node.one("SCAN", cursor or 0, "COUNT", PAGE_KEYS, *match)
+            cursor, names = node.execute("SCAN", cursor or 0, "COUNT", PAGE_KEYS, *match)
             self.bytes_read = min(self.total, self.bytes_read + (PAGE_KEYS if match else len(names)))
             yield names
 
@@ -117,7 +117,7 @@ class Server:
         own = "localhost" if self._first.address.port is None else self._first.address.host
         slots = sorted(
             (first, last, (primary[0] or b"").decode() or own, primary[1])
-            for first, last, primary, *_ in self._first.one("CLUSTER", "SLOTS")
+            for first, last, primary, *_ in self._first.execute("CLUSTER", "SLOTS")
         )
         if (served := sum(last - first + 1 for first, last, _, _ in slots)) != _SLOTS:
             raise FileError(
@@ -132,7 +132,7 @@ class Server:
         """
         for node in self._nodes:
             node.check()
-            if self._slots and re.search(rb"\[\d+-[<>]-", node.one("CLUSTER", "NODES")):
+            if self._slots and re.search(rb"\[\d+-[<>]-", node.execute("CLUSTER", "NODES")):
                 raise FileError(_MOVING)
         if self._slots_now() != self._slots:
             raise FileError(_MOVING)

@@ -71,7 +71,7 @@ def _has_other_type(server: Connection, reply: Any) -> bool:
     """Returns whether the reply is WRONGTYPE. Raises FileError for any other error."""
     if isinstance(reply, Exception) and str(reply).startswith("WRONGTYPE"):
         return True
-    server.sure(reply)
+    server.unwrap(reply)
     return False
 
 
@@ -86,7 +86,7 @@ def _plans(server: Connection, names: list[bytes]) -> Iterator[_Plan | Value]:
             yield _Plan(name, "string", size)
     stored = []
     for name, reply in zip(others, _pipeline(server, [("TYPE", name) for name in others]), strict=True):
-        kind = server.sure(reply).decode(errors="replace")
+        kind = server.unwrap(reply).decode(errors="replace")
         if kind in _LENGTH:
             stored.append((name, kind))
         else:
@@ -128,11 +128,11 @@ def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
     commands += [("HPTTL", value.name, "FIELDS", len(value.content), *value.content) for value in hashes]
     requested_ms = now_ms()  # Relative times make Redis's clock irrelevant.
     replies = server.pipeline(commands)
-    of_fields = {value.name: reply for value, reply in zip(hashes, replies[len(values) :], strict=True)}
+    field_ttls = {value.name: reply for value, reply in zip(hashes, replies[len(values) :], strict=True)}
     for value, reply in zip(values, replies, strict=False):
-        left_ms, content = server.sure(reply), value.content
+        left_ms, content = server.unwrap(reply), value.content
         if value.kind == "hash" and isinstance(content, dict):
-            content, left_ms = _lasting_fields(server, content, left_ms, of_fields[value.name])
+            content, left_ms = _lasting_fields(server, content, left_ms, field_ttls[value.name])
         if content is None or left_ms == _NO_KEY:
             yield Value(value.name, "none")
         else:

@@ -78,14 +78,14 @@ class Counts:
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Counts:
         """Rebuilds the counts from the result of `wire`."""
-        made = cls()
-        made.seconds, made.found, made.not_begun = wire["seconds"], wire["found"], wire["not_begun"]
-        made.latencies.update(
+        counts = cls()
+        counts.seconds, counts.found, counts.not_begun = wire["seconds"], wire["found"], wire["not_begun"]
+        counts.latencies.update(
             (kind, Latencies.from_wire(received)) for kind, received in wire["latencies"].items()
         )
-        made.failed = Counter({Failure(*failed): count for *failed, count in wire["failed"]})
-        made.served.update(((node, level), count) for node, level, count in wire["served"])
-        return made
+        counts.failed = Counter({Failure(*failed): count for *failed, count in wire["failed"]})
+        counts.served.update(((node, level), count) for node, level, count in wire["served"])
+        return counts
 
     def __repr__(self) -> str:
         answered = {kind: latencies.count for kind, latencies in self.latencies.items()}

@@ -32,9 +32,9 @@ class Generator:
         self._client = client
         self._plan = plan
         self._report_counts = report
-        dice = random.Random(plan.own_seed())
-        self._value = dice.randbytes(plan.value_bytes)
-        self._operations = plan.operations(dice)
+        rng = random.Random(plan.own_seed())
+        self._value = rng.randbytes(plan.value_bytes)
+        self._operations = plan.operations(rng)
         self._actions = self._make_actions()
         self._counts = Counts()
         self._reported_at = 0.0

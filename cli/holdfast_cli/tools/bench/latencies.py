@@ -77,11 +77,11 @@ class Latencies:
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Latencies:
         """Rebuilds a histogram from the result of `wire`, whose bucket numbers JSON has turned into text."""
-        made = cls()
-        made._counts = {int(bucket): count for bucket, count in wire["counts"].items()}
-        made.count = sum(made._counts.values())
-        made.sum_us, made.max_us = wire["sum_us"], wire["max_us"]
-        return made
+        latencies = cls()
+        latencies._counts = {int(bucket): count for bucket, count in wire["counts"].items()}
+        latencies.count = sum(latencies._counts.values())
+        latencies.sum_us, latencies.max_us = wire["sum_us"], wire["max_us"]
+        return latencies
 
     def __repr__(self) -> str:
         return f"<Latencies of {self.count}, max {self.max_us} us>"

@@ -88,16 +88,16 @@ class Plan(NamedTuple):
             for share in range(shares)
         )
 
-    def key(self, place: int) -> bytes:
+    def key(self, index: int) -> bytes:
         """Returns the key with this number, which must be less than `keys`."""
-        return b"%b%012d" % (self.prefixes[place % len(self.prefixes)], place)
+        return b"%b%012d" % (self.prefixes[index % len(self.prefixes)], index)
 
-    def counter(self, place: int) -> bytes:
+    def counter(self, index: int) -> bytes:
         """Returns the key to increment for this number.
 
         It is a separate key, because its value must be a number.
         """
-        return b"%bn%012d" % (self.prefixes[place % len(self.prefixes)], place)
+        return b"%bn%012d" % (self.prefixes[index % len(self.prefixes)], index)
 
     def to_fill(self) -> Iterator[bytes]:
         """Returns the keys that this process writes before the load starts."""
@@ -107,14 +107,14 @@ class Plan(NamedTuple):
         """Returns the random seed of this process."""
         return f"{self.seed}/{self.share}"
 
-    def operations(self, dice: random.Random) -> Iterator[tuple[str, bytes]]:
+    def operations(self, rng: random.Random) -> Iterator[tuple[str, bytes]]:
         """Yields the kind and key of random operations, without end."""
         kinds, weights = tuple(self.weights), tuple(self.weights.values())
-        draw, count = dice.random, self.keys
-        place = Zipf(count, self.zipf, dice).place if self.zipf else None
+        draw, count = rng.random, self.keys
+        place = Zipf(count, self.zipf, rng).sample if self.zipf else None
         ready = [self.key(n) for n in range(count)] if count <= READY_MAX else None
         while True:
-            for kind in dice.choices(kinds, weights, k=DRAWN_AT_ONCE):
+            for kind in rng.choices(kinds, weights, k=DRAWN_AT_ONCE):
                 at = int(draw() * count) if place is None else place()
                 if kind == INCREMENT:
                     yield kind, self.counter(at)

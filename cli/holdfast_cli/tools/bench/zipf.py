@@ -17,16 +17,16 @@ from collections.abc import Callable
 class Zipf:
     """Draws numbers 0..n-1, some of them much more often than others."""
 
-    def __init__(self, n: int, exponent: float, dice: random.Random) -> None:
+    def __init__(self, n: int, exponent: float, rng: random.Random) -> None:
         self._n = n
         self._exponent = exponent
-        self._draw: Callable[[], float] = dice.random
+        self._draw: Callable[[], float] = rng.random
         self._from = self._area(n + 0.5)
         self._to = self._area(1.5) - 1
         self._sure = 2 - self._area_inverse(self._area(2.5) - self._height(2))
         self._stride = stride_of(n)
 
-    def place(self) -> int:
+    def sample(self) -> int:
         """Draws a number from 0 to n - 1, with the popular ones scattered over the range."""
         return self.rank() * self._stride % self._n
 

@@ -179,7 +179,7 @@ def dev(
             requests,
             ready_port,
         )
-        run(cluster.until_its_end())
+        run(cluster.run_until_stopped())
     _exit_like_the_command(cluster)
 
 

@@ -31,7 +31,7 @@ persistence true
 persistence_location {folder}/
 """
 """A configuration that lets anyone use any topic. Sessions survive `stop`, but not `stop(kill=True)`."""
-_BOUND: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.which("setpriv") else ()
+_DIE_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.which("setpriv") else ()
 """A command prefix that makes the kernel kill the broker when the thread that started it ends."""
 
 
@@ -61,7 +61,7 @@ class Mosquitto:
             raise RuntimeError(MISSING)
         operating_system.allow_many_files()
         with self.log.open("ab") as log:
-            command = [*_BOUND, PROGRAM, "-c", str(self._file)]
+            command = [*_DIE_WITH_PARENT, PROGRAM, "-c", str(self._file)]
             # A separate session keeps Ctrl-C from stopping the broker before the bridge.
             self._process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)  # noqa: S603 - no input
         deadline = time.monotonic() + START_S

@@ -53,7 +53,7 @@ class Run:
     probe_port: int | None
     ending_signal: int = 0
 
-    async def until_its_end(self) -> None:
+    async def run_until_stopped(self) -> None:
         """Runs the cluster until all its processes have exited.
 
         Raises CommandError or HoldfastError on failure.

@@ -46,9 +46,9 @@ REMOVAL_EVERY_S = 1.0
 WORKER = 0  # in place of the id of a node
 PAUSE_LAST_S = 10.0
 LOG_LINES_SHOWN = 15
-_OF_OTHER_CLUSTERS = {"HOLDFAST_CONTEXT", "HOLDFAST_TOKEN", "HOLDFAST_TOKEN_FILE", *VARIABLES.values()}
+_CLUSTER_VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_TOKEN", "HOLDFAST_TOKEN_FILE", *VARIABLES.values()}
 # These variables configure some other node. They would point a dev node at that node's files or cluster.
-_OF_OTHER_NODES = re.compile(
+_NODE_VARIABLES = re.compile(
     "HOLDFAST_(CLUSTER_ID|NODE|SEEDS|JOIN|RESTORE|DATA_DIR|PROCESSES|ADVERTISE|(HTTP_)?ADDRESS|[A-Z]+_PORT"
     "|AUDIT_FILE|TLS_.*)"
 )
@@ -56,7 +56,7 @@ _OF_OTHER_NODES = re.compile(
 
 def own_environment() -> dict[str, str]:
     """Returns the environment without the variables that name another cluster or its credentials."""
-    return {name: value for name, value in os.environ.items() if name not in _OF_OTHER_CLUSTERS}
+    return {name: value for name, value in os.environ.items() if name not in _CLUSTER_VARIABLES}
 
 
 class Supervisor:
@@ -184,7 +184,7 @@ class Supervisor:
 
     async def _spawn(self, node: int) -> asyncio.subprocess.Process:
         environment = {
-            name: text for name, text in own_environment().items() if not _OF_OTHER_NODES.fullmatch(name)
+            name: text for name, text in own_environment().items() if not _NODE_VARIABLES.fullmatch(name)
         }
         if node == WORKER:
             arguments = ["holdfast_cli", *self._worker_arguments]
@@ -295,14 +295,14 @@ async def not_ready_reason(http: str, tls: ssl.SSLContext | None = None) -> str:
             reader, writer = await asyncio.open_connection(host, int(port), ssl=tls)
             try:
                 writer.write(f"GET /readyz HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n".encode())
-                answer = await reader.read()
+                response = await reader.read()
             finally:
                 writer.close()
                 with contextlib.suppress(OSError):
                     await writer.wait_closed()
     except (OSError, TimeoutError):
         return f"http://{http}/readyz does not answer"
-    head, _, body = answer.partition(b"\r\n\r\n")
+    head, _, body = response.partition(b"\r\n\r\n")
     if head.split()[1:2] == [b"200"]:
         return ""
     with contextlib.suppress(ValueError, KeyError, TypeError):

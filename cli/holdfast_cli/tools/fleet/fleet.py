@@ -94,8 +94,8 @@ class Fleet:
             settings = {name: self._rng.choice(values) for name, values in SETTINGS.items()}
             labels = {"site": self._rng.choice(SITES), "simulated": "yes"}
             update = partial(self._service.update, device.name, settings, reported=settings, labels=labels)
-            await self._patiently(partial(update, replace=True))
-            device.apply(await self._patiently(partial(self._service.sync, device.name)))
+            await self._with_retries(partial(update, replace=True))
+            device.apply(await self._with_retries(partial(self._service.sync, device.name)))
             device.is_reported = device.settings == settings
 
         await self._for_each(self._all, provision)
@@ -182,7 +182,7 @@ class Fleet:
         name, device = self._rng.choice([*SETTINGS]), self._rng.choice(self._all)
         removal = () if name == "firmware" else (None,)  # no device runs without one
         value = self._rng.choice((*SETTINGS[name], *removal))
-        await self._patiently(partial(self._service.update, device.name, {name: value}))
+        await self._with_retries(partial(self._service.update, device.name, {name: value}))
         self.counts["changes"] += 1
 
     async def _watch(self, device: Simulated) -> None:
@@ -206,7 +206,7 @@ class Fleet:
                 sync = partial(self._service.sync, device.name, device.point)
                 if not self._hangs(device):
                     sync = partial(sync, report, replace=not device.is_reported)
-                changes, device.is_reported = await self._patiently(sync), True
+                changes, device.is_reported = await self._with_retries(sync), True
                 self.counts.update(syncs=1, full=changes.full)
                 self._apply(device, changes)
                 if not changes:
@@ -214,7 +214,7 @@ class Fleet:
         finally:
             device.is_calling = False
 
-    async def _patiently(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
         failures, attempts = 0, retry.Attempts(retry.DEVICE, began=0.0, deadline=math.inf, is_write=True)
         while True:
             try:

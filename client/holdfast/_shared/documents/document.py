@@ -393,7 +393,7 @@ class Document(StoredDocument):
 
     # ---- the device's contact ----
 
-    def hear(self) -> bool:
+    def record_contact(self) -> bool:
         """Records a contact of the device. Returns whether the contact alone requires a write."""
         record = self.record
         is_due = self._age_ms - record.heard_ms >= HEARD_EVERY_MS or not record.HasField("heard_ms")

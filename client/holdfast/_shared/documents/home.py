@@ -47,8 +47,13 @@ class Home(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def home_of(
-    namespace: str, drawn: int, incarnation: int, seals: bool, is_stored: bool = False, is_plain: bool = False
+    namespace: str,
+    namespace_home: int,
+    incarnation: int,
+    seals: bool,
+    is_stored: bool = False,
+    is_plain: bool = False,
 ) -> Home:
-    """Returns the home of a namespace. `drawn` is the value of `Namespace.home`."""
-    number = zlib.crc32(f"{incarnation} {drawn} {namespace}".encode())
-    return Home(number, seals, not drawn, is_stored=is_stored, is_plain=is_plain)
+    """Returns the home of a namespace. `namespace_home` is the value of `Namespace.home`."""
+    number = zlib.crc32(f"{incarnation} {namespace_home} {namespace}".encode())
+    return Home(number, seals, not namespace_home, is_stored=is_stored, is_plain=is_plain)

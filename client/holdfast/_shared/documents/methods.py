@@ -50,7 +50,9 @@ It makes the first settings arrive in full.
 """
 
 
-async def _look(store: Store, device: str, *, is_fetch: bool, is_unasked: bool = False) -> Document:
+async def _read_for_response(
+    store: Store, device: str, *, is_fetch: bool, is_unasked: bool = False
+) -> Document:
     """Reads a document, and first stores what the response commits to: a copy's version, or a fetch.
 
     Set `is_fetch` if the read is for the device itself, so that its rollouts learn of the fetch before the
@@ -217,13 +219,15 @@ async def missed(
     Set `for_device` if the caller may be the device or its gateway.
     """
     section = request.section or "desired"
-    document = await _look(store, request.device, is_fetch=for_device and section == "desired")
+    document = await _read_for_response(store, request.device, is_fetch=for_device and section == "desired")
     changes = _changes(store, document, section, request.since)
     return pb.DevicesWatchResponse(missing=not document.key_revision, **changes)
 
 
 async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetResponse:
-    document = await _look(store, request.device, is_fetch=request.fetch, is_unasked=request.unasked)
+    document = await _read_for_response(
+        store, request.device, is_fetch=request.fetch, is_unasked=request.unasked
+    )
     return await response_to_get(store, request, document)
 
 

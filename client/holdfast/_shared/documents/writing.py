@@ -99,7 +99,7 @@ class Write(ABC):
         must_write = has_changed or document.must_be_stored or is_new or bool(receipt and waited_ms)
         # A mirror sends devices their settings, but cannot record that it has heard them.
         should_write = is_primary and (
-            ("reported" in texts and _hear(document, request))
+            ("reported" in texts and _record_contact(document, request))
             or is_later
             or document.has_leapt
             or (receipt and not request.first_attempt)
@@ -114,7 +114,7 @@ class Write(ABC):
         return Draft(document, before, has_changed=has_changed, must_write=must_write, should_write=True)
 
 
-def _hear(document: Document, request: Any) -> bool:
+def _record_contact(document: Document, request: Any) -> bool:
     """Records a sync or report. Returns whether the contact alone requires a write."""
     is_sync = type(request) is pb.DevicesSyncRequest
     if not is_sync and request.unheard:
@@ -124,9 +124,9 @@ def _hear(document: Document, request: Any) -> bool:
         has_returned = is_sync and signs.record_return(document.record, document.now_ms)
         return (
             has_returned
-            | document.hear()
+            | document.record_contact()
             | marks.record_contact(
                 document, is_sync=is_sync, reported=request.reported, is_current=is_current
             )
         )
-    return document.hear()
+    return document.record_contact()

@@ -115,8 +115,8 @@ class Http1:
         if is_chunked and (self._is_old or b"content-length" in fields):  # a proxy might see another end
             raise BadRequestError(400, "send either Content-Length, or chunks with HTTP/1.1")
         self._is_incomplete = is_chunked or int(fields.get(b"content-length", 0)) > 0
-        wishes = b",".join(value for name, value in request.headers if name == b"connection").lower()
-        self.is_last |= b"close" in wishes or (self._is_old and b"keep-alive" not in wishes)
+        options = b",".join(value for name, value in request.headers if name == b"connection").lower()
+        self.is_last |= b"close" in options or (self._is_old and b"keep-alive" not in options)
 
     def read_body(self) -> Body | None:
         """Returns the next part of the body, or None if none has arrived. Raises BadRequestError."""

@@ -11,7 +11,7 @@ from holdfast.patterns._arguments import Key
 from holdfast.patterns._caches.cached import Cached, K, V
 from holdfast.patterns._loading.entries import Fetched
 from holdfast.patterns._loading.settings import Options, Ttl
-from holdfast.patterns._outages.callers import AnyClient, finished
+from holdfast.patterns._outages.callers import AnyClient, run_blocking
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -28,7 +28,7 @@ def _in_thread(
 ) -> Callable[Concatenate[BlockingCached[Any, Any], P], T]:
     @wraps(method)
     def call(self: BlockingCached[Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return finished(method(self._inner, *args, **kwargs))
+        return run_blocking(method(self._inner, *args, **kwargs))
 
     return call
 
@@ -79,19 +79,19 @@ class BlockingCached(Generic[K, V]):
 
     def get(self, key: K) -> V | None:
         """Returns the value of a key, loading and caching it on a miss. See `Cached.get`."""
-        return finished(self._inner.fetch(key)).value
+        return run_blocking(self._inner.fetch(key)).value
 
     def fetch(self, key: K) -> Fetched[V]:
         """Returns the value of a key like `get`, together with where it came from."""
-        return finished(self._inner.fetch(key))
+        return run_blocking(self._inner.fetch(key))
 
     def get_or_set(self, key: K, load: Callable[[], V], *, ttl: Ttl = None, tags: Iterable[Key] = ()) -> V:
         """Returns the cached value, or calls `load` and caches its result. See `Cached.get_or_set`."""
-        return finished(self._inner.get_or_set(key, load, ttl=ttl, tags=tags))
+        return run_blocking(self._inner.get_or_set(key, load, ttl=ttl, tags=tags))
 
     def get_many(self, keys: Iterable[K]) -> list[V | None]:
         """Returns the values of the keys in order. Without `load_many`, misses are loaded one at a time."""
-        return finished(self._inner.get_many(keys))
+        return run_blocking(self._inner.get_many(keys))
 
     @contextlib.contextmanager
     def writing(self, *keys: K) -> Iterator[None]:
@@ -101,6 +101,6 @@ class BlockingCached(Generic[K, V]):
         try:
             yield
         except BaseException as error:
-            finished(inner._writer.after_block(caller, scope, error))
+            run_blocking(inner._writer.after_block(caller, scope, error))
             raise
-        finished(inner._writer.after_block(caller, scope, None))
+        run_blocking(inner._writer.after_block(caller, scope, None))

@@ -24,7 +24,7 @@ from holdfast.patterns._caches.reader import Reader
 from holdfast.patterns._caches.writer import Writer
 from holdfast.patterns._errors import InvalidationError, PatternError
 from holdfast.patterns._loading import tags as tag_keys
-from holdfast.patterns._loading.entries import Fetched, Wanted
+from holdfast.patterns._loading.entries import Fetched, Lookup
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import Loader, call_in_thread, is_async
 from holdfast.patterns._loading.settings import (
@@ -231,11 +231,13 @@ class Cached(Generic[K, V]):
         for _ in range(2):  # an election may interrupt the first attempt
             await caller.run(cluster.client.get_many([self._wanted(key).key for key in keys]))
             await caller.run(cluster.shards.recovered())
-            loads.obstacle = None
+            loads.last_store_error = None
             passed = await self._load_missing(keys)
-            if loads.obstacle is None:
+            if loads.last_store_error is None:
                 return passed
-        raise PatternError(f"the cluster does not take the values ({loads.obstacle}): warm again later")
+        raise PatternError(
+            f"the cluster does not take the values ({loads.last_store_error}): warm again later"
+        )
 
     async def _load_missing(self, keys: list[K]) -> int:
         """Loads the missing keys, and returns how many of them raised an exception in `passes`.
@@ -251,12 +253,12 @@ class Cached(Generic[K, V]):
             )
         return 0
 
-    def _wanted(self, key: K, tags: Iterable[Key] = ()) -> Wanted:
+    def _wanted(self, key: K, tags: Iterable[Key] = ()) -> Lookup:
         name, tags_of = self._settings.key_of(key), self._settings.tags
         if tags_of is None and tags == ():
-            return Wanted(name, key)
+            return Lookup(name, key)
         own = tag_keys.names_of(tags_of(key)) if tags_of else ()
-        return Wanted(name, key, tuple(sorted({*own, *tag_keys.names_of(tags)})))
+        return Lookup(name, key, tuple(sorted({*own, *tag_keys.names_of(tags)})))
 
     def _caller(self) -> Caller:
         transactions.observe()
@@ -275,12 +277,12 @@ class Cached(Generic[K, V]):
                 raise
             return None
 
-    async def _fetch(self, wanted: Wanted, loader: Loader) -> Fetched[V]:
+    async def _fetch(self, wanted: Lookup, loader: Loader) -> Fetched[V]:
         if caller := self._reading_caller():
             return await self._reader.fetch(caller, wanted, loader)
         return (await self._uncached([wanted], loader))[wanted.key]
 
-    async def _fetch_many(self, wanted: list[Wanted], loader: Loader) -> dict[bytes, Fetched[V]]:
+    async def _fetch_many(self, wanted: list[Lookup], loader: Loader) -> dict[bytes, Fetched[V]]:
         caller, reader, began_ms = self._reading_caller(), self._reader, elapsed_ms()
         if caller is None:
             return await self._uncached(wanted, loader)
@@ -302,7 +304,7 @@ class Cached(Generic[K, V]):
             )
         return fetched
 
-    async def _uncached(self, wanted: list[Wanted], loader: Loader) -> dict[bytes, Fetched[V]]:
+    async def _uncached(self, wanted: list[Lookup], loader: Loader) -> dict[bytes, Fetched[V]]:
         batches = [wanted] if loader.kind == "keys" else [[each] for each in wanted]
         values = [value for batch in batches for value in await self._load_directly(batch, loader)]
         self.counts.update(loader=len(values), loads=len(values), not_stored=len(values))
@@ -310,7 +312,7 @@ class Cached(Generic[K, V]):
             each.key: Fetched(value, "loader", 0.0, False) for each, value in zip(wanted, values, strict=True)
         }
 
-    async def _load_directly(self, wanted: list[Wanted], loader: Loader) -> list[Any]:
+    async def _load_directly(self, wanted: list[Lookup], loader: Loader) -> list[Any]:
         try:
             if self._blocks or is_async(loader.function):
                 result = loader.bound(wanted)()
@@ -320,7 +322,7 @@ class Cached(Generic[K, V]):
                 result = await (self._caller().call(lambda: pending) if self._blocks else pending)
             return loader.values_of(result, wanted, self._settings)
         except Exception as error:
-            answer = loader.answer_to(error, wanted[0].key, self._settings)
+            answer = loader.shared_error(error, wanted[0].key, self._settings)
             if answer is None or answer is error:
                 raise
             raise answer from error
@@ -362,7 +364,7 @@ class Cached(Generic[K, V]):
             raise invalid("tags", "cannot be stored with `write_behind`: the table gets the value as it is")
         caller = self._caller()
         source = self._reader.loads_of(caller.cluster).source
-        probe = partial(self._writer.probe, caller, source, Wanted(name, key), self._loader_of_one)
+        probe = partial(self._writer.probe, caller, source, Lookup(name, key), self._loader_of_one)
         prepared = await writer.prepare_behind(caller, name, value, self._codec, ttl, settings, probe)
         await caller.run(writer.write_behind(caller.cluster, name, prepared, wait=wait))
 

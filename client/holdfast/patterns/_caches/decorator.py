@@ -18,10 +18,10 @@ from holdfast.patterns._arguments import Key, full_key
 from holdfast.patterns._caches.blocking import CachedInThreads
 from holdfast.patterns._caches.cached import Cached
 from holdfast.patterns._loading import tags
-from holdfast.patterns._loading.entries import Fetched, Wanted
+from holdfast.patterns._loading.entries import Fetched, Lookup
 from holdfast.patterns._loading.loader import Loader, is_async
 from holdfast.patterns._loading.settings import Options, Ttl
-from holdfast.patterns._outages.callers import AnyClient, finished
+from holdfast.patterns._outages.callers import AnyClient, run_blocking
 from holdfast.patterns._values import arguments
 
 P = ParamSpec("P")
@@ -116,7 +116,7 @@ class _Calls:
         self._signature = _signature(function)
         self._hides_async = cache._blocks and is_async(inspect.unwrap(function))
 
-    def _wanted(self, args: Any, kwargs: Any, *, with_tags: bool = False) -> Wanted:
+    def _wanted(self, args: Any, kwargs: Any, *, with_tags: bool = False) -> Lookup:
         settings, bound = self.cache._settings, self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
         values = bound.arguments.values()
@@ -126,7 +126,7 @@ class _Calls:
         names = (
             tags.names_of(settings.tags(*bound.args, **bound.kwargs)) if settings.tags and with_tags else ()
         )
-        return Wanted(full_key(settings.prefix, name), name, names, shape)
+        return Lookup(full_key(settings.prefix, name), name, names, shape)
 
     async def fetch(self, args: Any, kwargs: Any) -> Fetched[Any]:
         wanted = self._wanted(args, kwargs, with_tags=True)
@@ -176,10 +176,10 @@ def _wrapper(calls: _Calls, function: Callable[..., Any]) -> Any:
         return (await calls.fetch(args, kwargs)).value
 
     def blocking(*args: Any, **kwargs: Any) -> Any:
-        return finished(calls.fetch(args, kwargs)).value
+        return run_blocking(calls.fetch(args, kwargs)).value
 
     def in_thread(method: Callable[..., Any]) -> Callable[..., Any]:
-        return functools.wraps(method)(lambda *args, **kwargs: finished(method(*args, **kwargs)))
+        return functools.wraps(method)(lambda *args, **kwargs: run_blocking(method(*args, **kwargs)))
 
     cache = calls.cache
     wrapper: Any = functools.update_wrapper(blocking if cache._blocks else awaiting, function)

@@ -21,7 +21,7 @@ from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError, NotStoredError
 from holdfast.patterns._loading import metrics, tags
-from holdfast.patterns._loading.entries import Entry, Fetched, Wanted, entry_of
+from holdfast.patterns._loading.entries import Entry, Fetched, Lookup, entry_of
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import Loader, bound_here, enclosing_keys, leave_caller
 from holdfast.patterns._loading.loads import Loads
@@ -40,7 +40,7 @@ CLIENTS_MAX: Final = 8  # how many different clients a client function may alter
 _NOTHING: Final[Fetched[Any]] = Fetched(None, "loader", 0.0, False)
 
 FetchedByKey = dict[bytes, Fetched[Any]]
-Readings = dict[Wanted, Reading | None]
+Readings = dict[Lookup, Reading | None]
 
 
 class Reader:
@@ -57,7 +57,7 @@ class Reader:
 
         self.loads_of = loads_of
 
-    async def fetch(self, caller: Caller, wanted: Wanted, loader: Loader) -> Fetched[Any]:
+    async def fetch(self, caller: Caller, wanted: Lookup, loader: Loader) -> Fetched[Any]:
         """Fetches one value, with a fast path for hits that have no tags and need no refresh."""
         settings, began_ms, reading = self._settings, elapsed_ms(), None
         if not transactions.invalidated(wanted.key, loader.arguments):
@@ -69,7 +69,7 @@ class Reader:
         return (await self.resolve(caller, {wanted: reading}, loader, began_ms))[wanted.key]
 
     async def read(
-        self, caller: Caller, wanted: Sequence[Wanted], loader: Loader, *, is_first: bool
+        self, caller: Caller, wanted: Sequence[Lookup], loader: Loader, *, is_first: bool
     ) -> Readings:
         """Reads the keys from the cluster, except any that the caller's transaction has invalidated.
 
@@ -147,7 +147,7 @@ class Reader:
         cluster, ttl_ms = caller.cluster, entry.lifetime_ms(key, self._settings)
         caller.soon(lambda: cluster.shards.start(renew(cluster.client, key, reading.revision, ttl_ms)))
 
-    def _hit(self, wanted: Wanted, reading: Reading, entry: Entry, loader: Loader) -> Fetched[Any] | None:
+    def _hit(self, wanted: Lookup, reading: Reading, entry: Entry, loader: Loader) -> Fetched[Any] | None:
         """Decodes an entry, or returns None if it does not match this call or cannot be decoded."""
         if not entry.fits(wanted):
             return None

@@ -20,7 +20,7 @@ from holdfast.patterns._caches import switch
 from holdfast.patterns._caching import caching, is_stored
 from holdfast.patterns._errors import NotStoredError, StoreError, noted_on
 from holdfast.patterns._loading import loads, tags
-from holdfast.patterns._loading.entries import Entry, Wanted, entry_of
+from holdfast.patterns._loading.entries import Entry, Lookup, entry_of
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import (
     Loader,
@@ -74,7 +74,7 @@ class Writer:
         with noted_on(exc):
             await self.invalidate(caller, scope)
 
-    async def set(self, caller: Caller, wanted: Wanted, value: Any, codec: Codec, ttl: Ttl) -> None:
+    async def set(self, caller: Caller, wanted: Lookup, value: Any, codec: Codec, ttl: Ttl) -> None:
         """Stores a value, or invalidates the old one if that fails for any reason. Raises BadValueError."""
         settings, cluster = self._settings, caller.cluster
         scope, is_stored = Scope(settings.prefix, frozenset([wanted.key])), False
@@ -109,9 +109,11 @@ class Writer:
         ):
             await self._write_here(caller, source, key, store, lambda: None)
         else:
-            await caller.in_background(self._write_beside(caller.background, source, key, store))
+            await caller.in_background(self._write_in_background(caller.background, source, key, store))
 
-    async def _write_beside(self, caller: Caller, source: Source, key: bytes, store: partial[Any]) -> None:
+    async def _write_in_background(
+        self, caller: Caller, source: Source, key: bytes, store: partial[Any]
+    ) -> None:
         """Runs the write in a background task, and waits for `store` until the timeout.
 
         A late `store` is not cancelled, because it may still commit and must then be followed by its
@@ -174,7 +176,7 @@ class Writer:
 
     # ---- writing behind ----
 
-    async def probe(self, caller: Caller, source: Source, wanted: Wanted, loader: Loader) -> Any:
+    async def probe(self, caller: Caller, source: Source, wanted: Lookup, loader: Loader) -> Any:
         """Returns the loader's current value without caching it.
 
         Returns None if the loader fails, because a write-behind write must work without the database.

@@ -37,7 +37,7 @@ class Fetched(NamedTuple, Generic[V]):
     stale: bool
 
 
-class Wanted(NamedTuple):
+class Lookup(NamedTuple):
     """A request for one cached value.
 
     Attributes:
@@ -72,7 +72,7 @@ class Entry(NamedTuple):
             return self.data
         return b"%b%b\n%b" % (ENTRY, json.dumps(header, separators=(",", ":")).encode(), self.data)
 
-    def fits(self, wanted: Wanted) -> bool:
+    def fits(self, wanted: Lookup) -> bool:
         has_tags = not wanted.tags or all(tag in self.tags for tag in wanted.tags)
         return has_tags and self.shape in ("", wanted.shape)
 

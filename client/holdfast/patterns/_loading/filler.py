@@ -63,13 +63,13 @@ class Filler:
         if runs_in_caller(caller, loader.function, self._settings):
             await self._fill_here(caller, loads, turn, loader)
         else:
-            await caller.in_background(self._fill_beside(caller.background, loads, turn, loader))
-        if turn.answer is not None:
-            raise turn.answer
+            await caller.in_background(self._fill_in_background(caller.background, loads, turn, loader))
+        if turn.shared_error is not None:
+            raise turn.shared_error
         if turn.problem is not None:
             raise turn.problem
 
-    async def _fill_beside(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
+    async def _fill_in_background(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
         """Runs the load in a background task, and waits for it until the timeout.
 
         A thread cannot be stopped, so its load outlives the caller and its value is still stored.
@@ -80,17 +80,17 @@ class Filler:
         try:
             await asyncio.wait([task], timeout=self._settings.timeout_s)
         finally:
-            turn.is_left = not task.done()
-            if turn.is_left and turn.is_awaiting:
+            turn.is_abandoned = not task.done()
+            if turn.is_abandoned and turn.is_awaiting:
                 task.cancel()
         if task.done():
             task.result()
         elif not turn.is_loaded:
-            late = self._late(key)
+            late = self._timeout_error(key)
             caller.soon(lambda: loads.overdue(turn, late))
             raise late
 
-    def _late(self, key: bytes) -> LoadTimeoutError:
+    def _timeout_error(self, key: bytes) -> LoadTimeoutError:
         return LoadTimeoutError(
             f"the load of {key!r} took more than {seconds_text(self._settings.timeout_s or 0)}"
         )
@@ -102,7 +102,7 @@ class Filler:
             try:
                 await self._produce(caller, turn, loader)
             except Exception as error:  # noqa: BLE001 - `fill` raises it
-                turn.problem, turn.answer = error, loader.answer_to(error, min(keys), settings)
+                turn.problem, turn.shared_error = error, loader.shared_error(error, min(keys), settings)
             if settings.minds_transactions:
                 turn.since_ms = min(turn.since_ms, view.since_ms)
                 turn.is_private |= view.has_written
@@ -148,7 +148,7 @@ class Filler:
                         await cleaning
 
     async def _awaited(self, pending: Awaitable[Any], turn: Turn, loader: Loader) -> Any:
-        if turn.is_left:
+        if turn.is_abandoned:
             getattr(pending, "close", lambda: None)()
             raise asyncio.CancelledError
         turn.is_awaiting = True
@@ -157,7 +157,7 @@ class Filler:
                 return await (pending if depth() % DEPTH_MAX else asyncio.ensure_future(pending))
         except TimeoutError:
             if limit.expired():
-                raise self._late(turn.mine[0].wanted.key) from None
+                raise self._timeout_error(turn.mine[0].wanted.key) from None
             raise
         except asyncio.CancelledError as error:
             task = asyncio.current_task()

@@ -14,7 +14,7 @@ from holdfast._shared.threads import in_new_thread
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._errors import BadValueError, LoadError, LoadTimeoutError
-from holdfast.patterns._loading.entries import Entry, Wanted
+from holdfast.patterns._loading.entries import Entry, Lookup
 from holdfast.patterns._loading.settings import Settings, Ttl, fresh_ms
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
 from holdfast.patterns._outages.shards import log
@@ -131,14 +131,14 @@ class Loader(NamedTuple):
         """The function and its arguments, which are searched for database sessions."""
         return (self.function, *self.args, *self.kwargs.values())
 
-    def bound(self, wanted: list[Wanted]) -> Callable[[], Any]:
+    def bound(self, wanted: list[Lookup]) -> Callable[[], Any]:
         """Returns the function with its arguments bound."""
         if self.kind == "call":
             return partial(self.function, *self.args, **self.kwargs)
         names = [each.name for each in wanted]
         return partial(self.function, names if self.kind == "keys" else names[0])
 
-    def answer_to(self, error: Exception, key: bytes, settings: Settings) -> Exception | None:
+    def shared_error(self, error: Exception, key: bytes, settings: Settings) -> Exception | None:
         """Returns the error that all callers of the key get, or None if it concerns only this caller."""
         if isinstance(error, settings.passes):
             return error
@@ -150,7 +150,7 @@ class Loader(NamedTuple):
         wrapped.__cause__ = error
         return wrapped
 
-    def values_of(self, result: Any, wanted: list[Wanted], settings: Settings) -> list[Any]:
+    def values_of(self, result: Any, wanted: list[Lookup], settings: Settings) -> list[Any]:
         if self.kind != "keys":
             return [result]
         if not isinstance(result, Mapping):
@@ -177,7 +177,7 @@ class Packer:
         self._has_warned = False
 
     def prepare(
-        self, wanted: Wanted, value: Any, codec: Codec, ttl: Ttl, tags: Mapping[str, str]
+        self, wanted: Lookup, value: Any, codec: Codec, ttl: Ttl, tags: Mapping[str, str]
     ) -> Prepared:
         """Serializes a value and computes its TTL. Raises BadValueError, or what a `ttl` function raises."""
         data, value = codec.encode(value, wanted.key)

@@ -55,12 +55,12 @@ class Loads:
     """Coordinates the loads of one cache through one client.
 
     Attributes:
-        obstacle: The most recent reason why the cluster did not accept a value.
+        last_store_error: The most recent reason why the cluster did not accept a value.
     """
 
     def __init__(self, cluster: Cluster, settings: Settings, counts: Counter[str]) -> None:
         self.source = Source(cluster.client._backend.clock_ms, settings)
-        self.obstacle: object = None
+        self.last_store_error: object = None
         self._cluster, self._client, self._shards = cluster, cluster.client, cluster.shards
         self._settings, self._counts = settings, counts
         self._ages = markers.Ages()
@@ -177,7 +177,7 @@ class Loads:
             return
         key = turn.mine[0].wanted.key
         if any(ticket.claim for ticket in turn.mine):
-            turn.renewer = self._shards.start_chore(self._renew(turn))
+            turn.renewer = self._shards.start_background(self._renew(turn))
         if is_behind := may_be_stored(self._cluster, self._settings):
             await self._wait_until_stored(turn)
         is_bypassing = turn.mine[0].seen is None
@@ -242,7 +242,7 @@ class Loads:
             return None
 
         if key not in self._polls or self._polls[key].done():
-            task = self._polls[key] = self._shards.start_chore(poll())
+            task = self._polls[key] = self._shards.start_background(poll())
             task.add_done_callback(lambda _: self._polls.get(key) is task and self._polls.pop(key))
         return self._polls[key]
 
@@ -284,7 +284,7 @@ class Loads:
         if turn.problem is not None and is_failure(turn.problem, self._settings):
             self._failed(turn, turn.problem)
         elif turn.is_loaded or turn.problem is not None:
-            self._counts["failures"] += isinstance(turn.answer, LoadError)
+            self._counts["failures"] += isinstance(turn.shared_error, LoadError)
             self.source.succeeded()
         storing = {}
         for ticket in turn.mine:
@@ -292,7 +292,7 @@ class Loads:
                 storing[ticket] = self._start(self._store(turn, ticket), ticket)
                 storing[ticket].add_done_callback(partial(self._share_result, turn, ticket))
             else:
-                self._left_out(turn, ticket)
+                self._record_not_stored(turn, ticket)
                 self._share_result(turn, ticket)
         return storing
 
@@ -309,13 +309,13 @@ class Loads:
         self._counts["failures"] += 1
         self.source.failed(turn.mine[0].wanted.key, error)
 
-    def _left_out(self, turn: Turn, ticket: Ticket) -> None:
+    def _record_not_stored(self, turn: Turn, ticket: Ticket) -> None:
         self._counts["not_stored"] += turn.is_loaded
         if not turn.is_private and self._shards.is_down(ticket.wanted.key):
-            self.obstacle = f"the shard of {ticket.wanted.key!r} does not answer"
+            self.last_store_error = f"the shard of {ticket.wanted.key!r} does not answer"
 
     def _share_result(self, turn: Turn, ticket: Ticket, _: object = None) -> None:
-        result = ticket.entry if turn.is_loaded else turn.answer
+        result = ticket.entry if turn.is_loaded else turn.shared_error
         may_concern_another_key = not turn.is_loaded and len(turn.tickets) > 1
         if result is None or turn.is_private or may_concern_another_key:
             self._share(ticket, None)
@@ -344,7 +344,7 @@ class Loads:
                 await self._client.delete(key, if_revision=ticket.mark)
         finally:
             if ticket.stored_ms is None:
-                self._left_out(turn, ticket)
+                self._record_not_stored(turn, ticket)
 
     async def _put(self, ticket: Ticket) -> None:
         assert ticket.entry is not None
@@ -368,7 +368,7 @@ class Loads:
             raise error
         if is_unstored(error):
             return
-        self.obstacle = error
+        self.last_store_error = error
         if error.reason is Reason.OUT_OF_SPACE and not self._is_full:
             self._is_full = True
             log.warning("%r cannot be cached: %s", key, error)
@@ -384,7 +384,7 @@ class Loads:
         """Waits for each write until its shard is down. A silent shard shortens the wait for the next."""
         for ticket, task in writes.items():
             if not await self._shards.wait(ticket.wanted.key, task, self._settings.limit_s, is_write=True):
-                self.obstacle = f"the shard of {ticket.wanted.key!r} does not answer"
+                self.last_store_error = f"the shard of {ticket.wanted.key!r} does not answer"
 
 
 def may_be_stored(cluster: Cluster, settings: Settings) -> bool:

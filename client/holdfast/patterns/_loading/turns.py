@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from holdfast.patterns._loading.entries import Entry, Wanted
+from holdfast.patterns._loading.entries import Entry, Lookup
 from holdfast.types import Reading
 
 
@@ -30,7 +30,7 @@ class Shared(NamedTuple):
 class Ticket:
     """One key of a turn. The caller either loads it, or waits for `awaited`."""
 
-    wanted: Wanted
+    wanted: Lookup
     seen: Reading | None  # None if the key was not read or the cluster did not respond
 
     # Set by `Loads`:
@@ -81,10 +81,10 @@ class Turn:
     # Set by the caller:
     is_loaded: bool = False
     problem: Exception | None = None  # as the function raised it
-    answer: Exception | None = None  # what waiting callers get instead of a value
+    shared_error: Exception | None = None  # what waiting callers get instead of a value
     is_detached: bool = False  # a task in the background will end the turn
     is_awaiting: bool = False  # that task awaits the function's result, so it can be cancelled
-    is_left: bool = False  # the caller no longer waits for that task
+    is_abandoned: bool = False  # the caller no longer waits for that task
 
     @property
     def mine(self) -> list[Ticket]:

@@ -14,7 +14,7 @@ from holdfast.errors import InvalidTypeError, Reason
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
-class _Question(Coroutine[Any, Any, Any]):
+class _MustAwait(Coroutine[Any, Any, Any]):
     """A coroutine without a truth value."""
 
     def __init__(self, work: Coroutine[Any, Any, Any]) -> None:
@@ -45,8 +45,8 @@ def must_be_awaited(method: F) -> F:
     """Makes the coroutines of an async method raise when they are tested for truth."""
 
     @functools.wraps(method)
-    def call(*args: Any, **kwargs: Any) -> _Question:
-        return _Question(method(*args, **kwargs))
+    def call(*args: Any, **kwargs: Any) -> _MustAwait:
+        return _MustAwait(method(*args, **kwargs))
 
     # Mocks and frameworks must still take it for async.
     if sys.version_info >= (3, 12):

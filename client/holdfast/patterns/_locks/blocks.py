@@ -20,9 +20,9 @@ from holdfast._process.home_loop import running_loop
 from holdfast.errors import ClientUnusableError
 from holdfast.patterns._locks.claims import Claim, Permits
 from holdfast.patterns._locks.leases import Lease
-from holdfast.patterns._outages.callers import Caller, finished
+from holdfast.patterns._outages.callers import Caller, run_blocking
 
-GIVE_BACK_S: Final = 0.5
+RELEASE_WAIT_S: Final = 0.5
 """How long an interrupted or unsuccessful caller waits for the release, which continues without it."""
 COLLECT_PAUSE_S: Final = 10.0  # between two collections, which stop the whole process
 
@@ -41,10 +41,10 @@ class Block:
         assert self.claim.lease is not None
         self.claim.lease.check()
 
-    async def _given_back(self, error: BaseException | None) -> None:
+    async def _wait_released(self, error: BaseException | None) -> None:
         is_in_a_hurry = self.claim.lease is None or not isinstance(error, Exception | None)
         with contextlib.suppress(ClientUnusableError):
-            await self._caller.run(self.claim.given_back(GIVE_BACK_S if is_in_a_hurry else None))
+            await self._caller.run(self.claim.wait_released(RELEASE_WAIT_S if is_in_a_hurry else None))
 
 
 class ThreadBlock(Block):
@@ -58,7 +58,7 @@ class ThreadBlock(Block):
             return lease
 
         try:
-            return finished(self._caller.run(take()))
+            return run_blocking(self._caller.run(take()))
         except BaseException as error:
             self.leave(error)
             raise
@@ -66,7 +66,7 @@ class ThreadBlock(Block):
     def leave(self, error: BaseException | None) -> None:
         self.claim.end()
         if not sys.is_finalizing():  # a generator can be closed when the client's thread no longer runs
-            finished(self._given_back(error))
+            run_blocking(self._wait_released(error))
         if error is None and self.claim.was_lost:
             self.check()
 
@@ -113,7 +113,7 @@ class TaskBlock(Block):
         self._forget_holder()
         is_only_ours = self._has_cancelled and holder is not None and holder.uncancel() <= self._cancellations
         if running_loop() is self._loop:  # not so if the garbage collector closes a coroutine
-            await _despite_cancellation(asyncio.create_task(self._given_back(error)))
+            await _despite_cancellation(asyncio.create_task(self._wait_released(error)))
         was_interrupted = is_only_ours and isinstance(error, asyncio.CancelledError)
         if was_interrupted or (error is None and self.claim.was_lost):
             self.check()
@@ -152,11 +152,11 @@ class TaskBlock(Block):
 
 
 async def _despite_cancellation(task: asyncio.Task[None]) -> None:
-    """Waits for the task, and puts off a cancellation for GIVE_BACK_S. anyio repeats one at every await."""
+    """Waits for the task, and puts off a cancellation for RELEASE_WAIT_S. anyio repeats one at every await."""
     try:
         await asyncio.wait([task])
     except asyncio.CancelledError:
-        end = time.monotonic() + GIVE_BACK_S
+        end = time.monotonic() + RELEASE_WAIT_S
         while not task.done() and (left_s := end - time.monotonic()) > 0:
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait([task], timeout=left_s)

@@ -64,8 +64,8 @@ class Claim:
         )
         self._in_doubt: dict[bytes, asyncio.Task[PutResult]] = {}  # attempts that may have taken their key
         self._has_ended = False
-        self._giving_back: asyncio.Task[None] | None = None
-        self._given_back: asyncio.Future[None] = self._loop.create_future()
+        self._release_task: asyncio.Task[None] | None = None
+        self._released: asyncio.Future[None] = self._loop.create_future()
 
     async def acquire(self, wait_s: float, is_leaving: Callable[[], bool] = lambda: False) -> Lease:
         """Acquires a permit, or raises LockTimeoutError after `wait_s`.
@@ -75,7 +75,7 @@ class Claim:
         """
         client, name = self._client, self._permits.name
         client._home.finish_before_close(
-            self._given_back,
+            self._released,
             f"{name!r} may stay taken until its ttl ends",
             only_if=lambda: (self._has_ended or is_leaving()) and not self._loop.is_closed(),
         )
@@ -127,21 +127,21 @@ class Claim:
         """Starts releasing everything. It takes no lock, so the garbage collector may call it."""
         if self.lease is not None and not self.lease._is_given_up:
             self.was_lost, self.lease._is_given_up = not self.lease.is_held, True
-        if self._giving_back is None:
+        if self._release_task is None:
             self._has_ended = True
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._start_giving_back)
+                self._loop.call_soon_threadsafe(self._start_release)
 
-    async def given_back(self, limit_s: float | None) -> None:
+    async def wait_released(self, limit_s: float | None) -> None:
         """Waits for the release that `end` has started."""
-        await asyncio.wait([self._given_back], timeout=limit_s)
+        await asyncio.wait([self._released], timeout=limit_s)
 
-    def _start_giving_back(self) -> None:
-        if self._giving_back is None:
-            self._giving_back = asyncio.create_task(self._give_back())
-            self._giving_back.add_done_callback(lambda _: self._given_back.set_result(None))
+    def _start_release(self) -> None:
+        if self._release_task is None:
+            self._release_task = asyncio.create_task(self._release())
+            self._release_task.add_done_callback(lambda _: self._released.set_result(None))
 
-    async def _give_back(self) -> None:
+    async def _release(self) -> None:
         """Deletes every key that this claim may hold. If the cluster does not respond, they expire."""
         client = self._client
         if (lease := self.lease) is not None:

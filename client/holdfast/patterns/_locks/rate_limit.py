@@ -25,7 +25,7 @@ from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_
 from holdfast.patterns._caching import caching
 from holdfast.patterns._locks.awaited import must_be_awaited
 from holdfast.patterns._locks.leases import check_never_evicts
-from holdfast.patterns._outages.callers import AnyClient, caller_of, check_client, finished
+from holdfast.patterns._outages.callers import AnyClient, caller_of, check_client, run_blocking
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, WaitPolicy, is_outage, log
 from holdfast.types import Level, Outcome
@@ -242,8 +242,8 @@ class BlockingRateLimit(_RateLimit):
 
     def take(self, key: Key = "", cost: int = 1) -> Decision:
         """Counts a request if the limit allows it, and returns the decision. See `RateLimit.take`."""
-        return finished(self._take(key, cost))
+        return run_blocking(self._take(key, cost))
 
     def reset(self, key: Key = "") -> None:
         """Resets a key's count by ending its window. See `RateLimit.reset`."""
-        finished(self._reset(key))
+        run_blocking(self._reset(key))

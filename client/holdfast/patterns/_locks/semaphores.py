@@ -10,7 +10,7 @@ from holdfast.patterns._arguments import Seconds, count, duration_ms, name_of
 from holdfast.patterns._locks.awaited import must_be_awaited
 from holdfast.patterns._locks.claims import Permits
 from holdfast.patterns._locks.holds import Hold, misuse
-from holdfast.patterns._outages.callers import AnyClient, caller_of, check_client, finished
+from holdfast.patterns._outages.callers import AnyClient, caller_of, check_client, run_blocking
 
 TTL_MS_MIN: Final = 500
 PERMITS_MAX: Final = 1000
@@ -98,7 +98,7 @@ class BlockingSemaphore(_Semaphore):
 
     def locked(self) -> bool:
         """Returns whether the lock, or every permit, is held by any process. This can change at any time."""
-        return finished(self._locked())
+        return run_blocking(self._locked())
 
 
 class _Lock(_Semaphore):

@@ -1,7 +1,7 @@
 """Lets one coroutine serve every kind of caller, in the caller's own thread or task.
 
 Code that runs user functions is written once, as a coroutine. It reaches the client's event loop only through
-its `Caller`. In a plain thread these methods block instead of suspending, so `finished` can run the coroutine
+its `Caller`. In a plain thread these methods block instead of suspending, so `run_blocking` can run the coroutine
 there without an event loop.
 """
 
@@ -132,7 +132,7 @@ class ThreadCaller(OtherLoopCaller):
         return self._client.get(key, timeout_s=limit_s, **options)
 
 
-def finished(work: Coroutine[Any, Any, T]) -> T:
+def run_blocking(work: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine of a `ThreadCaller` in this thread."""
     outcome: tuple[Any, BaseException | None] | None = None
     try:
@@ -156,7 +156,7 @@ def finished(work: Coroutine[Any, Any, T]) -> T:
 
 
 async def called_shallow(call: Callable[[], T]) -> T:
-    """Has `finished` make the call, so that a recursive function does not fill the stack with SDK frames."""
+    """Has `run_blocking` make the call, so that a recursive function does not fill the stack with SDK frames."""
     result: T
     result, error = await _suspended(call)
     if error is not None:
@@ -222,7 +222,7 @@ def caller_of(given: AnyClient, *, blocks: bool) -> Caller:
         return Caller(Cluster.of(given))
     assert isinstance(given, BlockingClient)
     client = given._in_this_process()
-    client._thread.birth.check()
+    client._thread.owner_process.check()
     if "_cluster" not in vars(client._client):
         _blocking_clients.add(client)
     return (ThreadCaller if blocks else OtherLoopCaller)(Cluster.of(client._client), client)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
-from holdfast._shared.retry import MIRROR, is_of_limit
+from holdfast._shared.retry import MIRROR, is_rate_limited
 from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError
@@ -20,7 +20,7 @@ WARN_EVERY_MS: Final = 60_000
 
 
 def _names_limit(error: HoldfastError) -> bool:
-    return error.reason is Reason.OUT_OF_SPACE or is_of_limit(error)
+    return error.reason is Reason.OUT_OF_SPACE or is_rate_limited(error)
 
 
 def if_current(reading: Reading | None) -> Reading | None:
@@ -110,7 +110,7 @@ class Cluster:
         shards, first_try_s = self.shards, self.first_try_s(limit_s)
         spent_s, silent_s = (elapsed_ms() - began_ms) / 1000, shards.silent_s(key)
         if error.field == MIRROR:  # the shard answers, but is too far behind its primary
-            shards.lost(key, error, options)
+            shards.mark_down(key, error, options)
             return None
         was_slow = spent_s >= first_try_s or error.reason is Reason.BUSY
         if (was_slow or silent_s < shards.limit_s(limit_s)) and not shards.is_down(key):
@@ -122,10 +122,10 @@ class Cluster:
             except HoldfastError as second:
                 if not is_outage(second):
                     raise
-                if is_of_limit(second):  # The shard is up, so only this caller goes without it.
+                if is_rate_limited(second):  # The shard is up, so only this caller goes without it.
                     self._warn_of_limit("a read bypasses the cache because of a limit", second)
                     return None
-        self.shards.lost(key, error)
+        self.shards.mark_down(key, error)
         return None
 
     # ---- writing ----
@@ -221,4 +221,4 @@ class Cluster:
 
     def later(self, delay_s: float, scope: Scope) -> None:
         """Bypasses keys from now on, and invalidates them after a delay."""
-        self.invalidations.after(self.shards.start_chore(asyncio.sleep(delay_s)), scope)
+        self.invalidations.after(self.shards.start_background(asyncio.sleep(delay_s)), scope)

@@ -216,13 +216,13 @@ class Invalidations:
     def _repeat(self, group: int, batch: _Batch) -> None:
         if group not in self._queues:
             self._queues[group] = {}
-            task = self._shards.start_chore(self._work_off(group))
+            task = self._shards.start_background(self._drain_queue(group))
             self._client._home.finish_before_close(task, "keys whose invalidation failed may still be cached")
         queue = self._queues[group]
         for name, number in batch.items():
             queue[name] = max(number, queue.get(name, 0))
 
-    async def _work_off(self, group: int) -> None:
+    async def _drain_queue(self, group: int) -> None:
         try:
             await self._delete_all(group, self._queues[group])
         finally:

@@ -23,7 +23,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from holdfast._shared.retry import is_of_limit
+from holdfast._shared.retry import is_rate_limited
 from holdfast._shared.system import elapsed_ms
 from holdfast._shared.text import seconds_text
 from holdfast.client import Client
@@ -142,7 +142,7 @@ class Shards:
         """Starts operations that continue if their caller leaves. They fail when the client closes."""
         return self._kept(asyncio.create_task(work))
 
-    def start_chore(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts work that pauses between its operations. It is cancelled when the client closes."""
         return self._kept(self._client._backend.spawn(work))
 
@@ -224,7 +224,7 @@ class Shards:
                 must_ping = False
                 self._ping(key)
             if silent_s >= silence.limit_s:
-                self.lost(key, f"no answer within {seconds_text(silence.limit_s)}")
+                self.mark_down(key, f"no answer within {seconds_text(silence.limit_s)}")
                 return
             began_ms = elapsed_ms()
             silent_s += await _tick(silence.limit_s - silent_s)
@@ -235,7 +235,7 @@ class Shards:
         """Pings the nodes, unless a round of pings is already waiting for its first response."""
         if self._unanswered_s is None:
             self._unanswered_s = 0
-            self.start_chore(self._count_until(self._client._backend.ping(self.group_of(key))))
+            self.start_background(self._count_until(self._client._backend.ping(self.group_of(key))))
 
     async def _count_until(self, answered: asyncio.Event) -> None:
         unanswered_s = 0.0
@@ -259,7 +259,7 @@ class Shards:
 
     # ---- the beginning and the end of an outage ----
 
-    def lost(self, key: bytes, why: object, options: dict[str, Any] | None = None) -> None:
+    def mark_down(self, key: bytes, why: object, options: dict[str, Any] | None = None) -> None:
         """Marks the key's shard as down and starts probing it.
 
         For a lagging mirror, `options` holds the options of the read that must succeed to end the outage.
@@ -272,7 +272,9 @@ class Shards:
             log.warning("the cache does not answer for %r (%s); it is bypassed until it does", key, why)
         self._recent = 1 + self._recent * (now_ms < self._recent_until_ms)
         self._recent_until_ms = now_ms + RECENT_MS
-        probe = self.start_chore(self._probe(key, group, now_ms, options or {"level": Level.LINEARIZABLE}))
+        probe = self.start_background(
+            self._probe(key, group, now_ms, options or {"level": Level.LINEARIZABLE})
+        )
         probe.add_done_callback(lambda _: self._ended(group))
         self.down[group] = _Outage(now_ms, probe, is_of_mirror=options is not None)
 
@@ -284,7 +286,7 @@ class Shards:
             except HoldfastError as error:
                 if not is_outage(error):
                     raise  # the next caller gets it too
-                if not is_of_limit(error):
+                if not is_rate_limited(error):
                     await asyncio.sleep(PAUSE_S)
                     continue
             self._answering.add(group)

@@ -22,7 +22,7 @@ from holdfast.patterns._values.standard_types import Unsupported
 log = logging.getLogger("holdfast.patterns")
 
 _FOR_CALLS_MAX: Final = 1000
-_CURE: Final = "return a dataclass, a pydantic model or standard types, or pass `serializer=PICKLE`"
+_ADVICE: Final = "return a dataclass, a pydantic model or standard types, or pass `serializer=PICKLE`"
 _ROW_ADVICE: Final = (
     "give `load` a return type that has the type of each field, such as a dataclass, a TypedDict or a"
     " pydantic model, and write such a value; or pass that type or your own functions as `serializer`"
@@ -147,9 +147,9 @@ class Codec:
             reason = _reason(error)
             if not _was_accepted(value):
                 raise BadValueError(
-                    f"{_named(value, key)} cannot be serialized ({reason}): {_CURE}"
+                    f"{_named(value, key)} cannot be serialized ({reason}): {_ADVICE}"
                 ) from error
-        self._warn_once(f"{_named(value, key)} is not cached ({reason})", _CURE)
+        self._warn_once(f"{_named(value, key)} is not cached ({reason})", _ADVICE)
         return Encoded(None, value)
 
     def _by_own(self, serializer: Serializer[Any], value: Any, key: bytes) -> Encoded:
@@ -165,15 +165,15 @@ class Codec:
             self._warn_once(f"{_named(value, key)} is not cached ({change.text})", "leave out `serializer`")
             return Encoded(None, value)
         if change:
-            cure = "leave out `serializer`, or convert the value before you return it"
-            self._warn_once(f"its serializer changes {_named(value, key)} ({change.text})", cure)
+            advice = "leave out `serializer`, or convert the value before you return it"
+            self._warn_once(f"its serializer changes {_named(value, key)} ({change.text})", advice)
         return Encoded(ESCAPED + data if data.startswith(RESERVED) else data, copy)
 
-    def _warn_once(self, what: str, cure: str) -> None:
-        if cure not in self._warned:
-            self._warned.add(cure)
-            log.warning("%s: %s", what, cure)
-            warnings.warn(f"{what}: {cure}", ChangedValueWarning, stacklevel=2)
+    def _warn_once(self, what: str, advice: str) -> None:
+        if advice not in self._warned:
+            self._warned.add(advice)
+            log.warning("%s: %s", what, advice)
+            warnings.warn(f"{what}: {advice}", ChangedValueWarning, stacklevel=2)
 
 
 def _is_type(given: Any) -> bool:

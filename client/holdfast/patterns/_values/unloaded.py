@@ -21,7 +21,7 @@ from holdfast.patterns._values import rows
 from holdfast.patterns._values.standard_types import SCALARS
 
 _REQUIRED: Final = object()
-_MADE: Final = object()
+_COMPUTED: Final = object()
 """Stands for a computed default, such as the current time. Any value might be such a default."""
 _Defaults = dict[FieldPath, bytes | None]
 """Maps each field that may hold its default to its content, or to None if the default is constant."""
@@ -57,9 +57,9 @@ async def doubts(
 def defaults(value: Any) -> _Defaults:
     """Returns the fields that may hold their defaults. Nested fields come after their parents."""
     return {
-        path: _content(item) if default is _MADE else None
+        path: _content(item) if default is _COMPUTED else None
         for path, item, default, _ in _optional(value)
-        if default is _MADE or item is default or (item == default) is True
+        if default is _COMPUTED or item is default or (item == default) is True
     }
 
 
@@ -155,10 +155,10 @@ def _model_fields(kind: Any) -> Any:
 
 
 def _default(default: Any, factory: Any, has_hook: bool) -> Any:
-    """Returns a field's default, or `_MADE` if a hook or a custom factory may compute it.
+    """Returns a field's default, or `_COMPUTED` if a hook or a custom factory may compute it.
 
     The application's factories are never called, because they may count or run queries.
     """
     if has_hook or (factory and factory not in (list, dict, set)):
-        return _MADE
+        return _COMPUTED
     return factory() if factory else default

@@ -74,7 +74,7 @@ def request(method: str, kind: str, name: str, body: dict | None = None) -> dict
     try:
         connection.request(method, path, json.dumps(body) if body else None, headers)
         response = connection.getresponse()
-        answer = json.load(response)
+        response_body = json.load(response)
     except (OSError, ValueError, http.client.HTTPException) as error:
         raise NotYetError(f"the API server did not answer {method} {path}: {error}") from error
     finally:
@@ -82,8 +82,8 @@ def request(method: str, kind: str, name: str, body: dict | None = None) -> dict
     if method == "GET" and response.status == HTTPStatus.NOT_FOUND:
         return {}
     if response.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
-        raise NotYetError(f"the API server refused {method} {path}: {answer.get('message')}")
-    return answer
+        raise NotYetError(f"the API server refused {method} {path}: {response_body.get('message')}")
+    return response_body
 
 
 def find(kind: str, name: str) -> dict:
@@ -133,12 +133,12 @@ def holdfast(*words: str, timeout_s: float = 60) -> Any:
     command = ["holdfast", *words, "--endpoints", endpoints, "--output", "json"]
     shown = f"`holdfast {' '.join(words)}`"
     try:
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
+        completed = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
     except subprocess.TimeoutExpired as error:
         raise NotYetError(f"{shown} has not finished within {timeout_s} s") from error
-    if ended.returncode:
-        raise NotYetError(f"{shown} failed: {(ended.stderr or ended.stdout).strip()}")
-    return json.loads(ended.stdout)
+    if completed.returncode:
+        raise NotYetError(f"{shown} failed: {(completed.stderr or completed.stdout).strip()}")
+    return json.loads(completed.stdout)
 
 
 def nodes_of(*pods: str) -> list[dict]:

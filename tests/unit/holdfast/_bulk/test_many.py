@@ -306,7 +306,7 @@ def test_outcomes_are_in_the_order_given():
         ((Outcome.REFUSED, None), Outcome.UNKNOWN),
     ],
 )
-def test_the_whole_is_refused_only_if_each_call_was(outcomes, outcome):
+def test_a_bulk_operation_is_refused_only_if_all_its_calls_were(outcomes, outcome):
     """None means success. A call that succeeded or is in doubt makes the whole outcome unknown."""
 
     async def run():

@@ -13,7 +13,7 @@ from tests.unit.holdfast.scripted_node import ScriptedCluster, refusal
 
 def test_its_own_reads_give_way_to_a_limit(monkeypatch):
     """They would use up the rate that the program needs. They return when they are answered again."""
-    monkeypatch.setattr(session, "CHORES_S", math.inf)
+    monkeypatch.setattr(session, "MAINTENANCE_INTERVAL_S", math.inf)
     monkeypatch.setattr(session, "TOUCH_S", 30)
 
     async def run():

@@ -132,7 +132,7 @@ def test_clients_do_not_stay_at_the_same_replica():
     assert later == {1, 2, 3}
 
 
-def test_an_unresponsive_node_is_not_leader_by_report():
+def test_reports_that_name_an_unresponsive_node_as_leader_are_ignored():
     """Others name it until they have a new leader. It leads again once it accepts a stream."""
     made = router()
     here = shard()

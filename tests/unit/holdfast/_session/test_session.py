@@ -189,7 +189,7 @@ def test_a_read_is_not_hedged_without_another_replica():
     assert asyncio.run(run()) == (b"1", 1)
 
 
-def test_refused_by_every_attempt_is_refused():
+def test_a_call_is_refused_if_all_its_attempts_were_refused():
     """The error has the reason of the last attempt."""
 
     async def run():
@@ -259,7 +259,7 @@ def test_at_the_deadline_only_a_sent_write_is_in_doubt(is_write):
     assert caught.value.reason is Reason.DEADLINE
 
 
-def test_a_write_that_never_left_is_refused():
+def test_a_write_that_was_never_sent_is_refused():
     """With the only node gone nothing is sent: the deadline ends it as refused."""
 
     async def run():

@@ -43,7 +43,7 @@ class Lines(logging.Handler):
 @pytest.fixture
 def lines(monkeypatch):
     """Written at DEBUG, with short intervals."""
-    monkeypatch.setattr(session_log, "LOOK_S", 0.02)
+    monkeypatch.setattr(session_log, "CHECK_INTERVAL_S", 0.02)
     monkeypatch.setattr(session_log, "SLOW_S", 0.02)
     handler = Lines()
     monkeypatch.setattr(session_log.LOGGER, "level", logging.DEBUG)
@@ -145,7 +145,7 @@ def test_a_node_that_refuses_connections_is_named(lines):
     assert lines.starting(f"WARNING cannot connect to {address}: UNAVAILABLE: Connection refused")
 
 
-def test_a_line_is_repeated_ever_more_rarely():
+def test_a_repeated_log_line_backs_off_exponentially():
     """After 1 s, 2 s, 4 s and so on; after a quiet minute it is news."""
     limit = RepeatLimit()
 

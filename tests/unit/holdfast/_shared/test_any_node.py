@@ -40,7 +40,7 @@ def test_a_busy_node_is_asked_again_and_a_new_round_starts_with_the_best_node():
     assert nodes.asked == "aaba"
 
 
-def test_the_most_telling_failure_of_a_round_is_raised():
+def test_the_most_informative_failure_of_a_round_is_raised():
     """Not that of the last node."""
     nodes = Nodes(a=[error(Reason.NO_QUORUM, "alone")], b=[DOWN])
     with pytest.raises(NoQuorumError, match="alone"):

@@ -112,7 +112,7 @@ def test_an_overloaded_cluster_is_asked_again_only_within_the_budget():
 
 def test_waiting_for_a_limit_costs_no_budget():
     """So a client with thousands of callers runs at the limit of its namespace."""
-    decision = judge(Reason.BUSY, budget=RetryBudget(capacity=0), is_of_limit=True, retry_after_ms=100)
+    decision = judge(Reason.BUSY, budget=RetryBudget(capacity=0), is_rate_limited=True, retry_after_ms=100)
 
     assert decision == RetrySameNode(100)
 
@@ -137,7 +137,7 @@ def test_a_write_in_doubt_is_retried_until_its_deadline():
     assert isinstance(judge(Reason.INTERNAL, Outcome.UNKNOWN, is_write=True), RetrySameNode)
 
 
-def test_a_defect_without_effect_is_not_repeated():
+def test_a_refused_internal_error_is_not_retried():
     """INTERNAL that was refused would fail again."""
     assert GiveUp() == judge(Reason.INTERNAL)
 
@@ -197,7 +197,7 @@ def attempts_of(policy=None, *, is_write=True):
         ("UNKNOWN_NAMESPACE STOPPED", "STOPPED"),
     ],
 )
-def test_the_most_telling_failure_is_reported(reasons, reported):
+def test_the_most_informative_failure_is_reported(reasons, reported):
     """The message names the last failure too."""
     attempts = attempts_of()
     for name in reasons.split():

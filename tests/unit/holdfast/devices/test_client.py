@@ -63,7 +63,7 @@ def test_a_bad_patch_names_its_path_and_changes_no_section(client, patch, field)
     assert (refused.value.field, client.devices.get("d")) == (field, before)
 
 
-def test_a_revision_passes_by_its_own_section_only(client):
+def test_if_revision_ignores_changes_to_other_sections(client):
     """A report does not disturb an operator."""
     first = client.devices.update("d", {"a": 1}, if_revision=0)
     client.devices.sync("d", reported={"a": 1})

@@ -21,7 +21,7 @@ def client():
         yield fake
 
 
-def test_a_listing_tells_whom_it_could_not_judge(client, caplog):
+def test_a_listing_reports_devices_whose_conditions_cannot_be_evaluated(client, caplog):
     """Through `on_doubt`, or else in the log. Not those that another condition excludes."""
     doubts = []
     found = client.devices.list(where="reported/firmware < 1.2", on_doubt=doubts.append)
@@ -46,7 +46,7 @@ def test_a_page_goes_on_while_it_is_empty_and_has_time(client, monkeypatch):
     assert find.call_count == 1
 
 
-def test_a_misspelled_field_does_not_find_nobody_in_silence(client, caplog):
+def test_a_misspelled_field_that_matches_no_device_is_reported(client, caplog):
     """While some devices match, it is usual that others lack the field."""
     assert [*client.devices.list("", where="reported/firmware!=null")]
     assert not caplog.text
@@ -54,7 +54,7 @@ def test_a_misspelled_field_does_not_find_nobody_in_silence(client, caplog):
     assert "8 devices left out without this field" in caplog.text
 
 
-def test_a_pattern_does_not_find_nobody_in_silence(client, caplog):
+def test_a_pattern_that_matches_no_device_is_reported(client, caplog):
     """In the prefix or a label."""
     assert not [*client.devices.list("a*")]
     assert not client.devices.count(labels={"site": "os*"})

@@ -82,7 +82,7 @@ def test_async_methods_pickle_outside_the_event_loop(cache):
 
 
 @pytest.mark.slow
-def test_false_patches_nothing():
+def test_django_is_not_patched_if_follow_transactions_is_false():
     """Hooks stay for good, so this needs a new process."""
     program = """
 from django.conf import settings

@@ -13,7 +13,7 @@ def violations(script: Script) -> list[str]:
 
 
 @pytest.mark.parametrize("level", ["LINEARIZABLE", "SESSION", "BOUNDED", "ANY"])
-def test_a_value_was_written(level):
+def test_every_value_read_must_have_been_written(level):
     """A value without a write, or with a refused one, is a violation at every level. An old value is not."""
     good = Script().put("a", at=(0, 1), revision=1).put("b", at=(2, 3), revision=2)
     stranger = Script().put("a", at=(0, 1), revision=1).get("x", at=(2, 3), revision=2, level=level)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_chaos.fleets.zoo_judge import Look, Observed, Truth, judge
+from holdfast_chaos.fleets.zoo_judge import Observed, RolloutSnapshot, Truth, judge
 from holdfast_chaos.fleets.zoo_plan import HARMS, KINDS, NEW, Device, Plan, plan_of
 
 EARLIER = 5
@@ -12,7 +12,7 @@ UNTOUCHED, HAS_IT, IS_BACK = Truth(EARLIER), Truth(NEW, 10), Truth(EARLIER, 10)
 
 def look(state, outcome, truth, stage=1, **counts):
     """At one device, long after it has got the value."""
-    return Look(state, stage, counts, 50, 51, {"a": outcome}, {"a": truth})
+    return RolloutSnapshot(state, stage, counts, 50, 51, {"a": outcome}, {"a": truth})
 
 
 def rules(*looks, purpose="good", canary=1, harm="", is_away=False, shows_log=True, **more):

@@ -87,7 +87,7 @@ def carried(act: Any, world: World, monkeypatch: pytest.MonkeyPatch) -> FaultCon
     """Runs a nemesis until it has a proof, or for a moment."""
     monkeypatch.setattr(late_messages, "PAUSE_S", 0.0)
     monkeypatch.setattr(fault_context, "UNPROVEN_S", 0.02)
-    for name in ("SAID_S", "STANDS_S", "LEADS_S"):
+    for name in ("CANCEL_DELAY_S", "STANDS_S", "LEADS_S"):
         monkeypatch.setattr(late_messages, name, (0.0, 0.0))
 
     async def run() -> FaultContext:

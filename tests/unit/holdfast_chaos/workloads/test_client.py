@@ -119,7 +119,7 @@ def test_a_crash_leaves_an_unknown_outcome(tmp_path: Path) -> None:
     assert len(pair(events)) == 2
 
 
-def test_the_hands_of_a_client_share_a_session(tmp_path: Path) -> None:
+def test_concurrent_workers_of_a_client_share_a_session(tmp_path: Path) -> None:
     """Each is a process of its own. A crash interrupts the operations of all."""
 
     async def act() -> None:

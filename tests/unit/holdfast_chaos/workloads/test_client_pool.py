@@ -78,7 +78,7 @@ def test_final_reads_are_retried(tmp_path: Path) -> None:
     assert final.is_ok
 
 
-def test_a_blocked_part_blocks_only_its_hands(tmp_path: Path) -> None:
+def test_a_blocked_part_blocks_only_its_own_workers(tmp_path: Path) -> None:
     """The client continues in the other parts."""
     desk = Desk(tmp_path, "set")
     stuck = asyncio.Event()

@@ -8,7 +8,7 @@ from holdfast_cli.admin import cluster_events
 from holdfast_cli.app import root
 
 
-def test_a_text_steers_no_terminal_and_what_is_not_known_is_said(monkeypatch):
+def test_event_text_cannot_control_the_terminal_and_unknowns_are_stated(monkeypatch):
     """That is the end of a finding, and the events of a node. A repeated event has its latest time."""
     finding = {"kind": "finding", "text": "a\x1b[2J\nb", "last_ms": 9000, "state": "STATE_END_UNKNOWN"}
     storm = {"kind": "election", "text": "won", "last_ms": 60_000, "count": 40}

@@ -33,17 +33,17 @@ def test_a_guess_is_named_with_its_candidates_and_both_are_kept(tmp_path, first,
     """Retention lets go of those with rights on: the operator has turned them off."""
     both = write(tmp_path, 1, **first), write(tmp_path, 2, **second)
 
-    doubt = newest(tmp_path).doubt
+    doubt = newest(tmp_path).ambiguity
     assert (cause in doubt, [each.shown in doubt for each in both]) == (True, [True, True])
     assert len(prune(tmp_path, both[1], 1).deleted) == (cause == "access control off")
 
 
-def test_emptiness_is_that_of_the_wanted_namespaces(tmp_path):
+def test_only_requested_namespaces_decide_whether_a_backup_is_empty(tmp_path):
     """A namespace of locks is often empty, and must not stop a whole restore."""
     write(tmp_path, 1, keys={"default": 20, "locks": 3})
     write(tmp_path, 2, keys={"default": 20, "locks": 0})
 
-    assert (newest(tmp_path).doubt, "empty" in newest(tmp_path, "locks").doubt) == ("", True)
+    assert (newest(tmp_path).ambiguity, "empty" in newest(tmp_path, "locks").ambiguity) == ("", True)
 
 
 @pytest.mark.parametrize("clocks", [(400, 2, 3), (1, 2, -400), (1, 400, 3)])
@@ -52,16 +52,16 @@ def test_the_clock_of_the_machine_does_not_decide_the_order(tmp_path, clocks):
     made = [write(tmp_path, day, clock=clock) for day, clock in enumerate(clocks, 1)]
 
     choice = newest(tmp_path)
-    assert (choice.folder.name, choice.doubt, "clock" in choice.warnings[0]) == (made[2].name, "", True)
+    assert (choice.folder.name, choice.ambiguity, "clock" in choice.warnings[0]) == (made[2].name, "", True)
     assert prune(tmp_path, made[2], 2).deleted == [made[0].name]
 
 
-def test_neither_does_the_clock_of_the_shards(tmp_path):
+def test_the_clock_of_the_shards_does_not_decide_the_order(tmp_path):
     """That of an idle shard goes back to its last write when its nodes restart."""
     first, second = write(tmp_path, 2, clock=2, index=4), write(tmp_path, 1, clock=3, index=5)
 
     choice = newest(tmp_path)
-    assert (choice.folder.name, choice.doubt, choice.warnings) == (second.name, "", ())
+    assert (choice.folder.name, choice.ambiguity, choice.warnings) == (second.name, "", ())
     assert prune(tmp_path, second, 1).deleted == [first.name]
 
 

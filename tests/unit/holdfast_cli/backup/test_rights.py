@@ -6,7 +6,7 @@ import pytest
 from holdfast.errors import HoldfastError
 from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.access_pb2 import NamespaceAccess
-from holdfast_cli.backup.rights import brings_users, namespace_settings
+from holdfast_cli.backup.rights import namespace_settings, should_restore_users
 
 SAVED = pb.Catalog(incarnation=7, access={"user/ann": b"ann"}, access_enabled=True)
 
@@ -35,10 +35,10 @@ def cluster(incarnation=8, access_enabled=True, feature_level=4, **fields):
 def test_users_stay_behind_only_if_asked_or_if_nothing_is_lost(known, asked, is_all, result):
     """Nothing is lost if the cluster has them, or has deleted them since its own backup."""
     if isinstance(result, bool):
-        assert brings_users(SAVED, known, requested=asked, is_all=is_all) is result
+        assert should_restore_users(SAVED, known, requested=asked, is_all=is_all) is result
         return
     with pytest.raises(HoldfastError, match=result):
-        brings_users(SAVED, known, requested=asked, is_all=is_all)
+        should_restore_users(SAVED, known, requested=asked, is_all=is_all)
 
 
 def test_revocations_stay_behind_only_if_asked():
@@ -46,8 +46,10 @@ def test_revocations_stay_behind_only_if_asked():
     saved = pb.Catalog(incarnation=7, access={"revoked/ab": b"ab"})
 
     with pytest.raises(HoldfastError, match="revoked certificates"):
-        brings_users(saved, cluster(access_enabled=False), requested=None, is_all=False)
-    assert not brings_users(saved, cluster(access={"revoked/ab": b"later"}), requested=None, is_all=False)
+        should_restore_users(saved, cluster(access_enabled=False), requested=None, is_all=False)
+    assert not should_restore_users(
+        saved, cluster(access={"revoked/ab": b"later"}), requested=None, is_all=False
+    )
 
 
 def test_the_stricter_access_settings_count():

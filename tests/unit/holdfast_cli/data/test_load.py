@@ -60,7 +60,7 @@ def test_the_most_serious_outcome_is_the_exit_code():
     assert "1 with unknown outcome" in unknown.stderr
 
 
-def test_one_cause_is_told_once():
+def test_errors_with_the_same_cause_are_reported_once():
     """The first lines are named, the others counted, so that a wrong file does not fill the terminal."""
     result = Console().run("load", "-", stdin=ROWS + "nope\n" * 1000)
 

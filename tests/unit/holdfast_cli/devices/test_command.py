@@ -122,7 +122,7 @@ def test_foreign_syntax_is_refused_with_the_correct_spelling(console, line, advi
         ("--label site!=oslo", "name is 'site!'"),
     ],
 )
-def test_what_may_be_a_habit_is_set_with_a_warning(console, line, warning):
+def test_possibly_foreign_syntax_is_accepted_with_a_warning(console, line, warning):
     """It may also be meant, so scripts that give it must keep working."""
     done = device(console, f"set lamp-1 {line}")
     assert (done.exit_code, warning in done.stderr) == (0, True), done.stderr
@@ -150,7 +150,7 @@ def test_schema_says_when_it_has_no_effect(console):
 @pytest.mark.parametrize(
     "word", ["net.mtu=9", "--unset=leds[0]", "--unset=leds/0", "desired/a=1", '{"state":{"desired":{}}}']
 )
-def test_a_rollout_refuses_every_habit(console, word):
+def test_a_rollout_refuses_all_foreign_syntax(console, word):
     """It would give a wrong field to a whole fleet."""
     refused = console.run("rollout", "start", "r", word, "--all")
     assert (refused.exit_code, "--literal" in refused.stderr) == (2, True), refused.stderr

@@ -82,7 +82,7 @@ def test_a_damaged_list_gives_no_names(tmp_path, text, cause):
         ("site,device\noslo,lamp-1\nTotal,1\n", "line 3: .* totals"),
     ],
 )
-def test_what_may_be_no_name_is_refused(tmp_path, text, cause):
+def test_text_that_may_not_be_a_device_name_is_refused(tmp_path, text, cause):
     (file := tmp_path / "list").write_text(text)
 
     with pytest.raises(CommandError, match=cause):

@@ -65,13 +65,13 @@ def test_the_same_rows_are_read_however_they_were_saved(text, save):
         ("PK\x03\x04", "workbook"),
     ],
 )
-def test_what_can_be_read_in_two_ways_is_refused(text, problem):
+def test_ambiguous_input_is_refused(text, problem):
     """With the line, the cause and a remedy. Nothing has been written by then."""
     with pytest.raises(FileError, match=problem):
         Read(text.encode("utf-8", "surrogateescape"))
 
 
-def test_the_user_can_decide():
+def test_options_resolve_ambiguous_input():
     """Each refusal names an option that resolves it."""
     german = "Lampe;Raum;Wert\nlamp/1;Flur;20,5\n"
 

@@ -124,7 +124,7 @@ def test_comments_and_rules_are_not_stored():
 
 
 @pytest.mark.parametrize("row", ["3.52099E+14;on", "a;3,52099E+14", 'a;="007"', "a;\\N"])
-def test_what_an_export_has_made_of_a_cell_is_remarked(row):
+def test_cells_mangled_by_an_export_cause_a_warning(row):
     """A rounded serial number, a formula, a database's NULL. They may also be meant, so they are stored."""
     read = Read(f"key;value\n{row}\n")
 

@@ -31,7 +31,7 @@ def test_a_typo_gets_a_warning(words, text):
     assert text in warnings(*words.split())
 
 
-def test_known_fields_get_none():
+def test_known_fields_get_no_warning():
     """One that devices only report is known too."""
     assert warnings("brightness=0.5", "firmware=2", "--unset", "net", "--all") == ""
 

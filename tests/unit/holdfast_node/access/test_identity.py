@@ -49,7 +49,7 @@ def company(tmp_path_factory):
 
 
 @pytest.mark.parametrize(
-    ("names", "usages", "hosts", "name", "is_shut_out"),
+    ("names", "usages", "hosts", "name", "is_blocked"),
     [
         (["cache-1.test"], BOTH, [HERE], NODE, False),
         ([], BOTH, [DNSName("Cache-12.test"), DNSName("*.example")], NODE, False),
@@ -64,11 +64,11 @@ def company(tmp_path_factory):
         (["Users", "ann@example.com"], [CLIENT], [], "ann@example.com", False),
     ],
 )
-def test_a_node_needs_usages_name_and_host_of_a_member(company, names, usages, hosts, name, is_shut_out):
+def test_a_node_needs_usages_name_and_host_of_a_member(company, names, usages, hosts, name, is_blocked):
     """Of several common names the last one counts."""
     holder = company.holder(*names, usages=usages, hosts=hosts)
 
-    assert (holder.name, holder.is_shut_out) == (name, is_shut_out)
+    assert (holder.name, holder.is_blocked) == (name, is_blocked)
 
 
 @pytest.mark.parametrize("names", [["Billing Service"], ["Zoë"], [NODE], ["admin", "admin\0"], []])
@@ -77,7 +77,7 @@ def test_a_subject_that_names_no_user_is_told_so(company, names):
     hosts = [UniformResourceIdentifier("spiffe://example/admin"), RFC822Name("admin@example.com")]
     holder = company.holder(*names, usages=[CLIENT], hosts=hosts)
 
-    assert (holder.name, holder.is_shut_out) == (ANONYMOUS, False)
+    assert (holder.name, holder.is_blocked) == (ANONYMOUS, False)
     assert (f"common name {names[-1]!r}" if names else "no common name") in holder.error_message
 
 
@@ -98,7 +98,7 @@ def test_each_ca_issues_only_its_own_kind(tmp_path):
 
     assert node.holder(company.shown(forged)).name == "cache-1.test"
     assert "cannot issue nodes" in node.objection(company.shown(forged, node.accepting_context()), HELLO)
-    assert company.holder("admin", usages=[CLIENT]).is_shut_out
+    assert company.holder("admin", usages=[CLIENT]).is_blocked
     assert node.valid_until == company.clients.certificate.not_valid_after_utc.timestamp()
 
 
@@ -109,9 +109,9 @@ def test_a_certificate_ends_with_its_key_and_with_its_ca(company, monkeypatch):
     shown = company.shown(first)
 
     for certificate, key in ((again, shown.keys[0]), (shown, shown.keys[1])):
-        assert identity.identify(certificate, {}, Revoked([Revocation(key=key)])).is_shut_out
+        assert identity.identify(certificate, {}, Revoked([Revocation(key=key)])).is_blocked
     monkeypatch.setattr(identity, "system", system_ahead(6e6))
-    assert [company.node.holder(each).is_shut_out for each in (shown, again)] == [True, False]
+    assert [company.node.holder(each).is_blocked for each in (shown, again)] == [True, False]
 
 
 @pytest.mark.parametrize(

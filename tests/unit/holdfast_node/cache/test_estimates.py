@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.estimates import answers_values
+from holdfast_node.cache.estimates import returns_values
 from holdfast_node.cache.sessions import value_bytes
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1
@@ -56,4 +56,4 @@ def test_the_size_is_that_of_the_answer(operation: pb.Operation, size: int) -> N
     replica.group.committed()
     [((result,), _)] = told
     assert value_bytes(result) == size
-    assert answers_values(op) or not size
+    assert returns_values(op) or not size

@@ -128,7 +128,7 @@ def test_events_of_other_keys_are_filtered_in_pieces(monkeypatch: pytest.MonkeyP
     """The hand-over visits none of them, each entry filters some, and nothing is trimmed until all are
     filtered.
     """
-    monkeypatch.setattr(history, "SIFTED_AN_ENTRY", 3)
+    monkeypatch.setattr(history, "FILTERED_EVENTS_PER_ENTRY", 3)
     state = sealed(filled(b"a", b"x", b"b", b"y"))
     part = state.cut(b"", b"m", 4)
     assert part.stats()["history_bytes"] == 0
@@ -142,7 +142,7 @@ def test_events_of_other_keys_are_filtered_in_pieces(monkeypatch: pytest.MonkeyP
 
 def test_unfiltered_events_survive_another_reshape(monkeypatch: pytest.MonkeyPatch) -> None:
     """A target that is split or merged right away keeps every event of its keys."""
-    monkeypatch.setattr(history, "SIFTED_AN_ENTRY", 1)
+    monkeypatch.setattr(history, "FILTERED_EVENTS_PER_ENTRY", 1)
     state = sealed(filled(b"a", b"x", b"b", b"y"))
     left, right = sealed(state.cut(b"", b"m", 4), plan=8), sealed(state.cut(b"m", b"", 4), plan=8)
     again = left.cut(b"", b"b", 5)

@@ -36,7 +36,7 @@ def test_keys_get_a_new_revision_and_the_time_they_had_left():
         {"revision": 2**63},
     ],
 )
-def test_what_a_replica_could_not_store_becomes_no_entry(wrong):
+def test_data_that_replicas_cannot_store_never_becomes_a_log_entry(wrong):
     """It would stop all of them."""
     with pytest.raises(ValueError, match=r"record|length|range"):
         encode_restored(STAMP, KEYS._replace(**wrong))

@@ -258,7 +258,7 @@ def test_a_transaction_is_one_revision() -> None:
         (pb.Compare(key=b"x", exists=False), True),
     ],
 )
-def test_compares_choose_the_list(compare: pb.Compare, holds: bool) -> None:
+def test_compares_select_the_transaction_branch(compare: pb.Compare, holds: bool) -> None:
     """`then` is executed if every compare holds, otherwise `otherwise`."""
     state = State()
     put(state, b"a")

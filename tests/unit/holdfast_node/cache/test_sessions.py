@@ -64,7 +64,7 @@ def test_a_delete_without_effect_is_recorded() -> None:
     assert state.key_count == 1
 
 
-def test_below_the_mark_nothing_executes() -> None:
+def test_sequences_below_answered_below_are_refused() -> None:
     """answered_below drops the earlier records, and their sequences are refused from then on."""
     state = State()
     one, two = operation("increment", b"n", 1, **ADD), operation("increment", b"n", 2, **ADD)

@@ -335,7 +335,7 @@ def test_samples_are_bounded_and_repeated_keys_are_left_out_first():
     """So a few hot keys do not hide the second read of another."""
     sampler, state = evictor.Sampler(), State()
 
-    assert len(sampler.sample(named(b"a", evictor.USES_A_BURST + 1), state, 1.0)) == evictor.USES_A_BURST
+    assert len(sampler.sample(named(b"a", evictor.USES_PER_BURST + 1), state, 1.0)) == evictor.USES_PER_BURST
     assert sampler.sample([b"hot"] * 500 + [b"new"], state, 1.001) == [b"hot", b"new"]
 
 
@@ -496,8 +496,8 @@ def test_new_keys_after_many_overwrites_evict_by_the_policy():
 
 def test_overwrites_do_not_use_up_the_samples_of_reads(monkeypatch):
     """A flood of writes would hide which keys are read."""
-    monkeypatch.setattr(evictor, "USES_A_SECOND", 0)
-    monkeypatch.setattr(evictor, "USES_A_BURST", 0)
+    monkeypatch.setattr(evictor, "USES_PER_SECOND", 0)
+    monkeypatch.setattr(evictor, "USES_PER_BURST", 0)
     replica = leader("lru")
     store(replica, named(b"a", 100) + named(b"a", 80, 20) * 4)
     read(replica, named(b"a", 1))

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 import pytest
 from holdfast.errors import Reason
 from holdfast_node.monitoring.histogram import Histogram
-from holdfast_node.monitoring.metrics import METRICS, SHARDS_A_STEP, Metrics, Traffic
+from holdfast_node.monitoring.metrics import METRICS, SHARDS_PER_STEP, Metrics, Traffic
 from prometheus_client.parser import text_string_to_metric_families
 
 SHARD = {d.name.removeprefix("holdfast_shard_"): 1.0 for d in METRICS if d.name.startswith("holdfast_shard_")}
@@ -89,11 +89,11 @@ def test_the_figures_of_many_shards_are_read_in_several_steps() -> None:
 
     class ManyShards(Facts):
         def shard_stats(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
-            for group in range(3 * SHARDS_A_STEP):
+            for group in range(3 * SHARDS_PER_STEP):
                 read.append(group)
                 yield group, SHARD
 
-    progress = {len(read) // SHARDS_A_STEP for _ in Metrics(Traffic(), ManyShards()).exposition()}
+    progress = {len(read) // SHARDS_PER_STEP for _ in Metrics(Traffic(), ManyShards()).exposition()}
 
     assert progress == {0, 1, 2, 3}
 

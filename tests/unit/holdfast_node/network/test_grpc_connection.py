@@ -27,7 +27,7 @@ def test_every_header_that_describes_a_call_is_listed_as_of_one_call() -> None:
     """A call with no listed header is not described, so an unlisted one would be ignored."""
     fields = NoHeaders()
 
-    grpc_connection.GrpcConnection._describe(None, SimpleNamespace(), fields, [])
+    grpc_connection.GrpcConnection._apply_optional_headers(None, SimpleNamespace(), fields, [])
 
     # The idempotency key is taken from each call, even if its other headers are remembered.
-    assert fields.asked - grpc_connection._OF_ONE_CALL == {grpc_connection._IDEMPOTENCY}
+    assert fields.asked - grpc_connection._PER_CALL_HEADERS == {grpc_connection._IDEMPOTENCY}

@@ -85,8 +85,12 @@ def test_a_new_node_gets_an_id(tmp_path: Path) -> None:
     )
     assert (settled.cluster_id, settled.node) == ("prod", 4)
     assert joined.incarnation == asked.incarnation != 0
-    assert [node.id for node in joined.news.nodes] == [1, 4]
-    assert (joined.news.map.epoch, joined.news.placement, joined.news.placement_group) == (3, (1,), 9)
+    assert [node.id for node in joined.metadata.nodes] == [1, 4]
+    assert (joined.metadata.map.epoch, joined.metadata.placement, joined.metadata.placement_group) == (
+        3,
+        (1,),
+        9,
+    )
     assert not (tmp_path / "d").exists(), "nothing is made before it is known who it is"
 
 
@@ -144,7 +148,7 @@ def test_a_node_without_addresses_asks_with_its_identity(tmp_path: Path, news: b
 
     assert [asked.incarnation for asked in cluster.asked] == [77]
     assert settled.node == 4
-    assert [node.id for node in joined.news.nodes] == [1, 4]
+    assert [node.id for node in joined.metadata.nodes] == [1, 4]
 
 
 def test_a_node_without_addresses_does_not_change_its_own(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ def is_outdated(replica: Any, node: int) -> bool:
     return bool(told)
 
 
-def test_an_id_that_was_never_assigned_here_proves_it() -> None:
+def test_an_unassigned_node_id_proves_that_the_directory_is_outdated() -> None:
     """Another leader assigned it after this directory was copied."""
     assert is_outdated(placement(), 4)
 

@@ -15,7 +15,7 @@ from holdfast_node.cache.policy import UNBOUNDED, Consumer
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import MIB
 from holdfast_node.monitoring import heap_trim
-from holdfast_node.monitoring.memory import Use
+from holdfast_node.monitoring.memory import MemoryUsage
 from holdfast_node.placement.commands import SetNamespace
 from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.memory_keeper import SILENT_S, MemoryKeeper
@@ -59,9 +59,9 @@ def test_slow_turns_do_not_make_a_quiet_node_look_silent(monkeypatch: pytest.Mon
     node = cluster.nodes[1]
     rounds_at: list[float] = []
 
-    def measure(_least_bytes: int) -> Use:
+    def measure(_least_bytes: int) -> MemoryUsage:
         rounds_at.append(node.monotonic())
-        return Use(0, SMALL)
+        return MemoryUsage(0, SMALL)
 
     async def sleep_late(seconds: float) -> None:
         if len(rounds_at) == 5:
@@ -96,7 +96,7 @@ def test_a_full_node_collects_garbage_again_within_a_minute_of_a_freeze(
         assert not collected_at or node.monotonic() < collected_at[0] + 60
         cluster.world.run_for(1)
 
-    disk, full = DiskKeeper(node.core, node, node.wal.options), Use(SMALL, SMALL)
+    disk, full = DiskKeeper(node.core, node, node.wal.options), MemoryUsage(SMALL, SMALL)
     keeper = MemoryKeeper(node.core, node, lambda _: full, lambda _: True, lambda _: None, disk, lambda: 0)
     monkeypatch.setattr(system, "monotonic", node.monotonic)
     monkeypatch.setattr(asyncio, "sleep", sleep)

@@ -16,7 +16,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import Answered
+from holdfast_node.requests.request import Success
 from holdfast_node.rpc.cache import unary
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1
@@ -48,7 +48,7 @@ class Node:
     def call(self, timeout_s: float = 30.0) -> Call:
         return Call(self.context.caller(Credentials()), self.context.now(), timeout_s)
 
-    async def ask(self, request: Any, call: Call | None = None) -> Answered:
+    async def ask(self, request: Any, call: Call | None = None) -> Success:
         if isinstance(request, pb.GetRequest):
             asked, _, key = unary.get_of(request.SerializeToString())
             return await self.gateway.ask(asked, call or self.call(), key)

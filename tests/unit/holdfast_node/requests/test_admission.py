@@ -21,7 +21,7 @@ def enter(queue, *, group=0, timeout_s=120):
     return ticket, turn
 
 
-def test_a_crowd_is_served_in_batches_or_told_when_to_return(monkeypatch):
+def test_a_burst_is_served_in_batches_or_told_when_to_retry(monkeypatch):
     """It keeps its order. Each refused caller gets a later time, and cancelled ones hold up nobody."""
     monkeypatch.setattr(admission, "WAITING_MAX", 599)
     monkeypatch.setattr(admission, "BATCH_S_MAX", 1000)

@@ -159,7 +159,7 @@ def test_only_a_few_results_at_a_time_are_found_to_be_large() -> None:
 
     async def scenario() -> None:
         stream = Stream(holder(), Unsent(0))
-        for _ in range(module.SORTED_MAX):
+        for _ in range(module.DEFERRED_MAX):
             stream.read(b"large")
         stream.read(b"small")
         stream.wakes.clear()

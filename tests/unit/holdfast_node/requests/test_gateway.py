@@ -182,7 +182,7 @@ def test_an_election_is_waited_for() -> None:
     assert ask(peers, PUT, shard(9, 2, 3)) == 2
 
 
-def test_a_write_in_doubt_is_repeated_under_its_name() -> None:
+def test_a_write_in_doubt_is_retried_with_the_same_session_and_bytes() -> None:
     """Session and bytes are the same, so the group recognises the repetition."""
     peers = Peers({2: [LOST], 3: [not_leader(), DONE]})
 
@@ -239,7 +239,7 @@ def test_a_shard_whose_replicas_are_all_gone_has_no_quorum() -> None:
     assert 2 <= peers.ended_at < 4
 
 
-def test_a_busy_shard_is_the_callers_to_wait_for() -> None:
+def test_busy_is_returned_to_the_caller_without_a_retry() -> None:
     """BUSY is returned with retry_after_ms, and no other replica is asked."""
     peers = Peers({2: [error(Reason.BUSY, "m", retry_after_ms=9)], 3: [DONE]})
 
@@ -390,7 +390,7 @@ def test_a_short_deadline_neither_fails_nor_shortens_the_others() -> None:
     assert late - soon == pytest.approx(3500, abs=1)
 
 
-def test_a_hurried_write_does_not_share_the_batch_of_a_patient_one() -> None:
+def test_writes_with_short_and_long_timeouts_do_not_share_a_batch() -> None:
     """The shard would let it wait by the later deadline, so it could end as unknown instead of refused."""
     peers = Peers({2: [DONE]})
 
@@ -404,7 +404,7 @@ def test_a_hurried_write_does_not_share_the_batch_of_a_patient_one() -> None:
     counted_time.run(main())
 
 
-def test_a_hurried_session_read_does_not_share_the_batch_of_a_patient_one() -> None:
+def test_session_reads_with_short_and_long_timeouts_do_not_share_a_batch() -> None:
     """A replica that is behind would let it wait by the later deadline, and leave no time for another."""
     peers = Peers({2: [DONE]})
     get = pb.GetRequest(key=KEY, get=pb.Get(level=types.LEVEL_SESSION), token=TOKEN)

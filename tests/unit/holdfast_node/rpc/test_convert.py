@@ -369,12 +369,12 @@ def test_clients_are_answered_in_plain_keys() -> None:
 def test_a_unary_range_in_a_hashed_namespace_covers_all_places() -> None:
     """A caller without a map does not have to name them."""
     scan = pb.Operation(scan=pb.Scan(range=pb.KeyRange(prefix=b"d")))
-    messages.say_places(scan, None)
+    messages.set_default_places(scan, None)
     assert not scan.scan.range.HasField("places")
-    messages.say_places(scan, UNITS)
+    messages.set_default_places(scan, UNITS)
     assert scan.scan.range.HasField("places")
     delete = pb.Operation(delete=pb.Delete(range=pb.KeyRange(places=pb.Places(start=b"\x80"))))
-    messages.say_places(delete, UNITS)
+    messages.set_default_places(delete, UNITS)
     assert delete.delete.range.places.start == b"\x80"
 
 

@@ -34,7 +34,7 @@ def test_every_reason_has_a_status(reason: Reason) -> None:
 
 
 @pytest.mark.parametrize("reason", list(Reason))
-def test_an_unknown_outcome_never_leaves_as_unavailable(reason: Reason) -> None:
+def test_an_unknown_outcome_is_never_returned_as_unavailable(reason: Reason) -> None:
     """Generic clients retry UNAVAILABLE by themselves, so a write could take effect twice."""
     exc = error(reason, "m", outcome=Outcome.UNKNOWN)
 
@@ -97,7 +97,7 @@ def test_trailers_stay_below_the_client_limit(message: str, shards: tuple[Shard,
     assert (told.reason, told.outcome) == (Reason.CROSS_SHARD, Outcome.REFUSED)
     assert bool(told.shards) == bool(shards)
     (detail,) = private.RpcStatus.FromString(pairs[errors.DETAILS_KEY]).details
-    forwarded = errors.fitting(wire.failure(told), errors.DETAIL_BYTES_MAX)
+    forwarded = errors.encode_within(wire.failure(told), errors.DETAIL_BYTES_MAX)
     for each in (told, *map(types.Error.FromString, (detail.value, forwarded))):
         assert len(each.shards) + each.shards_omitted == len(shards)
 

@@ -18,7 +18,7 @@ from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method
-from holdfast_node.requests.request import Answered
+from holdfast_node.requests.request import Success
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.handlers import Handlers
@@ -62,7 +62,7 @@ def serve(
     def submit(_asked: Any, _call: Call, done: Any, _key: bytes = b"") -> None:
         if exc is not None and not isinstance(exc, HoldfastError):
             raise exc
-        asyncio.get_running_loop().call_soon(done, exc or Answered(Origin(1), pb.Result(revision=1)))
+        asyncio.get_running_loop().call_soon(done, exc or Success(Origin(1), pb.Result(revision=1)))
 
     async def main() -> Any:
         context = formed_context(traffic)

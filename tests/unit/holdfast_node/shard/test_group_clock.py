@@ -18,7 +18,7 @@ def running() -> GroupClock:
     return clock
 
 
-def test_a_clock_that_knows_nothing_is_zero() -> None:
+def test_an_uninitialized_clock_reads_zero() -> None:
     """It does not count from 1970."""
     assert GroupClock().estimate(1000.0) == 0
 
@@ -32,9 +32,9 @@ def test_it_runs_by_the_elapsed_time() -> None:
 def test_it_shows_the_voters_time_however_old_the_last_entry_is(behind_ms: int) -> None:
     """A lag that was corrected later would end the keys early that were written in between."""
     clock = running()
-    clock.seen(WALL + 2000 - behind_ms, 2.0)
+    clock.observe(WALL + 2000 - behind_ms, 2.0)
     started = GroupClock()
-    started.seen(WALL + 2000 - behind_ms, 2.0)
+    started.observe(WALL + 2000 - behind_ms, 2.0)
     started.steer(2.0, [WALL, WALL], 3)
 
     assert clock.estimate(2.0) == started.estimate(2.0) == WALL + 2000
@@ -75,7 +75,7 @@ def test_a_clock_that_is_ahead_runs_slower_until_the_voters_have_caught_up() -> 
 def test_a_follower_continues_from_a_leader_that_is_ahead() -> None:
     """At the leader's rate, so that it does not step forward when it leads."""
     clock = running()
-    clock.seen(WALL + HOUR, 0.0)
+    clock.observe(WALL + HOUR, 0.0)
 
     assert clock.estimate(1000.0) == WALL + HOUR + 990_000
 
@@ -102,7 +102,7 @@ def test_a_late_entry_sets_it_back_neither_within_a_term_nor_behind_the_voters()
 def test_after_a_restart_it_reaches_the_time_that_all_known_clocks_have_passed() -> None:
     """One node is down and one is fast. The last entry is ten minutes old."""
     clock = GroupClock()
-    clock.seen(WALL - 600_000, 0.0)
+    clock.observe(WALL - 600_000, 0.0)
     clock.steer(0.0, [WALL, WALL + HOUR], 3)
 
     assert clock.estimate(0.0) == WALL
@@ -143,7 +143,7 @@ def test_stamps_never_decrease(moments: list[tuple[float, str, int, list[int]]])
     for wait, act, later_ms, errors in moments:
         now += wait
         if act == "seen":
-            clock.seen(WALL + later_ms, now)
+            clock.observe(WALL + later_ms, now)
             last = max(last, WALL + later_ms)
         elif act == "steer":
             clock.steer(now, [WALL + error for error in errors], 3)

@@ -212,7 +212,7 @@ def test_many_small_callers_are_served_in_the_order_of_their_arrival() -> None:
     assert [outcome_of(told) for told in frames] == ["written"] * served + ["refused"] * (200 - served)
 
 
-def test_a_hurried_write_passes_patient_ones_of_its_lane() -> None:
+def test_a_short_timeout_write_overtakes_long_timeout_writes_in_its_lane() -> None:
     assert single_writes(slowed(), 3, Load(80, 1), timeout=2) == {"written"}
 
 

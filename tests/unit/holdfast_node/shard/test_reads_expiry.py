@@ -50,7 +50,7 @@ def test_a_key_that_a_stamp_has_ended_is_hidden_while_it_waits_for_its_removal(l
     assert keys_of(told[1]) == [b"c"]
 
 
-def test_the_snapshot_of_a_watch_hides_it_too() -> None:
+def test_a_watch_snapshot_hides_an_expired_key() -> None:
     """A watcher does not start with a key that reads miss."""
     replica, batches = after(1.0), []
     replica.group.follow(commands.encode_expire(WALL_MS + 1000, keys_max=1))
@@ -78,7 +78,7 @@ def test_a_linearizable_read_of_an_overdue_key_waits_for_a_stamp_and_others_do_n
     assert keys_of(listing) == [b"c"]
 
 
-def test_it_finds_the_key_if_a_touch_was_under_way() -> None:
+def test_a_linearizable_read_finds_an_overdue_key_if_a_touch_was_in_flight() -> None:
     """A miss by the local clock would be followed by a hit, without a write in between."""
     replica = after(1.2)
     told = confirmed(replica, get(b"b"))
@@ -88,7 +88,7 @@ def test_it_finds_the_key_if_a_touch_was_under_way() -> None:
     assert answer_of(told).results[0].value == b"v"
 
 
-def test_it_is_refused_if_no_stamp_comes() -> None:
+def test_a_linearizable_read_of_an_overdue_key_is_refused_if_no_stamp_comes() -> None:
     """Neither the key nor its absence is certain. A follower names the leader, which can make a stamp."""
     replica = after(1.2)
     told = confirmed(replica, get(b"b"))
@@ -99,7 +99,9 @@ def test_it_is_refused_if_no_stamp_comes() -> None:
 
 
 @pytest.mark.parametrize(("strict_ttl", "waits"), [(False, False), (True, True)])
-def test_just_after_the_deadline_it_waits_only_with_strict_ttl(strict_ttl: bool, waits: bool) -> None:
+def test_just_after_expiry_a_linearizable_read_waits_only_with_strict_ttl(
+    strict_ttl: bool, waits: bool
+) -> None:
     """Otherwise the leader gets 100 ms to remove the key."""
     assert (confirmed(after(1.05, strict_ttl=strict_ttl), get(b"b")) == []) is waits
 

@@ -39,7 +39,7 @@ def rows(events):
 # ---- one list ------------------------------------------------------------------------------------------
 
 
-def test_floods_push_out_no_crash():
+def test_event_floods_do_not_evict_crash_events():
     """An hour of elections and of a flapping finding is four rows each. Other subjects only fill the list."""
     events = EventList([event(kinds.CRASHED, 1, 2)])
     for second in range(10, HOUR, 15):
@@ -101,7 +101,7 @@ def test_a_finding_continues_after_a_gap_unless_it_was_seen_to_be_gone(was_absen
 # ---- the merged list -----------------------------------------------------------------------------------
 
 
-def test_the_others_tell_the_time_of_a_crash():
+def test_the_time_of_a_crash_comes_from_the_other_nodes():
     """The node itself knows only its last write. Their lost connections are no further events."""
     lists = {1: [event(kinds.LOST, 120, 131)], 2: [event(kinds.LOST, 121, 131)]}
 
@@ -165,7 +165,7 @@ def test_a_node_that_returns_is_not_blamed_for_one_that_was_cut_off_meanwhile():
         ([(kinds.LOST, 100, 200), (kinds.FINDING, 112, 205)], True),
     ],
 )
-def test_an_outage_that_only_an_isolated_node_saw_is_none(others, is_kept):
+def test_an_outage_seen_only_by_an_isolated_node_is_not_reported(others, is_kept):
     """It is one if the other two did not run, or saw it too."""
 
     def seen(by, kind, *times):

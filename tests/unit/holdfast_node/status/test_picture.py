@@ -51,7 +51,7 @@ def reads(count):
         pytest.param({1: 1000}, {1: 1200, 2: 500}, 150, id="a node is back, with its last 10 s"),
     ],
 )
-def test_rates_make_no_leap(earlier, later, per_s):
+def test_rates_do_not_jump(earlier, later, per_s):
     """The pictures are 2 s apart."""
     earlier, later = ({node: n and reads(n) for node, n in each.items()} for each in (earlier, later))
 

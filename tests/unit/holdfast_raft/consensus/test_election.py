@@ -100,22 +100,22 @@ def test_pre_votes_complete_a_majority_once_and_only_for_the_requested_term() ->
     made = election()
 
     assert not made.start_pre_vote(200.0, 6)
-    assert not made.supported(2, 5)
-    assert not made.supported(9, 6)
-    assert not made.supported(1, 6)
-    assert made.supported(2, 6)
-    assert not made.supported(3, 6)
+    assert not made.record_pre_vote(2, 5)
+    assert not made.record_pre_vote(9, 6)
+    assert not made.record_pre_vote(1, 6)
+    assert made.record_pre_vote(2, 6)
+    assert not made.record_pre_vote(3, 6)
 
 
 def test_pre_votes_that_were_not_requested_do_not_count() -> None:
     """Neither before the first request nor after the campaign has started."""
     made = election()
-    assert not made.supported(2, 6)
+    assert not made.record_pre_vote(2, 6)
 
     made.start_pre_vote(200.0, 6)
     made.campaigned(200.1)
 
-    assert not made.supported(2, 6)
+    assert not made.record_pre_vote(2, 6)
 
 
 def test_pre_votes_are_requested_again_after_a_timeout() -> None:
@@ -132,10 +132,10 @@ def test_a_candidate_of_five_members_needs_two_others() -> None:
     made = Election(frozenset({1, 2, 3, 4, 5}), 1, TIMING, random.Random(1))
     made.start_pre_vote(200.0, 6)
 
-    assert not made.supported(2, 6)
-    assert not made.supported(2, 6)
-    assert made.supported(3, 6)
-    assert not made.supported(4, 6)
+    assert not made.record_pre_vote(2, 6)
+    assert not made.record_pre_vote(2, 6)
+    assert made.record_pre_vote(3, 6)
+    assert not made.record_pre_vote(4, 6)
 
 
 def test_a_message_of_a_leader_ends_the_pre_vote() -> None:
@@ -145,7 +145,7 @@ def test_a_message_of_a_leader_ends_the_pre_vote() -> None:
 
     made.heard_leader(200.01)
 
-    assert not made.supported(2, 6)
+    assert not made.record_pre_vote(2, 6)
 
 
 def test_a_group_of_one_supports_itself() -> None:

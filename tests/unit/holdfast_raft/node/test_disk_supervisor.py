@@ -62,7 +62,7 @@ def test_a_leader_whose_disk_hangs_hands_over_reports_it_and_recovers(threads, c
     assert first.tape() == cluster.elect().tape()
 
 
-def test_an_idle_node_notices_too():
+def test_an_idle_node_detects_a_hung_disk():
     """It needs no client's write for that."""
     cluster, first = led()
     hang(first, 60)

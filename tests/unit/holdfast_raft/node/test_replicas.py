@@ -280,7 +280,7 @@ def test_messages_to_a_retired_group_are_answered_once_a_second(restarted: bool)
     assert sorted((source, target) for source, target, _ in sent_messages) == [(1, 2)] * 4 + [(1, 3)] * 4
 
 
-def test_gone_is_not_answered() -> None:
+def test_replica_retired_messages_are_not_answered() -> None:
     """Otherwise two retired replicas would answer each other for ever."""
     cluster = ContinuedGroup(seed=17)
     cluster.create_all_replicas()
@@ -311,7 +311,7 @@ def test_a_retired_replica_never_votes_again() -> None:
     assert cluster.leader(GROUP) is None
 
 
-def test_gone_is_sent_only_once_the_tombstone_is_durable() -> None:
+def test_replica_retired_is_sent_only_once_the_tombstone_is_durable() -> None:
     """The receiver may act on it."""
     cluster = ContinuedGroup(seed=19)
     cluster.create_all_replicas()

@@ -66,7 +66,7 @@ def test_an_outage_during_a_sweep_does_not_postpone_the_next_one_for_long(monkey
 
         source = SimpleNamespace(client=SimpleNamespace(changes=SimpleNamespace(take=take)))
         pages = Pages(source, SimpleNamespace(apply=apply), None)
-        task = asyncio.create_task(pages._insist(page("puts", b"", b"")))
+        task = asyncio.create_task(pages._apply_with_retries(page("puts", b"", b"")))
         first, second = await sweeps.get(), await sweeps.get()
         task.cancel()
         return second - first - 20

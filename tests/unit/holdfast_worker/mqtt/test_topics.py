@@ -32,7 +32,7 @@ def test_a_named_shadow_has_only_one_topic(middle, device):
     """So the broker's rule for its thing protects it."""
     settings = Settings("p", ("named",))
     address = settings.address_of(topic := f"p/{middle}/get")
-    assert settings.is_spelled(address) == (device is not None)
+    assert settings.is_canonical(address) == (device is not None)
     assert device is None or (address.device, settings.topic(device, "get")) == (device, topic)
 
 

@@ -19,7 +19,7 @@ _HAS_SETTINGS: Final = (
 
 
 def merged(
-    connection: sql.Connection, statements: Statements, made: Rows, rows: Sequence[Row], *, locks: bool
+    connection: sql.Connection, statements: Statements, builder: Rows, rows: Sequence[Row], *, locks: bool
 ) -> tuple[list[Row], Refused]:
     """Computes the cells of device rows by merging their writes into the stored rows.
 
@@ -34,8 +34,10 @@ def merged(
             continue
         try:
             if stored and writes.initial.written:
-                _check_is_unset(connection, statements, made.patched(row.key, writes.initial, stored), stored)
-            result.append(row._replace(cells=made.patched(row.key, patch, stored), is_new=not stored))
+                _check_is_unset(
+                    connection, statements, builder.patched(row.key, writes.initial, stored), stored
+                )
+            result.append(row._replace(cells=builder.patched(row.key, patch, stored), is_new=not stored))
         except Misfit as misfit:
             refusals[row.key] = Refusal(str(misfit))
         except (ValueError, TypeError, LookupError, ArithmeticError, RecursionError) as error:

@@ -144,7 +144,7 @@ def test_one_stuck_shard_does_not_lengthen_the_pause(monkeypatch):
     assert frames_behind_silent_shards(monkeypatch, b"a", 50, leaves=True) == [3, 1]
 
 
-def test_a_hurried_call_does_not_wait_for_several_shards(monkeypatch):
+def test_a_call_with_a_short_timeout_does_not_wait_for_several_shards(monkeypatch):
     """The pause would use up its time."""
     assert frames_behind_silent_shards(monkeypatch, b"ab", 30, leaves=True) == [3, 1]
 

@@ -132,7 +132,7 @@ def test_only_a_delete_without_conditions_reaches_a_device_that_is_not_cached(la
     assert lamp.sync() == {}
 
 
-def test_such_a_delete_wins_a_race_with_a_sync_and_its_retry_spares_the_next_document(lamp):
+def test_an_uncached_delete_beats_a_racing_sync_and_its_retry_spares_the_next_document(lamp):
     request = pb.DevicesDeleteRequest(device="d", created_ms=1, uncached=True)
     lamp.sync()
     lamp.run(methods.delete(lamp.store, request))
@@ -141,7 +141,7 @@ def test_such_a_delete_wins_a_race_with_a_sync_and_its_retry_spares_the_next_doc
     assert lamp.sync() == {"c": 1}
 
 
-def test_a_patch_that_races_with_such_a_delete_counts_as_the_later_write(lamp):
+def test_a_patch_that_races_with_an_uncached_delete_counts_as_the_later_write(lamp):
     lamp.update({"c": 1})
     request = pb.DevicesDeleteRequest(device="d", created_ms=1, uncached=True)
     assert not lamp.run(methods.delete(lamp.store, request)).deleted

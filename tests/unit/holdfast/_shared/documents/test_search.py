@@ -24,7 +24,7 @@ def stored(text):
 @example({"b": {"a": 1}, "a": 2}, ["a"])
 @example({'x"a': 1}, ["a"])
 @example({"x,": ":", ":": 2}, [":"])
-def test_the_short_way_to_a_value_equals_parsing(values, names):
+def test_the_fast_value_lookup_agrees_with_full_parsing(values, names):
     """Whatever stands in names, strings and inner objects."""
     record = DeviceRecord(reported={"json": patches.dumps(values)})
     assert reader_of(("reported", *names))(record) == value_at(values, tuple(names))

@@ -61,14 +61,14 @@ def test_half_a_character_is_refused_with_its_position():
 
 
 @pytest.mark.parametrize("given", ["5", True, 5.0, None, b"5", math.nan])
-def test_a_whole_number_is_an_int(given):
+def test_integer_arguments_reject_text_bools_and_floats(given):
     """Not text, not a bool, not a float that happens to be whole."""
     with pytest.raises(InvalidTypeError, match="a whole number"):
         whole(given, "revision")
 
 
 @pytest.mark.parametrize("given", ["5", True, None, 1j])
-def test_a_number_is_no_text(given):
+def test_number_arguments_reject_text_and_bools(given):
     """Nor a bool."""
     with pytest.raises(InvalidTypeError, match="a number"):
         real(given, "ttl")
@@ -81,7 +81,7 @@ def test_a_number_is_finite(given):
         real(given, "ttl")
 
 
-def test_other_kinds_of_numbers_are_numbers():
+def test_decimals_and_fractions_are_accepted_as_numbers():
     """Decimals and fractions of seconds were always possible."""
     assert real(decimal.Decimal("1.5"), "ttl") == 1.5
     with pytest.raises(InvalidTypeError):
@@ -134,7 +134,7 @@ def test_every_method_of_the_fake_refuses_wrong_arguments(way):
     asyncio.run(refused(FakeClient(), way))
 
 
-def test_nothing_of_a_wrong_call_is_sent():
+def test_a_call_with_invalid_arguments_sends_nothing():
     """Not even the good part of many."""
 
     async def run():
@@ -182,7 +182,7 @@ def test_pairs_may_be_anything_that_holds_two_things_in_order():
 
 
 @pytest.mark.parametrize("pair", ["ab", ("a", "b", "c"), ("a",), {"a", "b"}, {"a": 1, "b": 2}, 5])
-def test_what_is_no_pair_is_refused_with_its_position(pair):
+def test_an_item_that_is_not_a_pair_is_refused_with_its_position(pair):
     """Text of two letters is no key with a value."""
 
     async def run():

@@ -49,7 +49,7 @@ def test_a_value_out_of_bounds_names_its_field(act, field):
     assert caught.value.field == field
 
 
-def test_what_lies_on_the_bounds_passes():
+def test_values_exactly_at_the_bounds_are_accepted():
     """Bounds are inclusive."""
     assert len(key_bytes("k" * 1024)) == 1024
     assert len(value_bytes(b"x" * 1024 * 1024)) == 1024 * 1024

@@ -22,7 +22,7 @@ def parsed(kind: bytes) -> pb.Operation:
 @given(
     st.lists(st.tuples(U64, st.binary(min_size=1, max_size=1024), U64, st.binary(max_size=600)), max_size=4)
 )
-def test_a_joined_frame_is_the_frame_the_classes_would_write(puts):
+def test_a_hand_encoded_frame_equals_the_generated_message(puts):
     operations = [wire.operation(s, k, wire.not_after(t), wire.plain_put(v)) for s, k, t, v in puts]
     wanted = pb.StreamRequest(
         namespace="ns",
@@ -39,7 +39,7 @@ def test_a_joined_frame_is_the_frame_the_classes_would_write(puts):
 
 
 @given(st.integers(0, 2**64 - 1))
-def test_varints_are_protobufs(number):
+def test_varints_are_encoded_as_in_protobuf(number):
     written = pb.Operation(sequence=number).SerializeToString()
 
     assert (b"\x08" + wire.varint(number) if number else b"") == written
@@ -85,7 +85,7 @@ def test_the_default_namespace_is_left_out():
         ),
     ],
 )
-def test_each_kind_means_what_the_class_means(kind, wanted):
+def test_each_operation_kind_is_encoded_like_its_generated_message(kind, wanted):
     assert wanted == parsed(kind)
 
 
@@ -135,14 +135,14 @@ def test_a_reason_of_a_newer_server_is_still_an_error():
     assert isinstance(found, RefusedError)
 
 
-def test_a_token_survives_its_bytes():
+def test_a_token_survives_export_and_import():
     token = Token("c", [TokenEntry(b"a", b"m", 7, 3), TokenEntry(b"m", b"z", 5, 100)])
 
     assert token == wire.token_from_bytes(wire.token_bytes(token))
 
 
 @given(st.binary(max_size=60))
-def test_bytes_that_are_no_token_are_refused(data):
+def test_invalid_token_bytes_raise_only_bad_token_error(data):
     try:
         token = wire.token_from_bytes(data)
     except BadTokenError:

@@ -423,7 +423,7 @@ async def test_a_value_without_a_time_to_live_is_loaded_again():
 
 
 @in_loop
-async def test_exceptions_that_pass_are_answers():
+async def test_pass_through_exceptions_count_as_results_not_failures():
     """They do not open the breaker, they end a cached value, and a write during their load wins."""
     db = Database()
     cache = db.cache(passes=(KeyError,))

@@ -209,7 +209,7 @@ def test_warming_fails_if_nothing_is_stored(client, method, reason, row, text):
 
 
 @pytest.mark.parametrize("kind", ["load", "load_many"])
-def test_warming_goes_on_after_an_exception_that_passes(client, kind):
+def test_warming_continues_after_a_pass_through_exception(client, kind):
     """It is an answer for its key, like None."""
     rows = {key: "row" for key in range(10) if key not in (0, 7)}
     loaders = {"load": rows.__getitem__, "load_many": lambda keys: {key: rows[key] for key in keys}}

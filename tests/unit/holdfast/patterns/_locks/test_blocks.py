@@ -17,7 +17,7 @@ from holdfast.testing import FakeBlockingClient, FakeClient
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr(blocks, "GIVE_BACK_S", 30)
+    monkeypatch.setattr(blocks, "RELEASE_WAIT_S", 30)
 
 
 async def turns(number):

@@ -187,7 +187,7 @@ def test_fastapi_holds_it_in_dependencies_and_downloads(client, is_held):
         ("type(lock)(client, 'job', ttl=None)", "for ever"),
     ],
 )
-def test_a_mistake_is_refused_with_its_cure(client, mistake, cure):
+def test_misuse_is_refused_with_advice(client, mistake, cure):
     """None of them runs code without the lock."""
     with pytest.raises(InvalidError, match=cure):
         exec(

@@ -302,7 +302,7 @@ def test_a_node_that_failed_before_the_outage_may_have_returned():
     async def run():
         async with ScriptedCluster(3) as nodes, holdfast.connect(nodes.endpoints, timeout_s=300) as client:
             known, router = Cluster.of(client).shards, client._backend.router
-            known.lost(b"k", "no answer")
+            known.mark_down(b"k", "no answer")
             now = asyncio.get_running_loop().time()
             router.mark_lost(1, now - 60)
             router.mark_lost(2, now)
@@ -325,7 +325,7 @@ def test_a_follower_that_waits_for_the_election_is_not_gone(monkeypatch, missed_
     async def run():
         async with ScriptedCluster(3) as nodes, holdfast.connect(nodes.endpoints, timeout_s=300) as client:
             known, router = Cluster.of(client).shards, client._backend.router
-            known.lost(b"k", "no answer")
+            known.mark_down(b"k", "no answer")
             now = asyncio.get_running_loop().time()
             router.mark_lost(1, now)
             router.mark_ready(2)

@@ -179,7 +179,7 @@ def test_a_connection_that_has_chosen_a_tenant_is_the_callers_own(connections, r
     assert look().is_in_arguments == has_tenant
 
 
-def test_so_is_a_connection_of_django_tenants(connections):
+def test_a_django_tenants_connection_belongs_to_its_caller(connections):
     """It chooses its schema only with the next query."""
     connections["default"].schema_name = "acme"
     assert look().is_in_arguments

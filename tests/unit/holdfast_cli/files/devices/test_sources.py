@@ -213,7 +213,7 @@ def test_the_features_of_a_thing_become_objects_in_both_sections(saved):
     ],
     ids=lambda each: str(each)[:30],
 )
-def test_what_is_no_whole_device_is_refused_with_file_and_cause(saved, content, cause):
+def test_an_incomplete_device_is_refused_with_file_and_cause(saved, content, cause):
     """Nothing is guessed."""
     mistakes = read(saved(content))[1]
 
@@ -296,7 +296,7 @@ def test_a_table_gives_the_same_values_in_any_country(saved, text):
         ("key,value\na,1\n", "a column called device"),
     ],
 )
-def test_a_table_with_two_readings_or_a_mistake_is_refused(saved, text, cause):
+def test_an_ambiguous_or_invalid_table_is_refused(saved, text, cause):
     """The message names the place and what decides."""
     assert cause in read(saved(text))[1]
 

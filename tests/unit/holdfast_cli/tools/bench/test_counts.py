@@ -17,7 +17,7 @@ def full() -> Counts:
     return made
 
 
-def test_counts_survive_the_way_through_json() -> None:
+def test_counts_survive_a_json_round_trip() -> None:
     received = Counts.from_wire(json.loads(json.dumps(full().wire())))
 
     assert json.dumps(received.wire()) == json.dumps(full().wire())

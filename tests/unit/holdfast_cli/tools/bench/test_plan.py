@@ -32,7 +32,7 @@ def test_the_plans_of_all_processes_add_up(shares: int, callers: int, total: int
     assert sum(len(list(part.to_fill())) for part in parts) == 33
 
 
-def test_a_plan_survives_the_way_through_json() -> None:
+def test_a_plan_survives_a_json_round_trip() -> None:
     """Including binary prefixes."""
     sent = plan(prefixes=(b"a", b"\xff\x00"), rate=1.5, level="SESSION", ttl_ms=5, total=None, seconds=2.0)
 

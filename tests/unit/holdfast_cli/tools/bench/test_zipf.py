@@ -40,7 +40,7 @@ def test_every_rank_has_its_own_number(n: int) -> None:
 def test_numbers_are_in_range() -> None:
     """0 <= number < n, and one of them is drawn far more often than the average."""
     zipf = Zipf(1000, 0.99, random.Random(1))
-    seen = Counter(zipf.place() for _ in range(DRAWS))
+    seen = Counter(zipf.sample() for _ in range(DRAWS))
 
     assert set(seen) <= set(range(1000))
     assert seen.most_common(1)[0][1] > 50 * DRAWS / 1000
@@ -48,7 +48,7 @@ def test_numbers_are_in_range() -> None:
 
 def drawn(n: int, count: int, seed: int) -> list[int]:
     law = Zipf(n, 0.99, random.Random(seed))
-    return [law.place() for _ in range(count)]
+    return [law.sample() for _ in range(count)]
 
 
 def test_a_seed_gives_the_same_draws() -> None:

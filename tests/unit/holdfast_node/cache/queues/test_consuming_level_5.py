@@ -171,7 +171,7 @@ def test_a_merge_makes_no_older_key_trusted():
         [low._space, high._space], [low._sessions, high._sessions], [0, 0], [1, 2], low.policy
     )
 
-    assert whole.queues[JOB.id].doubts(b"n", whole.pages.get(b"n"))
+    assert whole.queues[JOB.id].row_may_differ(b"n", whole.pages.get(b"n"))
 
 
 @pytest.mark.parametrize("hides", [False, True])

@@ -245,7 +245,7 @@ def test_an_operator_cannot_give_a_host_the_majority():
         assert isinstance(allowed, Shape)
 
 
-def test_the_spelling_of_a_name_makes_no_further_host():
+def test_different_spellings_of_a_name_count_as_one_host():
     world = on_hosts("abcA", (1, 2, 3))
 
     assert refusal(AdminPlanner(world.state, world.loads, world.now_ms).move_one(2, 3, 4))

@@ -246,7 +246,7 @@ async def test_deletes_that_pass_the_bytes_are_bounded():
 
 
 @simulated
-async def test_a_hurried_request_is_refused_in_time_behind_a_flood():
+async def test_a_request_with_a_short_timeout_is_refused_in_time_behind_a_flood():
     """The patient ones before it go on."""
     cluster = Cluster()
     cluster.nodes[0].of("b")
@@ -301,7 +301,7 @@ async def test_a_flood_of_deletes_is_bounded_and_stops_no_renewal():
 
 
 @simulated
-async def test_a_hurried_request_is_refused_in_time_behind_patient_ones():
+async def test_a_short_timeout_request_is_refused_in_time_behind_long_timeout_ones():
     """The refusal names the time that the debt takes."""
     cluster = Cluster(bytes_per_s=1024)
     cluster.send(0, size=102_400)
@@ -420,7 +420,7 @@ async def test_a_shard_that_does_not_answer_does_not_stop_its_namespace():
 
 
 @simulated
-async def test_the_rests_after_refusals_add_up():
+async def test_pauses_after_refusals_accumulate():
     """So more connections buy a tenant no more refusals."""
     queue = Cluster().nodes[0].of("a").queue
 

@@ -188,7 +188,7 @@ def with_node(scenario):
 
 @by_each_method
 @with_node
-async def test_a_get_waits_for_its_round_and_the_index_of_that(node, method):
+async def test_a_get_waits_for_its_read_round_and_that_rounds_index(node, method):
     waiting = await node.started(method)
     node.group.confirm(node.group.applied_index + 1)
     await asyncio.sleep(STEP_S)

@@ -112,8 +112,8 @@ def test_enum_numbers_match_the_public_protocol(enum: Any, known: Any) -> None:
 def test_a_proposal_becomes_a_plan_or_a_transfer() -> None:
     """It has no ids, because it has not started."""
     shape = Shape(Kind.SPLIT, (2,), (Part(b"", b"m", HERE), Part(b"m", b"", HERE)), 1)
-    told = convert.wish_message(state(), Proposal(PlannerRule.SPLIT_BY_SIZE, "too large", shape), 0)
-    moved = convert.wish_message(
+    told = convert.proposal_message(state(), Proposal(PlannerRule.SPLIT_BY_SIZE, "too large", shape), 0)
+    moved = convert.proposal_message(
         state(), Proposal(PlannerRule.BALANCE, "spread", transfer_group=2, transfer_to=3), 0
     )
 
@@ -189,7 +189,7 @@ def test_a_proposal_for_the_placement_group_is_shown_like_others() -> None:
     content = state()
     shape = Shape(Kind.MOVE, (1,), (Part(b"", b"", (1, 2)),), content.epoch)
 
-    plan = convert.wish_message(content, Proposal(PlannerRule.REPLACE, "why", shape), 7).plan
+    plan = convert.proposal_message(content, Proposal(PlannerRule.REPLACE, "why", shape), 7).plan
 
     assert [(s.group, s.namespace, s.start, s.end) for s in plan.sources] == [(1, "", b"", b"")]
     assert [replica.address for replica in plan.targets[0].replicas] == ["127.0.0.1:7401", "127.0.0.1:7402"]
