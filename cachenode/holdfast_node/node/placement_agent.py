@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from holdfast_raft.node.driver import Driver
-from holdfast_raft.node.nap_cache import IdleCache
+from holdfast_raft.node.idle_cache import IdleCache
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.cache.seal import Abort, Seal, SealCommand, Unseal

@@ -21,7 +21,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.errors import RaftError
 from holdfast_raft.node.driver import Driver
-from holdfast_raft.node.nap_cache import IdleCache
+from holdfast_raft.node.idle_cache import IdleCache
 from holdfast_raft.status import Role
 from holdfast_raft.transport.handshake_codec import Hello
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from holdfast_raft.node.nap_cache import IdleCache
+from holdfast_raft.node.idle_cache import IdleCache
 from holdfast_raft.node.sleep import IdlePeriod
 
 
