@@ -95,7 +95,7 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
 from holdfast_node.status.comparison import Comparison
 from holdfast_node.status.cordons import cordon_methods
-from holdfast_node.status.events.diary import EventStore
+from holdfast_node.status.events.event_store import EventStore
 from holdfast_node.status.events.recorder import Recorder
 from holdfast_node.status.events.service import EventsService
 from holdfast_node.status.gathering import Gatherer

@@ -54,7 +54,7 @@ from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.group_clock import median
 from holdfast_node.shard.shard import ShardStats
 from holdfast_node.status.differences import Differences
-from holdfast_node.status.events.diary import EventStore, NodeRuns
+from holdfast_node.status.events.event_store import EventStore, NodeRuns
 from holdfast_node.status.events.recorder import Recorder
 from holdfast_node.status.session_tables import session_table_problems
 from holdfast_node.status.upkeep import shard_clock_problems

@@ -65,7 +65,7 @@ from holdfast_node.process.machine import Machine
 from holdfast_node.process.node_parts import NodeParts
 from holdfast_node.process.readiness import Stage
 from holdfast_node.process.start_progress import StartProgress
-from holdfast_node.status.events.diary import EventStore
+from holdfast_node.status.events.event_store import EventStore
 
 log = logging.getLogger(__name__)
 

@@ -28,8 +28,8 @@ from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.status.answer import severity_number
 from holdfast_node.status.events import event_list as kinds
-from holdfast_node.status.events.diary import NOTICE, WARNING, EventStore, version_event
 from holdfast_node.status.events.event_list import Event, EventList, Subject, subject_of
+from holdfast_node.status.events.event_store import NOTICE, WARNING, EventStore, version_event
 from holdfast_node.status.events.samples import NAMESPACES_MAX, STEP_MS
 from holdfast_node.status.gathering import Gathered
 

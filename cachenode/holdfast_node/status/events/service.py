@@ -29,8 +29,8 @@ from holdfast_node.requests.methods import Handler
 from holdfast_node.requests.other_nodes import ask_nodes
 from holdfast_node.status.answer import concerns
 from holdfast_node.status.events import samples
-from holdfast_node.status.events.diary import EventStore
 from holdfast_node.status.events.event_list import EVENTS_MAX, FINDING, KINDS, ONGOING, Event
+from holdfast_node.status.events.event_store import EventStore
 from holdfast_node.status.events.merging import merged
 from holdfast_node.status.gathering import ANSWER_S, why_silent
 

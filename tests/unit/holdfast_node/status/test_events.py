@@ -17,8 +17,8 @@ from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.placement.cluster import Namespace
 from holdfast_node.status.events import event_list as kinds
 from holdfast_node.status.events import files, samples, service
-from holdfast_node.status.events.diary import EventStore
 from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, EVENTS_MAX, ONGOING, Event, EventList
+from holdfast_node.status.events.event_store import EventStore
 from holdfast_node.status.events.merging import merged
 from holdfast_node.status.events.recorder import Recorder, record_findings
 from holdfast_node.status.events.samples import STEP_MS, STEPS, Ring
