@@ -20,8 +20,8 @@ from holdfast.v1 import cluster_pb2 as pb
 from holdfast_node.access.rights import Grants
 from holdfast_node.jobs.listing import may_read_job, may_read_workers
 from holdfast_node.monitoring.histogram import SECONDS
+from holdfast_node.status.cluster_view import ClusterView
 from holdfast_node.status.gathering import Gathered
-from holdfast_node.status.picture import ClusterView
 
 _PER_SECOND = ("reads", "writes", "read_bytes", "write_bytes", "evictions", "expiries", "refusals")
 OF_A_KIND_MAX: Final = 3

@@ -21,7 +21,7 @@ from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_DEFAULT, Namespace, ids, names_text
 from holdfast_node.placement.policies.node_choice import replicas_permitted
-from holdfast_node.status.picture import ClusterView, DueReplicas, Report
+from holdfast_node.status.cluster_view import ClusterView, DueReplicas, Report
 
 MEMORY_SHARE_MAX: Final = 0.9  # a node that is full of cached keys holds itself at about 0.85
 LIMIT_SHARE_MAX: Final = 0.85

@@ -20,7 +20,7 @@ from holdfast_node.rpc.placement.admin import node_message
 from holdfast_node.rpc.placement.convert import CORDON_MS_MAX, node_fields, plan_message
 from holdfast_node.rpc.placement.leader import Leading
 from holdfast_node.rpc.placement.service import PlacementService
-from holdfast_node.status.picture import Report
+from holdfast_node.status.cluster_view import Report
 
 SURVEY_TIMEOUT_S: Final = 2.0
 _SURVEY: Final = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_OMITTED, for_status=True)

@@ -41,7 +41,7 @@ from holdfast_node.rpc.placement.convert import known_namespaces
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.run_in_slices import collect_in_slices
 from holdfast_node.status import checks, upkeep
-from holdfast_node.status.picture import ClusterView, Report
+from holdfast_node.status.cluster_view import ClusterView, Report
 
 ANSWER_S: Final = 1.0
 SETTLE_S: Final = 0.4

@@ -1,4 +1,4 @@
-"""holdfast_node.status.picture: rates and shards from the answers of nodes. Also checks.py."""
+"""holdfast_node.status.cluster_view: rates and shards from the answers of nodes. Also checks.py."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.monitoring.histogram import SECONDS
 from holdfast_node.placement.cluster import Namespace
 from holdfast_node.status import checks
-from holdfast_node.status.picture import ClusterView, Report
+from holdfast_node.status.cluster_view import ClusterView, Report
 
 NODES = (1, 2, 3)
 SHARD = Shard("shop", KeyRange(b"", b""), 2, 1, tuple(Replica(node, f"host:{node}") for node in NODES), 0)
