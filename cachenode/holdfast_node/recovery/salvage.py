@@ -30,8 +30,8 @@ from holdfast_raft.wal import committed_index
 from holdfast_raft.wal.committed_index import CommittedEntry, CommittedIndexes
 from holdfast_raft.wal.records import OVERHEAD_BYTES, Created, GroupState, LogShortened, WalDamaged
 from holdfast_raft.wal.recovery import SEGMENT_BYTES_MIN
-from holdfast_raft.wal.remains import salvage_wal
 from holdfast_raft.wal.replay import GroupReplay, replay_wal
+from holdfast_raft.wal.salvage import salvage_wal
 from holdfast_raft.wal.wal import FOLDER, Wal, WalOptions, prepare_folder
 
 from holdfast_node.access.table import RECOVERED

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from holdfast_chaos.node.unsynced_disk import UnsyncedDisk
-from holdfast_raft.wal.remains import salvage_wal
+from holdfast_raft.wal.salvage import salvage_wal
 from holdfast_raft.wal.wal import Wal
 
 from tests.wals import OPTIONS, append, data_of, flip, lines, reopened, started, sync
