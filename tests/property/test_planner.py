@@ -14,7 +14,7 @@ from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from holdfast_node.placement.policies.balance import byte_shares
 from holdfast_node.placement.policies.projection import ProjectedCluster
 from holdfast_node.placement.policies.reported_loads import Loads, NodeLoad
-from holdfast_node.placement.policies.ties import Topology
+from holdfast_node.placement.policies.topology import Topology
 from holdfast_node.placement.state import PlacementState
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st

@@ -1,6 +1,6 @@
 """Chooses nodes for replicas: distinct zones first, then machines and hosts, then free capacity.
 
-Among nodes with about the same capacity it prefers those that already share shards (ties.py).
+Among nodes with about the same capacity it prefers those that already share shards (topology.py).
 These are preferences. That no host gets the majority of a shard is a rule (holdfast/_shared/hosts.py).
 
 Used for new namespaces and replaced replicas, and by the `spread` policy. That policy gives each shard the

@@ -36,7 +36,7 @@ from holdfast_node.placement.policies.reported_loads import (
     ShardLoad,
     Trial,
 )
-from holdfast_node.placement.policies.ties import Topology
+from holdfast_node.placement.policies.topology import Topology
 
 SHARD_BYTES = 64 * 1024
 """A fixed size added to each shard, so that empty shards are distributed too."""

@@ -12,7 +12,7 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.policies.node_choice import filled_up, new_namespace, replicas_wanted
 from holdfast_node.placement.policies.projection import ProjectedCluster
 from holdfast_node.placement.policies.reported_loads import Loads, NodeLoad
-from holdfast_node.placement.policies.ties import Topology
+from holdfast_node.placement.policies.topology import Topology
 
 from tests.placement_world import World, cluster, node, refusal
 
