@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.documents import confirmation, marks, patches, schema, signs
+from holdfast._shared.documents import confirmation, crash_signals, marks, patches, schema
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Field, Holder, Mark, Restored
 from holdfast._shared.documents.patches import Json, Path
@@ -75,7 +75,7 @@ class Change:
 
     def draft(self, document: Document) -> Draft:
         before, untried = document.values("desired"), confirmation.untried(document.record)
-        untried += signs.unrecovered(document.record, document.now_ms)
+        untried += crash_signals.unrecovered(document.record, document.now_ms)
         stated, reported = document.values("reported"), marks.trusted_report(document.record, untried)
         fields = [layers.field_over(before, path) for path in self.values]
         if self.plan.standing:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from holdfast._shared.documents import marks, patches, signs
+from holdfast._shared.documents import crash_signals, marks, patches
 from holdfast._shared.documents.confirmation import SHOWN_CHARS_MAX, Confirmations
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Holder, Mark
@@ -109,10 +109,10 @@ class Judge:
         """
         if objection:
             return Judgment(Outcome.FAILED if self._is_due else Outcome.TRYING, objection)
-        soaked_ms = signs.soak_start(self._confirmations, self._mark) + soak_ms
+        soaked_ms = crash_signals.soak_start(self._confirmations, self._mark) + soak_ms
         if self._mark.trial.away or self._now_ms < soaked_ms:
             return self._soaking()
-        if signs.is_unwatched(self._mark, self._run, self._now_ms):
+        if crash_signals.is_unwatched(self._mark, self._run, self._now_ms):
             detail = "it has restarted repeatedly, and the bridge cannot tell whether that has ended"
             return self._in_doubt(self._mark.trial.calm_ms, detail)
         if not self._plan.heard_again or self._mark.withdrawn or self._record.heard_ms > soaked_ms:
@@ -148,7 +148,7 @@ class Judge:
             return Judgment(Outcome.PENDING, "it seems to sleep, and may not have received the change")
         sleeps = connection.was_brief and not trial.restarts
         was_off = not connection.connected and (sleeps or connection.run not in (0, trial.run))
-        was_new = connection.since_ms > self._record.created_ms + self._received_ms - signs.BRIEF_MS
+        was_new = connection.since_ms > self._record.created_ms + self._received_ms - crash_signals.BRIEF_MS
         if was_off or (was_new and (not self._run or self._run != trial.run)):
             detail = "the bridge cannot tell whether it has received the change"
             return self._in_doubt(self._received_ms, detail)
@@ -159,7 +159,7 @@ class Judge:
 
         Such a device never counts as bad, but holds up its stage for a while.
         """
-        timeout_ms = max(self._plan.deadline_ms, 0 if self._mark.withdrawn else signs.BRIEF_MS)
+        timeout_ms = max(self._plan.deadline_ms, 0 if self._mark.withdrawn else crash_signals.BRIEF_MS)
         return Judgment(Outcome.TRYING if self._now_ms < since_ms + timeout_ms else Outcome.PENDING, detail)
 
 

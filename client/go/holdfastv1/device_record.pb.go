@@ -655,7 +655,7 @@ func (x *DeviceRecord_Mark) GetTrial() *DeviceRecord_Trial {
 	return nil
 }
 
-// What an MQTT bridge has seen of a device since it was sent the values of a mark. See signs.py.
+// What an MQTT bridge has seen of a device since it was sent the values of a mark. See crash_signals.py.
 type DeviceRecord_Trial struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	SoakMs uint64                 `protobuf:"varint,1,opt,name=soak_ms,json=soakMs,proto3" json:"soak_ms,omitempty"`

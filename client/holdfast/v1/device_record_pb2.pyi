@@ -190,7 +190,7 @@ class DeviceRecord(_message.Message):
 
     @_typing.final
     class Trial(_message.Message):
-        """What an MQTT bridge has seen of a device since it was sent the values of a mark. See signs.py."""
+        """What an MQTT bridge has seen of a device since it was sent the values of a mark. See crash_signals.py."""
 
         DESCRIPTOR: _descriptor.Descriptor
 

@@ -12,7 +12,7 @@ import asyncio
 from collections import OrderedDict
 from contextlib import suppress
 
-from holdfast._shared.documents import marks, patches, signs
+from holdfast._shared.documents import crash_signals, marks, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.patches import Json
 from holdfast.errors import HoldfastError
@@ -71,7 +71,7 @@ class Contacts:
         if document.record.marks:
             is_due |= marks.record_contact(document, is_sync=False, reported=report)
             if is_present and self._fetches.is_connected(thing) is not False:
-                is_due |= signs.record_return(document.record, document.now_ms)
+                is_due |= crash_signals.record_return(document.record, document.now_ms)
         return is_due
 
     def doubt(self, thing: str, document: Document) -> None:

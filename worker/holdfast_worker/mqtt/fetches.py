@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from holdfast._shared import retry
-from holdfast._shared.documents.signs import BRIEF_MS
+from holdfast._shared.documents.crash_signals import BRIEF_MS
 from holdfast._shared.jobs.records import now_ms
 from holdfast.errors import HoldfastError
 from holdfast.v1.devices_pb2 import DeviceConnectionEvent as Event

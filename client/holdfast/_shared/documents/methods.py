@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from holdfast._shared.documents import (
     connections,
+    crash_signals,
     intents,
     listing,
     marks,
     patches,
     schema,
-    signs,
     views,
     writing,
 )
@@ -93,7 +93,7 @@ async def _record_connection(store: Store, request: pb.DevicesUpdateRequest) -> 
         record, note, home = document.record, request.connection, store.home.number
         has_changed = connections.apply(record, note, document.now_ms, home)
         for event in note.events[:EVENTS_MAX] if store.has_trials else ():
-            has_changed |= bool(event.kind) and signs.record_event(
+            has_changed |= bool(event.kind) and crash_signals.record_event(
                 record, event, document.now_ms, note.run ^ home
             )
         return has_changed

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from typing import Any
 
-from holdfast._shared.documents import marks, signs
+from holdfast._shared.documents import crash_signals, marks
 from holdfast._shared.documents.document import MIXED, Document
 from holdfast._shared.documents.store import (
     FULL,
@@ -121,7 +121,7 @@ def _record_contact(document: Document, request: Any) -> bool:
         return False
     if document.record.marks:
         is_current = is_sync and request.since.removesuffix(MIXED) == document.point("desired")
-        has_returned = is_sync and signs.record_return(document.record, document.now_ms)
+        has_returned = is_sync and crash_signals.record_return(document.record, document.now_ms)
         return (
             has_returned
             | document.record_contact()
