@@ -23,7 +23,7 @@ from holdfast_cli.commands import (
     subcommand,
 )
 from holdfast_cli.data.client import call_cluster, wait_option, wait_until_stored
-from holdfast_cli.devices import assignments, changes, finding, habits, showing
+from holdfast_cli.devices import assignments, changes, finding, showing, syntax_hints
 from holdfast_cli.devices import transfer_commands as transfer
 from holdfast_cli.lazy import cache_pb2
 from holdfast_cli.output import (
@@ -124,7 +124,7 @@ def _call_devices(
 def _existing(value: T | None, device: str, namespace: str) -> T:
     if not value:
         message = f"namespace {namespace} has no device {device!r}"
-        if habits.is_like_several(device):
+        if syntax_hints.is_like_several(device):
             message += "; a name is not a pattern or list: `holdfast device list --prefix` finds devices"
         raise CommandError(message)
     return value
@@ -137,7 +137,7 @@ async def _read_before_update(devices: Devices, device: str, *, literal: bool) -
         document = await devices.get(device)
         is_new = document is None
     if document is None and not literal:
-        await habits.check_new_device(devices, device)
+        await syntax_hints.check_new_device(devices, device)
     return document, is_new
 
 
@@ -181,7 +181,7 @@ def _warn_of_merge(
         if names and not any(path[: len(each)] == each for each in replaced):
             note(
                 f"objects are merged, which keeps {showing.cut(', '.join(names), LINE_CHARS_MAX)}; to set"
-                f" the whole object, add --replace-path {habits.quoted(path)}"
+                f" the whole object, add --replace-path {syntax_hints.quoted(path)}"
             )
 
 
@@ -273,7 +273,7 @@ def set_fields(
     for path in replaced:
         if patches.at(typed, path) is None:
             raise click.UsageError(
-                f"--replace-path {habits.quoted(path)}: name an object that this command sets"
+                f"--replace-path {syntax_hints.quoted(path)}: name an object that this command sets"
             )
     given["replace"] = ["desired" + patches.pointer(path) for path in replaced] or replace
     escape_hint = "" if literal else "If this is one value, add --literal"
@@ -302,7 +302,7 @@ def _checked_patch(
     if patch is None or literal:
         return patch
     is_typed = bool(words) and assignments.are_assignments(words)
-    return habits.checked_patch(patch, before, is_typed=is_typed, is_argument=bool(words))
+    return syntax_hints.checked_patch(patch, before, is_typed=is_typed, is_argument=bool(words))
 
 
 @click.argument("device")
@@ -349,7 +349,7 @@ def _deleting(device: Device, section: str, paths: set[patches.Path]) -> patches
     patch: patches.Json = {}
     for path in sorted(paths):
         if path not in present:
-            habits.check_missing(path, values)
+            syntax_hints.check_missing(path, values)
             note(f"{patches.where((section, *path))} is not set")
         elif not any(path[:depth] in paths for depth in range(len(path))):
             patches.put(patch, path, None)
@@ -461,7 +461,7 @@ def schema(options: Options, file: Path | None, remove: bool, namespace: str) ->
         print_json(_call_devices(options, namespace, lambda devices: devices.get_schema()))
         return
     rules = None if file is None else assignments.of_file(file, "schema")
-    habits.warn_of_schema(rules or {})
+    syntax_hints.warn_of_schema(rules or {})
 
     async def work(devices: Devices) -> str:
         with suppress(ValueError):  # a stored schema that is not valid JSON can be replaced too

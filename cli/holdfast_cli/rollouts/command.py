@@ -18,7 +18,7 @@ from holdfast_cli.commands import (
     run,
     subcommand,
 )
-from holdfast_cli.devices import assignments, habits
+from holdfast_cli.devices import assignments, syntax_hints
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.files import device_lists
 from holdfast_cli.parameters import SECONDS
@@ -149,7 +149,7 @@ def _patch(
     patch = assignments.patch_of(words, file, "desired") or {}
     is_typed = not file and assignments.are_assignments(words)
     if not is_literal:
-        patch = habits.checked_for_fleet(patch, is_typed=is_typed)
+        patch = syntax_hints.checked_for_fleet(patch, is_typed=is_typed)
     for name, _, value in (word.partition("=") for word in words if is_typed):
         if value.startswith("{"):
             note(f"the object is merged into {name}, whose other fields stay: delete them with --unset")
@@ -157,7 +157,7 @@ def _patch(
         if not is_literal:
             deletion: patches.Json = {}
             patches.put(deletion, path, None)
-            habits.checked_for_fleet(deletion, is_typed=True)
+            syntax_hints.checked_for_fleet(deletion, is_typed=True)
         if any(other[: len(path)] == path[: len(other)] for other in patches.fields(patch)):
             raise click.UsageError(f"{patches.where(path)} is given twice")
         patches.put(patch, path, None)

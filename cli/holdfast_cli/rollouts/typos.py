@@ -11,7 +11,7 @@ from holdfast._shared.documents import patches
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import note
-from holdfast_cli.devices import habits, showing
+from holdfast_cli.devices import showing, syntax_hints
 from holdfast_cli.output import count_text
 
 if TYPE_CHECKING:
@@ -30,7 +30,9 @@ async def warn(
     """
     with suppress(HoldfastError, TimeoutError):  # starting the rollout will report cluster errors
         async with asyncio.timeout(SEARCH_S):
-            for warning in warnings(patch, await _sample(devices, selection, names))[: habits.WARNINGS_MAX]:
+            for warning in warnings(patch, await _sample(devices, selection, names))[
+                : syntax_hints.WARNINGS_MAX
+            ]:
                 note(f"warning: {warning}")
             if selection["where"] and not names:
                 for doubt in (await devices.count(**selection)).doubts:
@@ -53,16 +55,16 @@ async def _sample(devices: Devices, selection: dict[str, Any], names: list[str] 
 def warnings(patch: patches.Json, sample: list[Device]) -> list[str]:
     """Returns a warning for each field that the sampled devices lack, or have with another type."""
     sections = [dict(section) for device in sample for section in (device.desired, device.reported)]
-    known = {habits.quoted(path) for section in sections for path in patches.fields(section)}
+    known = {syntax_hints.quoted(path) for section in sections for path in patches.fields(section)}
     messages = []
     for path, value in patches.fields(patch).items() if known else ():
-        name = habits.quoted(path)
+        name = syntax_hints.quoted(path)
         values = [each for section in sections if (each := patches.at(section, path)) is not None]
-        kinds = [habits.KINDS[type(each)] for each in values]
+        kinds = [syntax_hints.KINDS[type(each)] for each in values]
         if not values:
             guess = "".join(f". Did you mean {each}?" for each in difflib.get_close_matches(name, known, 1))
             messages.append(f"{name} was not found in a sample of {count_text(len(sample), 'device')}{guess}")
-        elif value is not None and (kind := habits.KINDS[type(value)]) not in kinds:
+        elif value is not None and (kind := syntax_hints.KINDS[type(value)]) not in kinds:
             others = f"the devices have {kinds[0]}, such as {showing.cell(values[0])}"
             messages.append(f"{name} gets {kind}, but {others}")
     return messages

@@ -8,7 +8,7 @@ import click
 import pytest
 from holdfast._shared.documents import methods
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest
-from holdfast_cli.devices import habits
+from holdfast_cli.devices import syntax_hints
 
 from tests.unit.holdfast_cli.console import Console
 
@@ -77,4 +77,4 @@ def test_a_label_that_looks_like_several_has_a_way_out(console):
 def test_a_rollout_takes_no_label_for_a_setting():
     """The refusal names what sets a label, and what sets such a field."""
     with pytest.raises(click.UsageError, match=r"device set --label.*--literal"):
-        habits.checked_for_fleet({"labels": {"x": 1}}, is_typed=True)
+        syntax_hints.checked_for_fleet({"labels": {"x": 1}}, is_typed=True)
