@@ -98,7 +98,7 @@ class _WrongContentError(Exception):
 def init_state(name: str) -> str:
     """Returns how far `holdfast cluster init` has progressed for this context.
 
-    The states are defined in setup/founding.py.
+    The states are defined in setup/bootstrap.py.
     """
     import tomllib
 

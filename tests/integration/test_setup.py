@@ -37,7 +37,7 @@ from holdfast_chaos.cluster.layout import free_ports
 from holdfast_cli.admin import node_replace
 from holdfast_cli.app import root
 from holdfast_cli.commands import CommandError
-from holdfast_cli.setup import founding, host_file, install
+from holdfast_cli.setup import bootstrap, host_file, install
 from holdfast_node.config import ConfigError, from_mapping
 from holdfast_node.node import joining
 from holdfast_node.node.data_directory import DataDirectory
@@ -536,9 +536,9 @@ def test_init_names_the_port_of_a_node_that_has_joined_and_is_not_up():
         pb.Node(id=2, address="cache-1:7401", state=pb.Node.STATE_DOWN),
     ]
 
-    assert "cache-1:17401" in founding._missing_nodes(["cache-1:7400"], nodes)
-    assert founding._missing_nodes(["cache-1:7400"], nodes[:1]) == ""
-    assert founding._missing_nodes(["cache-1:7400", "cache-2:7400"], nodes) == "cache-2:7400 has not joined"
+    assert "cache-1:17401" in bootstrap._missing_nodes(["cache-1:7400"], nodes)
+    assert bootstrap._missing_nodes(["cache-1:7400"], nodes[:1]) == ""
+    assert bootstrap._missing_nodes(["cache-1:7400", "cache-2:7400"], nodes) == "cache-2:7400 has not joined"
 
 
 def test_a_join_does_not_count_on_a_node_that_is_down():

@@ -24,7 +24,7 @@ from holdfast_cli.commands import Options, cluster_options, command_group, subco
 from holdfast_cli.lazy import admin_failures, asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import Columns, Fields, count_text, print_notes, print_rows, size_text, warn
-from holdfast_cli.setup import founding, prepare
+from holdfast_cli.setup import bootstrap, prepare
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
@@ -53,7 +53,7 @@ $ holdfast cluster status --endpoints 127.0.0.1:7402
 def register(root: click.Group) -> None:
     group = command_group(root, "cluster", "Sets up, inspects and checks the cluster.", EXAMPLES)
     subcommand(group, "prepare", prepare.EXAMPLES)(prepare.prepare)
-    subcommand(group, "init", founding.EXAMPLES)(founding.init)
+    subcommand(group, "init", bootstrap.EXAMPLES)(bootstrap.init)
     subcommand(group, "status", _STATUS)(status)
     subcommand(group, "health", cluster_health.EXAMPLES)(cluster_health.health)
     subcommand(group, "check", cluster_check.EXAMPLES)(cluster_check.check)
