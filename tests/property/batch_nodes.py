@@ -16,7 +16,7 @@ from holdfast._shared.network.direct import EOF
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.v1 import access_pb2
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.access.table import ENABLED, READ, ROLE, USER, WRITE, AccessTable
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.metrics import Traffic

@@ -165,7 +165,7 @@ STOPS_AT = {
     "opentelemetry": ("holdfast._session.tracing", "holdfast_node.tracing.otlp"),
     "ngh2": ("holdfast_node.network.http2",),
     "cryptography": (
-        "holdfast_node.access.gate",
+        "holdfast_node.access.authorizer",
         "holdfast_cli.access.signing",
         "holdfast_cli.certs.authority",
         "holdfast_cli.backup.encryption",

@@ -19,7 +19,7 @@ from holdfast._shared.device_names import URI_START, USER_NAME, device_name_erro
 from holdfast._shared.network.revoked import Revoked, keys_of
 from holdfast._shared.network.x509 import Fields
 
-from holdfast_node.access.gate import ANONYMOUS, JOINING, NODE
+from holdfast_node.access.authorizer import ANONYMOUS, JOINING, NODE
 
 ANY_NODE: Final = 0
 _NUMBERS: Final = re.compile(r"(?=([1-9][0-9]{0,4}))")

@@ -24,8 +24,8 @@ from holdfast.shardmap import Shard
 from holdfast.v1 import backup_pb2 as pb
 
 from holdfast_node.access import table as t
+from holdfast_node.access.authorizer import LOCAL
 from holdfast_node.access.changes import Change
-from holdfast_node.access.gate import LOCAL
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
 from holdfast_node.backup.refusals import not_empty
 from holdfast_node.cache.policy import Consumer, Mirror

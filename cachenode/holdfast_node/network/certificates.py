@@ -25,7 +25,7 @@ from holdfast._shared.network.settings import Tls
 from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_raft.transport.tls import Chain, TlsSession
 
-from holdfast_node.access.gate import NODE
+from holdfast_node.access.authorizer import NODE
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, Trust, host_of, identify
 from holdfast_node.config import Config, ConfigError
 from holdfast_node.network.resumed_sessions import VerifiedIssuers

@@ -22,7 +22,7 @@ from holdfast_raft.platform import operating_system
 from holdfast_raft.transport.tls import Chain, TlsSession
 
 from holdfast_node import limits
-from holdfast_node.access.gate import NODE
+from holdfast_node.access.authorizer import NODE
 from holdfast_node.monitoring.expiry import warning_time
 from holdfast_node.network.backlog import HUNG_UP, Backlog
 from holdfast_node.network.direct_connection import AcceptedDirect

@@ -12,7 +12,7 @@ from holdfast._shared.protocol.wire import MAJORITY_METADATA
 from holdfast.errors import Reason, error
 
 from holdfast_node import limits
-from holdfast_node.access.gate import JOINING, NODE
+from holdfast_node.access.authorizer import JOINING, NODE
 from holdfast_node.network.grpc_call import GrpcCall, Writer, timeout_of
 from holdfast_node.network.http2 import ENHANCE_YOUR_CALM, REFUSED_STREAM, BrokenError, Headers, Http2
 from holdfast_node.network.http_exchange import Http2Exchange, request_of

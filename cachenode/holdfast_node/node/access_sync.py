@@ -22,7 +22,7 @@ from functools import partial
 from holdfast._shared import system
 from holdfast_raft.errors import RaftError
 
-from holdfast_node.access.gate import STALE_S, Authorizer
+from holdfast_node.access.authorizer import STALE_S, Authorizer
 from holdfast_node.access.table import AccessTable
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.data_directory import DataDirectory

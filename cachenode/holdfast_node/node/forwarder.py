@@ -22,7 +22,7 @@ from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import HoldfastError, Reason
 
-from holdfast_node.access.gate import NODE
+from holdfast_node.access.authorizer import NODE
 from holdfast_node.node.grpcio_channels import HEALTH, GrpcioChannel
 
 NODE_KEY: Final = "holdfast-node"

@@ -11,7 +11,7 @@ import asyncio
 
 from holdfast_raft.transport.tcp import TcpTransport
 
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.server import Server
 from holdfast_node.node.addresses import AddressBook

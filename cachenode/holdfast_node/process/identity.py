@@ -17,7 +17,7 @@ from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
 from holdfast_raft.transport.handshake_codec import Hello
 
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.config import Config, peer_address
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.other_cluster import OtherCluster

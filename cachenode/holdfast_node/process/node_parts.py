@@ -26,7 +26,7 @@ from holdfast_raft.wal.wal import Wal
 
 from holdfast_node import limits
 from holdfast_node.access.audit import AuditLog
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.access.identity import covers, host_of
 from holdfast_node.backup.service import BackupService
 from holdfast_node.cache.state import State

@@ -25,7 +25,7 @@ from holdfast_raft.node.idle_cache import IdleCache
 from holdfast_raft.status import Role
 from holdfast_raft.transport.handshake_codec import Hello
 
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.access.identity import Certificate
 from holdfast_node.backup.times import BackupTimes
 from holdfast_node.cache.policy import Eviction

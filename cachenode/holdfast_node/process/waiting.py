@@ -28,7 +28,7 @@ from holdfast._shared.retry import SILENCE
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.access.gate import LOCAL, Authorizer
+from holdfast_node.access.authorizer import LOCAL, Authorizer
 from holdfast_node.config import Config, ConfigError, first_map, split_address
 from holdfast_node.config.node_config import NodeEntry
 from holdfast_node.feature_levels import ACCESS_LEVEL, FIRST_PERMISSIONS_LEVEL

@@ -28,7 +28,7 @@ from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.reads.leases import PROMISE_S
 from holdfast_raft.node.driver import Driver
 
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.access.table import RECOVERED
 from holdfast_node.cache.encoding.commands import (
     SEAL,

@@ -25,7 +25,7 @@ from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 from holdfast.v1.placement_pb2 import JoinClusterRequest
 
-from holdfast_node.access.gate import ANONYMOUS, JOINING, LOCAL, NODE, Authorizer, Claim
+from holdfast_node.access.authorizer import ANONYMOUS, JOINING, LOCAL, NODE, Authorizer, Claim
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, covers
 from holdfast_node.access.rights import EVERYTHING, Grants, KeyPermissions, keys_of
 from holdfast_node.cache.op import DELETE, KIND_NAMES, PUT, QUEUE_KINDS, Op

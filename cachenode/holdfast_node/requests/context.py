@@ -16,7 +16,7 @@ from holdfast.token import FIRST_INCARNATION
 from holdfast.units import HASH_BYTES
 
 from holdfast_node import limits
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.op import Op
 from holdfast_node.listeners import Listeners

@@ -19,7 +19,7 @@ from typing import Any
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
-from holdfast_node.access.gate import LOCAL
+from holdfast_node.access.authorizer import LOCAL
 from holdfast_node.config import Config
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.context import NodeContext

@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast._shared.http.pages import Page, text
 from holdfast.errors import HoldfastError
 
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.requests.caller import Caller, Credentials
 
 

@@ -26,7 +26,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.access.gate import NODE
+from holdfast_node.access.authorizer import NODE
 from holdfast_node.access.identity import Holder
 from holdfast_node.jobs import listing as jobs
 from holdfast_node.node.forwarder import Forwarder

@@ -14,8 +14,8 @@ from holdfast._shared.status.problems import Problem
 from holdfast._shared.text import age_text, count_text, size_text
 from holdfast.v1 import placement_pb2 as pb
 
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.access.changes import ROWS_MAX, TABLE_BYTES_MAX
-from holdfast_node.access.gate import Authorizer
 from holdfast_node.access.table import REVOKED, TOKEN, AccessTable
 from holdfast_node.config import NODES_MAX, SHARDS_MAX
 from holdfast_node.feature_levels import LEVEL_MAX

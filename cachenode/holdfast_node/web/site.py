@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.requests.caller import Caller
 from holdfast_node.web import files
 from holdfast_node.web.api import Api

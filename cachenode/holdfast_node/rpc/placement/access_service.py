@@ -15,8 +15,8 @@ from holdfast.errors import Reason, error
 from holdfast.v1 import access_pb2 as pb
 
 from holdfast_node.access import changes
+from holdfast_node.access.authorizer import ANONYMOUS
 from holdfast_node.access.changes import Change
-from holdfast_node.access.gate import ANONYMOUS
 from holdfast_node.access.identity import covers
 from holdfast_node.access.table import CONSUME, NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
 from holdfast_node.feature_levels import (

@@ -10,7 +10,7 @@ from holdfast._shared.network.credentials import CredentialFiles
 from holdfast._shared.network.revoked import Revoked
 from holdfast.v1.access_pb2 import Revocation
 from holdfast_node.access import identity
-from holdfast_node.access.gate import ANONYMOUS, JOINING, NODE
+from holdfast_node.access.authorizer import ANONYMOUS, JOINING, NODE
 from holdfast_node.network.certificates import NodeCertificates, try_openssl
 from holdfast_raft.transport.handshake_codec import Hello
 

@@ -8,7 +8,7 @@ import pytest
 from holdfast.errors import Reason
 from holdfast.v1 import access_pb2
 from holdfast.v1 import cache_pb2 as pb
-from holdfast_node.access.gate import Claim
+from holdfast_node.access.authorizer import Claim
 from holdfast_node.access.table import ENABLED, USER, AccessTable
 
 from tests import counted_time

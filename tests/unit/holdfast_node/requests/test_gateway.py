@@ -16,7 +16,7 @@ from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
-from holdfast_node.access.gate import Claim
+from holdfast_node.access.authorizer import Claim
 from holdfast_node.cache import operations
 from holdfast_node.cache.encoding.operations import decode_operation, restamped
 from holdfast_node.namespace_limits import Limits

@@ -8,7 +8,7 @@ import pytest
 from holdfast._shared.status.overview import Overview
 from holdfast.v1 import access_pb2
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_node.access.gate import Authorizer
+from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.access.table import FIRST_PERMISSIONS, REVOKED, TOKEN, AccessTable
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.status import upkeep

@@ -10,8 +10,8 @@ from holdfast.errors import HoldfastError
 from holdfast.v1 import access_pb2 as pb
 from holdfast_cli.access.signing import Signer
 from holdfast_node.access import table as t
+from holdfast_node.access.authorizer import ANONYMOUS, Authorizer
 from holdfast_node.access.changes import Change
-from holdfast_node.access.gate import ANONYMOUS, Authorizer
 from holdfast_node.access.identity import Holder
 from holdfast_node.requests.caller import Caller, Credentials
 
