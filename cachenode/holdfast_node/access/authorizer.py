@@ -25,7 +25,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import access_pb2 as pb
 
 from holdfast_node.access.audit import AuditLog
-from holdfast_node.access.rights import EVERYTHING, Grants
+from holdfast_node.access.permissions import EVERYTHING, Grants
 from holdfast_node.access.table import NAMESPACE, RESTORE, TOKEN, AccessTable
 from holdfast_node.listeners import Listeners
 

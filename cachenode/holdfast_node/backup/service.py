@@ -29,8 +29,8 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.callbacks import caught_up, result_of
+from holdfast_node.rpc.permissions import authorize
 from holdfast_node.rpc.placement.access_service import AccessWriter
-from holdfast_node.rpc.rights import authorize
 from holdfast_node.shard.errors import from_raft, stopped
 from holdfast_node.shard.shard import Shard
 

@@ -21,7 +21,7 @@ from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices import levels, repeats, schemas
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.history import device_history
-from holdfast_node.devices.rights import authorize, only_observes
+from holdfast_node.devices.permissions import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import UNKNOWN_AGE_MS, ClusterStore, Shared
 from holdfast_node.feature_levels import (
@@ -40,7 +40,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
 from holdfast_node.requests.outbox import Outbox
-from holdfast_node.rpc.rights import recorded
+from holdfast_node.rpc.permissions import recorded
 from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.origin import Origin
 

@@ -19,7 +19,7 @@ from holdfast.types import Item
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import cluster_pb2 as pb
 
-from holdfast_node.access.rights import Grants
+from holdfast_node.access.permissions import Grants
 from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.keyspace.record import HEADER_BYTES
 

@@ -27,7 +27,7 @@ from holdfast.v1.placement_pb2 import JoinClusterRequest
 
 from holdfast_node.access.authorizer import ANONYMOUS, JOINING, LOCAL, NODE, Authorizer, Claim
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, covers
-from holdfast_node.access.rights import EVERYTHING, Grants, KeyPermissions, keys_of
+from holdfast_node.access.permissions import EVERYTHING, Grants, KeyPermissions, keys_of
 from holdfast_node.cache.op import DELETE, KIND_NAMES, PUT, QUEUE_KINDS, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 

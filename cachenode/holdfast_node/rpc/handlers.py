@@ -24,7 +24,7 @@ from holdfast_node.config import Config
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method
-from holdfast_node.rpc import convert, errors, metadata, rights
+from holdfast_node.rpc import convert, errors, metadata, permissions
 from holdfast_node.tracing.spans import SAMPLED_DIGITS, Tracer
 
 log = logging.getLogger(__name__)
@@ -164,7 +164,7 @@ class Handlers:
         if name == method.path and self._open[name.split(".")[1]]:
             return False
         with contextlib.suppress(HoldfastError):  # a node that is not known yet
-            if caller.is_node and not call.is_forwarded and name not in rights.DATA:
+            if caller.is_node and not call.is_forwarded and name not in permissions.DATA:
                 return False
         return not caller.is_local
 
@@ -220,7 +220,7 @@ class Handlers:
 
     async def _authorized(self, name: str, method: Method, request: Any, call: Call) -> Any:
         context, caller = self._context, call.caller
-        if name in rights.DATA:
+        if name in permissions.DATA:
             return await method.serve(request, call)
         if name == method.path:  # health or reflection
             if self._may_have_permissions and not self._open[name.split(".")[1]]:
@@ -233,9 +233,9 @@ class Handlers:
         is_trusted = caller.name == LOCAL or (name == "Recovery/StepRecovery" and caller.is_node)
         if self._may_have_permissions and not is_trusted:
             await context.formed()
-        rights.authorize(caller, name, request)
-        call.clearance = caller.passed(partial(rights.authorize, caller, name, request))
+        permissions.authorize(caller, name, request)
+        call.clearance = caller.passed(partial(permissions.authorize, caller, name, request))
         if not (context.authorizer.enabled or self._audits_always or name.startswith("Access/")):
             return await method.serve(request, call)
-        with rights.recorded(caller, name, request):
+        with permissions.recorded(caller, name, request):
             return await method.serve(request, call)

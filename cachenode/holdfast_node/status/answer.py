@@ -17,7 +17,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard
 from holdfast.v1 import cluster_pb2 as pb
 
-from holdfast_node.access.rights import Grants
+from holdfast_node.access.permissions import Grants
 from holdfast_node.jobs.listing import may_read_job, may_read_workers
 from holdfast_node.monitoring.histogram import SECONDS
 from holdfast_node.status.cluster_view import ClusterView

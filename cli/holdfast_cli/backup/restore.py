@@ -29,7 +29,7 @@ from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.backup.refusals import not_empty
 
-from holdfast_cli.backup import jobs, limits, rights
+from holdfast_cli.backup import jobs, limits, permissions
 from holdfast_cli.backup.manifest import Manifest, image_ranges
 from holdfast_cli.backup.patience import RETRY_TIMEOUT_FACTOR, call_idempotent, with_retries
 from holdfast_cli.backup.store import Folder
@@ -105,12 +105,12 @@ async def restore(
     _check_cluster(saved, known.catalog, other_cluster=other_cluster)
     names, notes = await jobs.choose(connect, names, known)
     manifest = manifest._replace(images=tuple(each for each in manifest.images if each.namespace in names))
-    users = rights.should_restore_users(saved, known, requested=users, is_all=is_all)
-    has_permissions, more = rights.access_after_restore(saved, known, users=users)
+    users = permissions.should_restore_users(saved, known, requested=users, is_all=is_all)
+    has_permissions, more = permissions.access_after_restore(saved, known, users=users)
     notes += more
-    work = _Work(folder, manifest, names, rights.namespace_settings(saved, known.catalog, names), users)
+    work = _Work(folder, manifest, names, permissions.namespace_settings(saved, known.catalog, names), users)
     if users:
-        rights.add_settings(saved, work.settings)
+        permissions.add_settings(saved, work.settings)
     else:
         saved.ClearField("access")
         saved.access_enabled = False

@@ -18,7 +18,7 @@ from holdfast._shared.status.problems import Problem
 from holdfast.errors import MethodNotSupportedError
 from holdfast.v1 import cluster_pb2 as pb
 
-from holdfast_node.access.rights import Grants
+from holdfast_node.access.permissions import Grants
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import Namespace

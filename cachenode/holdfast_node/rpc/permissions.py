@@ -16,7 +16,7 @@ from holdfast.errors import HoldfastError
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Outcome
 
-from holdfast_node.access.rights import Grants
+from holdfast_node.access.permissions import Grants
 from holdfast_node.access.table import ALL
 from holdfast_node.requests.caller import Caller
 

@@ -6,7 +6,7 @@ import pytest
 from holdfast.errors import HoldfastError
 from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.access_pb2 import NamespaceAccess
-from holdfast_cli.backup.rights import namespace_settings, should_restore_users
+from holdfast_cli.backup.permissions import namespace_settings, should_restore_users
 
 SAVED = pb.Catalog(incarnation=7, access={"user/ann": b"ann"}, access_enabled=True)
 
