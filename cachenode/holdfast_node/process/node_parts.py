@@ -55,7 +55,7 @@ from holdfast_node.node.data_directory import (
     RemovedError,
     SecondProcessError,
 )
-from holdfast_node.node.load_figures import LoadStats
+from holdfast_node.node.load_stats import LoadStats
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Iterable
 
-from holdfast_node.node.load_figures import REFRESH_EVERY, SAMPLES_MIN, LoadStats
+from holdfast_node.node.load_stats import REFRESH_EVERY, SAMPLES_MIN, LoadStats
 from holdfast_node.shard.shard import SAMPLES
 
 from tests.unit.holdfast_node.scripted import Replica1
