@@ -10,7 +10,7 @@ from holdfast.errors import HoldfastError
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import CommandError, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.namespace import figures, simulation
+from holdfast_cli.namespace import simulation, stats
 from holdfast_cli.namespace.settings import eviction_name, find
 from holdfast_cli.output import Fields, age_text, print_json, print_table, size_text, warn
 
@@ -76,7 +76,7 @@ def advise(options: Options, name: str) -> None:
     if ratios:
         _print_ratios(prediction, setting, size)
     click.echo(advice)
-    figures.print_unanswered(unanswered)
+    stats.print_unanswered(unanswered)
 
 
 async def _samples(admin: Connection, name: str) -> tuple[list[pb.GetReadSampleResponse], list[Fields]]:
@@ -116,8 +116,8 @@ def _size_text(setting: str, size: float) -> str:
 def _print_ratios(prediction: Prediction, setting: str, size: int) -> None:
     rows = [
         (
-            f"{factor:g}x", _size_text(setting, factor * size), figures.percent_text(ratio),
-            figures.percent_text(prediction.measured) if factor == 1 else None,
+            f"{factor:g}x", _size_text(setting, factor * size), stats.percent_text(ratio),
+            stats.percent_text(prediction.measured) if factor == 1 else None,
         )
         for factor, ratio in prediction.ratios.items()
     ]  # fmt: skip

@@ -21,7 +21,7 @@ from holdfast_cli.consumers.command import consumer_fields, print_consumers
 from holdfast_cli.data.client import call_cluster, open_client
 from holdfast_cli.lazy import older_nodes
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.namespace import advise, figures
+from holdfast_cli.namespace import advise, stats
 from holdfast_cli.namespace.settings import (
     eviction_name,
     find,
@@ -208,7 +208,7 @@ def show(options: Options, name: str) -> None:
     """
 
     async def read(admin: Connection) -> tuple[Namespace, str, Fields]:
-        return *await find(admin, name), await figures.fetch(admin, name)
+        return *await find(admin, name), await stats.fetch(admin, name)
 
     namespace, warning, usage = call_admin(options, read)
     warn(options, warning)
@@ -216,13 +216,13 @@ def show(options: Options, name: str) -> None:
     if namespace.consumers:
         consumers = call_cluster(options, name, None, lambda client: client.changes.list())
     if options.is_json:
-        print_json(settings | figures.json_of(usage) | {"consumers": list(map(consumer_fields, consumers))})
+        print_json(settings | stats.json_of(usage) | {"consumers": list(map(consumer_fields, consumers))})
         return
     rows = {field.replace("_", " "): value for field, value in settings.items()}
     if namespace.limits.bytes:  # a byte quota replaces the budget
         del rows["budget bytes"]
     print_table(("FIELD", "VALUE"), list(rows.items()))
-    figures.print_stats(settings | usage)
+    stats.print_stats(settings | usage)
     if consumers:
         click.echo()
         print_consumers(options, consumers)

@@ -1,4 +1,4 @@
-"""holdfast_cli.namespace.figures: sums, rates, percentiles, and what `namespace show` says without them."""
+"""holdfast_cli.namespace.stats: sums, rates, percentiles, and what `namespace show` says without them."""
 
 from __future__ import annotations
 
