@@ -21,7 +21,7 @@ from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.types_pb2 import Mirror
 
 from holdfast_cli.backup.manifest import Image, Manifest, image_ranges
-from holdfast_cli.backup.patience import with_retries
+from holdfast_cli.backup.retries import with_retries
 from holdfast_cli.backup.sources import Sources
 from holdfast_cli.backup.store import Folder, ImageWriter
 from holdfast_cli.commands import CommandError, note

@@ -31,7 +31,7 @@ from holdfast_node.backup.refusals import not_empty
 
 from holdfast_cli.backup import jobs, limits, permissions
 from holdfast_cli.backup.manifest import Manifest, image_ranges
-from holdfast_cli.backup.patience import RETRY_TIMEOUT_FACTOR, call_idempotent, with_retries
+from holdfast_cli.backup.retries import RETRY_TIMEOUT_FACTOR, call_idempotent, with_retries
 from holdfast_cli.backup.store import Folder
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError
 from holdfast_cli.progress_display import Show
