@@ -4,7 +4,7 @@ It divides the disk (quotas/disk.py) in each round of memory_keeper.py, which se
 nodes and bounds the shards by it, as by memory. So deletes and snapshots always find room.
 
 A node is *out* if other files have suddenly taken what its keys need, or if its WAL has no more room
-(holdfast_raft/node/disk_room.py). A shard continues without such nodes if the others are a majority.
+(holdfast_raft/node/disk_space.py). A shard continues without such nodes if the others are a majority.
 Otherwise it takes only writes that add nothing, so that their WALs last until the space is freed.
 """
 

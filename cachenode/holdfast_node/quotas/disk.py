@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from holdfast_raft.node.disk_room import SEGMENTS_MIN
+from holdfast_raft.node.disk_space import SEGMENTS_MIN
 from holdfast_raft.wal.wal import WalOptions
 
 from holdfast_node.limits import KEPT_SHARE

@@ -78,7 +78,7 @@ class DiskState(Protocol):
 
 
 class DiskCapacity(Protocol):
-    """The disk space for snapshots; see node/disk_room.py."""
+    """The disk space for snapshots; see node/disk_space.py."""
 
     image_bytes: Callable[[int], int | None]
 

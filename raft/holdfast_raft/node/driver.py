@@ -34,7 +34,7 @@ from holdfast_raft.node.clock_jumps import OWN
 from holdfast_raft.node.commit_notices import CommitNotices
 from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
-from holdfast_raft.node.disk_room import DiskSpace
+from holdfast_raft.node.disk_space import DiskSpace
 from holdfast_raft.node.disk_supervisor import DiskSupervisor
 from holdfast_raft.node.entry_rows import EntryRows
 from holdfast_raft.node.handover import Handover

@@ -2,7 +2,7 @@
 
 - If the WAL is long, the groups and copies whose entries pin its oldest segment are asked for snapshots.
   Small remainders of entries are copied to a newer segment. Freed segments are unlinked on the WAL's thread.
-- They are also asked before the disk runs out of space for the WAL (disk_room.py), and so are the groups
+- They are also asked before the disk runs out of space for the WAL (disk_space.py), and so are the groups
   whose state has become much smaller than their snapshot.
 """
 
@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.node.copy_receiver import Copy
-from holdfast_raft.node.disk_room import DiskSpace
+from holdfast_raft.node.disk_space import DiskSpace
 from holdfast_raft.platform.disk_errors import explain
 from holdfast_raft.platform.runner import RunJob
 from holdfast_raft.wal.wal import Wal

@@ -168,7 +168,7 @@ class Replicas:
         # A replica is created only from committed state, so the log is committed up to its base.
         opened.recover(max(committed, created.base_index))
         if not is_replayed and applied_index == journal.base_index and self._node.store.has_older(group):
-            opened.snapshots.remove_older(base_lsn)  # left by a crash; disk_room.py does not count them
+            opened.snapshots.remove_older(base_lsn)  # left by a crash; disk_space.py does not count them
         return opened
 
     def replay(self, group: int, machine: StateMachine) -> bool:
