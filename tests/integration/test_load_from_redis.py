@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 
 import pytest
 import redis
-from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.redis import connections, servers, urls, values
 
 from tests.integration.process_cluster import eventually

@@ -12,6 +12,7 @@ are reported at once, each with its line number.
 from __future__ import annotations
 
 from holdfast_node.config.addresses import check_grpc_address, local_address, peer_address, split_address
+from holdfast_node.config.errors import ConfigError
 from holdfast_node.config.first_map import first_map, placement_nodes
 from holdfast_node.config.node_config import (
     NODES_MAX,
@@ -20,7 +21,6 @@ from holdfast_node.config.node_config import (
     Config,
     from_mapping,
 )
-from holdfast_node.config.problems import ConfigError
 from holdfast_node.config.settings import SETTINGS, environment_name
 from holdfast_node.config.sources import load
 

@@ -7,7 +7,7 @@ import re
 
 from holdfast._shared.hosts import peer_address as peer_address  # noqa: PLC0414 - the node imports it here
 
-from holdfast_node.config.problems import ConfigError
+from holdfast_node.config.errors import ConfigError
 from holdfast_node.limits import GRPC_PORT_MAX, PEER_PORT_ABOVE
 
 HTTP_PORT_ABOVE = 100

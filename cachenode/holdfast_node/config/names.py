@@ -6,7 +6,7 @@ import difflib
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from holdfast_node.config.problems import ConfigError
+from holdfast_node.config.errors import ConfigError
 from holdfast_node.config.settings import SETTINGS, environment_name, settings_of
 
 TABLES = ("raft", "wal", "tls", "auth", "audit", "web")

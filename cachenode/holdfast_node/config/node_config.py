@@ -26,8 +26,8 @@ from holdfast_node.config.addresses import (
     peer_address,
     split_address,
 )
+from holdfast_node.config.errors import ConfigError, ErrorCollector
 from holdfast_node.config.names import LISTS, TABLES, is_table, unknown_key
-from holdfast_node.config.problems import ConfigError, ErrorCollector
 from holdfast_node.config.settings import settings_of
 from holdfast_node.config.values import checked
 from holdfast_node.feature_levels import ACCESS_LEVEL, LEASES_LEVEL, LIMITS_LEVEL

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from holdfast_node.config.addresses import check_grpc_address
+from holdfast_node.config.errors import ConfigError
 from holdfast_node.config.node_config import Config
-from holdfast_node.config.problems import ConfigError
 
 
 def of_host(config: Config) -> list[Config]:

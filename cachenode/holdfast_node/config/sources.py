@@ -16,9 +16,9 @@ from typing import Any, Self
 
 from holdfast._shared.text_files import TextFileError, read_text
 
+from holdfast_node.config.errors import ConfigError, ErrorCollector
 from holdfast_node.config.names import BY_VARIABLE, nearest, unknown_variable
 from holdfast_node.config.node_config import Config, from_mapping
-from holdfast_node.config.problems import ConfigError, ErrorCollector
 from holdfast_node.config.settings import ENVIRONMENT_PREFIX
 from holdfast_node.config.toml_mistakes import explain
 

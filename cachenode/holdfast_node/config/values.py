@@ -11,7 +11,7 @@ from typing import Any
 
 from holdfast._redaction import has_secret, redact
 
-from holdfast_node.config.problems import ConfigError
+from holdfast_node.config.errors import ConfigError
 from holdfast_node.config.settings import Setting
 
 _KIND_NAMES = {str: "text in quotes", int: "an integer", bool: "true or false", list: "a list"}

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import count
 from typing import Any
 
-from holdfast_cli.files.problems import cause_of
+from holdfast_cli.files.errors import cause_of
 from holdfast_cli.files.rows import Number
 
 Path = tuple[str | int, ...]

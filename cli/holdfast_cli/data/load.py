@@ -28,10 +28,10 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data import evictions, loader
 from holdfast_cli.data.client import client_options, open_client
+from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.load_progress import LoadProgress, size_of
 from holdfast_cli.files.opening import FileOptions, OpenFile, open_file
 from holdfast_cli.files.options import file_options
-from holdfast_cli.files.problems import FileError, RowReporter
 from holdfast_cli.files.redis import keys, urls
 from holdfast_cli.files.redis.servers import Server
 from holdfast_cli.files.repeats import Repeats

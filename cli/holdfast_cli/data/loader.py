@@ -16,9 +16,9 @@ from holdfast.types import Outcome
 from holdfast_cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, Options, explain
 from holdfast_cli.data.evictions import evicted_between, eviction_counters
 from holdfast_cli.files.background import Batch, batches
+from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.files.opening import OpenFile
-from holdfast_cli.files.problems import FileError, RowReporter
 from holdfast_cli.files.redis.keys import now_ms, ttl_now_ms
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row

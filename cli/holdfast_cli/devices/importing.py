@@ -50,8 +50,8 @@ from holdfast_cli.files.devices.entries import shown
 from holdfast_cli.files.devices.headers import TableOptions
 from holdfast_cli.files.devices.sources import Mistake, Sources
 from holdfast_cli.files.devices.staging import Staging
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.load_progress import LoadProgress
-from holdfast_cli.files.problems import RowError
 from holdfast_cli.output import count_text, print_json, print_table
 
 CALLS_IN_FLIGHT: Final = 256

@@ -23,7 +23,7 @@ from holdfast_cli.files.devices.headers import TableOptions, is_header
 from holdfast_cli.files.devices.names import TITLES, USUAL_TITLE, name_in
 from holdfast_cli.files.devices.sources import blocks
 from holdfast_cli.files.devices.spreadsheets import Spreadsheet
-from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.errors import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow
 
 NAMES_MAX: Final = 10_000_000

@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared.text_files import LINE_CHARACTERS_MAX
 
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.json_rows import Parsed
-from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.rows import BadRow, WarningCallback, decode_base64
 
 _ETCD_HEAD: Final = re.compile(r'\{\s*"header"\s*:\s*\{[^{}]*\}\s*(?:,\s*"kvs"\s*:\s*\[|\})')

@@ -15,7 +15,7 @@ from typing import Any, Final
 from holdfast._shared.text_files import LINE_CHARACTERS_MAX, undecoded
 
 from holdfast_cli.files.columns import Base64Text, Columns, find_columns
-from holdfast_cli.files.problems import RowError, cause_of
+from holdfast_cli.files.errors import RowError, cause_of
 from holdfast_cli.files.rows import (
     BLANKS,
     BadRow,

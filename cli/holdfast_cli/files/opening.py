@@ -12,7 +12,7 @@ from typing import BinaryIO, Final, NamedTuple, Protocol
 from holdfast._shared.text_files import TextFileError, TextLines
 
 from holdfast_cli.files import exports, json_rows, layout, tables
-from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.errors import FileError, RowError
 from holdfast_cli.files.redis import commands, json_dumps, keys, snapshots
 from holdfast_cli.files.rows import BLANKS, BadRow, Row, WarningCallback
 

@@ -19,7 +19,7 @@ from holdfast._shared.text_files import undecoded
 from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 from holdfast_cli.files.columns import Base64Text
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.parameters import parse_ttl
 
 BASE64: Final = "base64:"

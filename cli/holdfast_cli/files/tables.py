@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from holdfast._shared.text_files import TextFileError, undecoded
 
 from holdfast_cli.files.columns import Columns, are_names, find_columns, plain
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import (
     BLANKS,
     BadRow,

@@ -21,7 +21,7 @@ from holdfast.patterns._values.codec import Codec
 from holdfast.patterns._values.default import TAGGED
 
 from holdfast_cli.commands import CommandError, note
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import BadRow, Row, check_sizes
 from holdfast_cli.warm import device_rows, drivers
 from holdfast_cli.warm.sources import Pages

@@ -14,7 +14,7 @@ from holdfast.client import Client
 from holdfast.devices import Updated
 from holdfast.errors import InvalidError
 
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import Row
 
 VERSION_COLUMN: Final = "row_version"

@@ -18,8 +18,8 @@ from holdfast._shared.threads import in_new_thread
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client
 from holdfast_cli.files.background import Batch, batches
+from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.opening import FileOptions, open_file
-from holdfast_cli.files.problems import FileError, RowReporter
 from holdfast_cli.files.redis.keys import EXPIRED
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row

@@ -12,7 +12,7 @@ from holdfast._shared.documents import patches
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.files.devices.entries import shown
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import BLANKS
 from holdfast_cli.files.tables import ROUNDED, TOTAL
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.patches import Json
 
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 
 MORE: Final = "more"
 """The field in our exports that is true for all devices but the last, which reveals truncation."""

@@ -26,7 +26,7 @@ from holdfast_cli.files.devices.entries import (
     object_at,
     shown,
 )
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 
 _ROWS: Final = ("things", "items", "devices")
 _NEXT_PAGE: Final = (

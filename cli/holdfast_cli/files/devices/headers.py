@@ -15,7 +15,7 @@ from holdfast._shared.documents import patches
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.devices import cells, names
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, WarningCallback, shown
-from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.errors import FileError
 
 _SECTIONS: Final = {
     "desired": "desired", "reported": "reported",

@@ -9,7 +9,7 @@ from typing import Final
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.devices import cells
 from holdfast_cli.files.devices.entries import WarningCallback, shown
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.tables import TOTAL
 
 TITLES: Final = ("device", "deviceid", "thingname", "thingid", "devicename", "thing", "id", "name")

@@ -18,7 +18,7 @@ from holdfast_cli.files.devices.entries import MORE, Entry, WarningCallback, sho
 from holdfast_cli.files.devices.formats import LACKS_LAST_PAGE, PAGE, Formats, no_name
 from holdfast_cli.files.devices.headers import Column, TableOptions, matching
 from holdfast_cli.files.devices.spreadsheets import Spreadsheet, find_header
-from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.errors import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow
 
 STDIN: Final = "-"

@@ -16,7 +16,7 @@ from holdfast_cli.files import layout, tables
 from holdfast_cli.files.devices import cells, headers, names
 from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, Entry, WarningCallback, labels_of, shown
 from holdfast_cli.files.devices.headers import Column, TableOptions, option
-from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.errors import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow, bad_row
 
 

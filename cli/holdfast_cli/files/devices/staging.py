@@ -20,7 +20,7 @@ from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_cli.files.devices.entries import Entry, WarningCallback, shown
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 
 _DAY_MS: Final = 86_400_000
 

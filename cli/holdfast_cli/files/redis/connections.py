@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
-from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.redis.urls import PASSWORD_VARIABLES, Address
 
 CONNECT_S: Final = 5

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import BadRow, Number, Row, WarningCallback, check_sizes, json_text, ttl_ms_of
 
 EXPIRED: Final = "the key has expired and is left out"

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.redis import values
 from holdfast_cli.files.redis.connections import Connection
 from holdfast_cli.files.redis.keys import RedisKey

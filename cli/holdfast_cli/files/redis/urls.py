@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
-from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.errors import FileError
 
 BEGINS: Final = re.compile(r"(?i)(?:(?:redis|valkey)(?:s|[+-]\w+)?|unix)://")
 PASSWORD_VARIABLES: Final = ("REDISCLI_AUTH", "VALKEYCLI_AUTH")

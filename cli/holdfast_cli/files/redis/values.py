@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast.keys import VALUE_BYTES_MAX
 
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.redis.connections import Command, Connection
 from holdfast_cli.files.redis.keys import FIELDS_EXPIRE, collection, now_ms
 from holdfast_cli.files.rows import TOO_LARGE

@@ -8,8 +8,8 @@ from contextlib import suppress
 
 import pytest
 from holdfast._shared.text_files import TextLines
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.opening import FileOptions, open_file
-from holdfast_cli.files.problems import FileError
 from hypothesis import given
 from hypothesis import strategies as st
 

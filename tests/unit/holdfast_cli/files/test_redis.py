@@ -8,7 +8,7 @@ import struct
 import time
 
 import pytest
-from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.redis.keys import ttl_now_ms
 
 from tests.unit.holdfast_cli.files.reading import Read

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.redis.urls import parse
 
 

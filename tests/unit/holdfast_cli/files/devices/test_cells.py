@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_cli.files.devices.cells import value_of
-from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.errors import RowError
 
 
 @pytest.mark.parametrize(
