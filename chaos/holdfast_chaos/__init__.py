@@ -2,7 +2,8 @@
 
 A run writes a *record*: the history of all operations as JSON Lines (`history/record.py`). Checkers judge it
 afterwards, so a saved record can be checked again, also by other tools: `python -m holdfast_chaos check
-FILE`. `record_check.py` lists the checkers of each workload. How to run the harness: docs/internals/testing.md.
+FILE`. `record_check.py` lists the checkers of each workload. How to run the harness:
+docs/internals/testing.md.
 
 `plan/`, `history/`, `checkers/`, `linearizability/` and `reporting/` are pure: they have no clock and no
 network, and they receive randomness as a seeded generator. The other parts act on the world: `cluster/` (node

@@ -4,7 +4,8 @@
 node they need: disk faults need a disk that the harness controls, and a power loss needs one that forgets
 unsynced data. All other faults hit the node program as users run it.
 
-`time` judges times to live and locks under every nemesis that leaves the clocks right: `make chaos SCENARIO=time`.
+`time` judges times to live and locks under every nemesis that leaves the clocks right: `make chaos
+SCENARIO=time`.
 
 Each part gets a share of the requested time. If the time is short, faults that do not fit into the plan are
 left out, and the command line names them. Faults come less often where nodes are down for seconds or restart.

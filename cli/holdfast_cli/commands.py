@@ -1,7 +1,7 @@
 """Declares and runs commands, and defines their common options and exit codes.
 
-`subcommand` and `command_group` register commands and groups. Each needs examples for its help page, and registering one
-without examples fails. As in kubectl, each example starts by saying what it does.
+`subcommand` and `command_group` register commands and groups. Each needs examples for its help page, and
+registering one without examples fails. As in kubectl, each example starts by saying what it does.
 
 `Options` holds --endpoints, --tls-*, --timeout and --output, which may come before or after the subcommand.
 

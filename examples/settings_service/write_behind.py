@@ -66,7 +66,8 @@ class Fleet:
             self._uptime += 1
             await asyncio.gather(*map(one, range(self.devices)))
         print(
-            f"{phase}: {status_counts[200]} reports accepted, {status_counts.total() - status_counts[200]} failed",
+            f"{phase}: {status_counts[200]} reports accepted,"
+            f" {status_counts.total() - status_counts[200]} failed",
             flush=True,
         )
 

@@ -1,4 +1,6 @@
-"""One small service on Django, FastAPI and Flask. `make bench SUITE=outages` runs them while their cache fails.
+"""One small service on Django, FastAPI and Flask.
+
+`make bench SUITE=outages` runs them while their cache fails.
 
     GET /products/17          the product
     PUT /products/17/1999     raises its price to 1999; 202: saved, but the cache has not confirmed it yet

@@ -1,1 +1,1 @@
-"""Runs the files of deploy/ under their real engines: docs/internals/testing.md#run-deploy-under-its-engines."""
+"""Runs the files of deploy/ under their real engines: docs/internals/testing.md."""

@@ -1,4 +1,4 @@
-"""Commands on a namespace with a consumer. tests/virtual/test_permissions_of_change_queue_methods.py has the queues themselves."""
+"""Commands on a namespace with a consumer. tests/virtual/test_changes.py has the queues themselves."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Real processes tell a socket like systemd's when they have started. `make test-deploy ENGINE=systemd` uses systemd."""
+"""Real processes tell a socket like systemd's when they have started.
+
+`make test-deploy ENGINE=systemd` uses systemd.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`holdfast recover` on real nodes. The harness destroys majorities under load (docs/internals/testing.md)."""
+"""`holdfast recover` on real nodes.
+
+The harness destroys majorities under load (docs/internals/testing.md).
+"""
 
 from __future__ import annotations
 

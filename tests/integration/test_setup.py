@@ -1,4 +1,4 @@
-"""Nodes with `seeds`: who may found a cluster, and what empty nodes do. docs/internals/placement.md has the cases.
+"""Nodes with `seeds`: who may bootstrap a cluster, and what empty nodes do (docs/internals/placement.md).
 
 The nodes run in this process, on real ports and directories.
 """

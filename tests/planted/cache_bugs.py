@@ -31,7 +31,8 @@ CACHE_BUGS = (
                 "min(until, latest), space.stamp_ms)\n",
                 "min(until, latest), space.stamp_ms)\n"
                 "    head = ops[0] if ops else None\n"
-                "    known = session.retry_result(head, head.check, space.stamp_ms) if type(head) is Op else None\n"
+                "    known = session.retry_result(head, head.check,"
+                " space.stamp_ms) if type(head) is Op else None\n"
                 "    if known is not None:\n"
                 "        return [known] * len(ops)\n"
                 "    first = _apply_in_order(space, sessions, session, ops[:1])\n"

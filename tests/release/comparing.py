@@ -18,7 +18,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 WHAT_TO_DO = (
-    "Programs use what release {} offered (docs/operations/upgrade.md). Keep the old form beside the new one, or"
+    "Programs use what release {} offered (docs/operations/upgrade.md)."
+    " Keep the old form beside the new one, or"
     " make the new argument optional. The record of a release is not edited. Broken:"
 )
 ORDERED = ("fields", "arguments")

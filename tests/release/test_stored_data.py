@@ -1,7 +1,8 @@
 """Today's nodes open the data of a release, find everything in it, and continue from there.
 
-The promise is in docs/operations/upgrade.md. store.py created the data with the release's own nodes. Each release
-has a class, which inherits the tests of the one before. A class's tests share a cluster, and run in order.
+The promise is in docs/operations/upgrade.md. store.py created the data with the release's own nodes. Each
+release has a class, which inherits the tests of the one before. A class's tests share a cluster, and run in
+order.
 """
 
 from __future__ import annotations

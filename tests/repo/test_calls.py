@@ -21,7 +21,6 @@ SERVING = {
     "recorded",
     "methods_of",
     "_check",
-    "_clear",
     "_add_age",
     "_authorize",
     "_receipt",

@@ -1,4 +1,7 @@
-"""The decisions of the chart's Jobs. `make test-deploy ENGINE=kubernetes` runs the same scripts against real servers."""
+"""The decisions of the chart's Jobs.
+
+`make test-deploy ENGINE=kubernetes` runs the same scripts against real servers.
+"""
 
 from __future__ import annotations
 

@@ -46,7 +46,10 @@ def _chosen(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group()
 def main() -> None:
-    """Simulates whole clusters with virtual time and seeded faults, and checks them. See docs/internals/testing.md."""
+    """Simulates whole clusters with virtual time and seeded faults, and checks them.
+
+    See docs/internals/testing.md.
+    """
 
 
 @main.command()

@@ -1,6 +1,7 @@
 """A model client whose writes have idempotency keys, together with the part of the gateway that stamps them.
 
-The times of docs/internals/state-machine.md#idempotency-keys are shortened, so that records expire within a run.
+The times of docs/internals/state-machine.md#idempotency-keys are shortened, so that records expire within a
+run.
 """
 
 from __future__ import annotations

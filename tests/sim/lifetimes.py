@@ -1,8 +1,8 @@
 """The oracle of real time: when each key with a time to live may end, and when it must have ended.
 
 Times are those of the simulated world, which no node can read. The rules are a little stricter than the
-promise (docs/internals/state-machine.md#time). A key's time counts from the first append of its entry, which is
-after the sending of the write, and at the latest from the first apply, which is before the answer.
+promise (docs/internals/state-machine.md#time). A key's time counts from the first append of its entry, which
+is after the sending of the write, and at the latest from the first apply, which is before the answer.
 
 While all wall clocks have been right, stamps and linearizable reads must keep to these times. After a
 minority was wrong, a key may be early by a round trip between nodes, and lateness is not judged. Nor is a

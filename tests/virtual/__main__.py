@@ -39,7 +39,10 @@ def summarize(options: RunOptions) -> Summary:
 
 @click.group()
 def main() -> None:
-    """Runs whole nodes and real clients in virtual time, under seeded faults. See docs/internals/testing.md."""
+    """Runs whole nodes and real clients in virtual time, under seeded faults.
+
+    See docs/internals/testing.md.
+    """
     gc.freeze()  # so that the collection after each seed skips all modules
 
 

@@ -86,7 +86,8 @@ class Identity(NamedTuple):
     """The result of verifying a claim.
 
     Attributes:
-        grants: The caller's permissions, or None if the claim is rejected, in which case `error_message` says why.
+        grants: The caller's permissions, or None if the claim is rejected, in which case `error_message` says
+            why.
         until: When the identity expires, in Unix time.
         device: The device that the credential names.
         is_blocked: Whether the caller's certificate is revoked.
@@ -112,7 +113,8 @@ class Authorizer:
         revoked_version: The latest table version that may have added a revocation, or 0 if none has.
         is_active: Whether operations need to consult the authorizer at all.
         heard_at: When the placement leader last confirmed the table, in monotonic seconds.
-        trusted_until: The monotonic time from which the copy is in doubt, unless `trust_until` is called again.
+        trusted_until: The monotonic time from which the copy is in doubt, unless `trust_until` is called
+            again.
         listeners: Callbacks that run when permissions may have changed, including through the passage of
             time.
         version_of: Returns the table version of the node with the given proof, or None if this node cannot

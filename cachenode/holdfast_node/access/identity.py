@@ -56,7 +56,8 @@ class Holder(NamedTuple):
 
     Attributes:
         name: A user name, NODE or ANONYMOUS, or JOINING for a node certificate that matches no member.
-        error_message: Why the holder is neither a user nor a node, phrased to follow the words "the certificate".
+        error_message: Why the holder is neither a user nor a node, phrased to follow the words "the
+            certificate".
         is_blocked: Whether all calls are refused, regardless of access control and of any token. A JOINING
             holder may still ask for its id.
         device: The device that the certificate names. If `name` is ANONYMOUS, the device belongs to the user
@@ -152,7 +153,8 @@ def _as_named(name: str) -> Holder:
         return Holder(name)
     description = f"the common name {name[:80]!r}" if name else "no common name"
     return Holder(
-        error_message=f"has {description}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -: get one with such a"
+        error_message=f"has {description}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -:"
+        " get one with such a"
         " common name, or use an API token. A device needs a user with * that covers its name",
         device="" if device_name_error(name) else name,
     )

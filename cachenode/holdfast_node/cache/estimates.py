@@ -110,7 +110,10 @@ def returns_values(op: Op) -> bool:
 def too_large(size_bytes: int) -> str:
     """Returns the error message for a response that is too large for a gRPC message."""
     bytes_max = limits.ANSWER_BYTES_MAX
-    return f"the answer would have {size_bytes} bytes, and {bytes_max} are allowed; read fewer keys in one operation"
+    return (
+        f"the answer would have {size_bytes} bytes, and {bytes_max} are allowed;"
+        " read fewer keys in one operation"
+    )
 
 
 def answer_bytes(space: Keyspace, op: Op) -> int:

@@ -22,11 +22,19 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     may_read, may_write = (name.encode().startswith(prefixes) for prefixes in permissions)
     is_permitted = {
         "Get": may_read and (may_write or not getattr(request, "fetch", False)),
-        "List": may_read, "Watch": may_read, "Import": may_write, "Delete": may_write,
+        "List": may_read,
+        "Watch": may_read,
+        "Import": may_write,
+        "Delete": may_write,
         "Update": may_write and (may_read or not getattr(request, "with_documents", False)),
-        "Sync": may_read and may_write, "GetSchema": any(permissions), "SetSchema": grants.administers(namespace),
-        "Find": may_read, "Count": may_read, "WatchFleet": may_read, "History": may_read,
-    }[method]  # fmt: skip
+        "Sync": may_read and may_write,
+        "GetSchema": any(permissions),
+        "SetSchema": grants.administers(namespace),
+        "Find": may_read,
+        "Count": may_read,
+        "WatchFleet": may_read,
+        "History": may_read,
+    }[method]
     if is_permitted:
         return False
     is_own = name == grants.device and grants.is_device_in(namespace)

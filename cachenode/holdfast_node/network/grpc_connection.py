@@ -46,7 +46,10 @@ _MAJORITY = MAJORITY_METADATA.encode()
 _PER_CALL_HEADERS: Final = frozenset((
     _NODE, _FORWARDED, _NAMESPACE, _MAJORITY, b"traceparent", b"grpc-encoding", b"grpc-previous-rpc-attempts",
 ))  # fmt: skip
-"""Headers that are never remembered. Add every header that `_apply_optional_headers` looks for, or it is ignored."""
+"""Headers that are never remembered.
+
+Add every header that `_apply_optional_headers` looks for, or it is ignored.
+"""
 
 
 class _CachedHeaders(NamedTuple):

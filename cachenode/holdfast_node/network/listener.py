@@ -96,8 +96,8 @@ class Listener:
     ) -> None:
         """Starts accepting connections.
 
-        `serve` takes over a connection, and is told whether it starts with TLS. `has_capacity` returns whether a
-        silent connection beyond `silent_max` may stay open.
+        `serve` takes over a connection, and is told whether it starts with TLS. `has_capacity` returns
+        whether a silent connection beyond `silent_max` may stay open.
         """
         self._has_capacity = has_capacity
         self._loop = asyncio.get_running_loop()

@@ -29,7 +29,8 @@ def _chores_of_a_process(data_dir: Path) -> Chores:
 class Machine:
     """The machine facilities that a node uses.
 
-    The defaults are the real ones. A cluster in virtual time (docs/internals/testing.md) replaces all of them.
+    The defaults are the real ones. A cluster in virtual time (docs/internals/testing.md) replaces all of
+    them.
 
     Attributes:
         root: The folder that contains `proc` and `sys`, which show how much memory and CPU time is left.

@@ -229,9 +229,19 @@ class NodeParts:
 
     def _make_stats(self) -> NodeStats:
         return NodeStats(
-            self.config, installed_version(), self._driver, self._transport, self._core, self._tls,
-            self._authorizer, self._directory, self._context.tenants, self._event_store, self._machine.root, self._server,
-        )  # fmt: skip
+            self.config,
+            installed_version(),
+            self._driver,
+            self._transport,
+            self._core,
+            self._tls,
+            self._authorizer,
+            self._directory,
+            self._context.tenants,
+            self._event_store,
+            self._machine.root,
+            self._server,
+        )
 
     def _make_context(self) -> NodeContext:
         own_peer_address = peer_address(self.config.advertise, self.config.advertised_peer_port)

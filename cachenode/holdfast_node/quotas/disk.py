@@ -3,8 +3,8 @@
 Every replica has a snapshot, and the largest needs space for a second one, which replaces it. Keys share
 their part by the same rules as for memory (memory.py).
 
-These functions are pure, and process/disk_keeper.py acts on their results. docs/operations/capacity.md explains
-the rules to users.
+These functions are pure, and process/disk_keeper.py acts on their results. docs/operations/capacity.md
+explains the rules to users.
 """
 
 from __future__ import annotations

@@ -71,7 +71,10 @@ class Coordinator:
         send: Send,
         is_alive: Callable[[str], Awaitable[bool]],
     ) -> None:
-        """Creates the coordinator. `is_alive` returns whether an address answers at all, even with a refusal."""
+        """Creates the coordinator.
+
+        `is_alive` returns whether an address answers at all, even with a refusal.
+        """
         self._core = core
         self._survivor = survivor
         self._directory = directory

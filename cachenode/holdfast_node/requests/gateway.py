@@ -364,7 +364,7 @@ class Gateway:
     # ---- answers ----
 
     def _handle_answers_soon(self) -> None:
-        """Schedules `_handle_answers`, which cannot run now because the shard is in the middle of its turn."""
+        """Schedules `_handle_answers`, which cannot run while the shard is in the middle of its turn."""
         if not self._has_answers:
             self._has_answers = True
             self._context.stages.soon(ANSWER, self._handle_answers)

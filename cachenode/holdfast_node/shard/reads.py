@@ -331,8 +331,8 @@ class Reads:
     def read_values(self, read: Read, max_bytes: int, within: bool = False) -> ReadChunk | HoldfastError:
         """Returns the results of the next operations of a ready read, or the error for the rest.
 
-        The results end with the value that fills `max_bytes`. With `within` they end before that value, and may be
-        empty.
+        The results end with the value that fills `max_bytes`. With `within` they end before that value, and
+        may be empty.
         """
         shard, group, level = self._shard, self._group, read.level
         refusal, now = self._closed, self._clock.monotonic()

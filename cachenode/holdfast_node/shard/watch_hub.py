@@ -145,7 +145,8 @@ class WatchHub:
             with_previous: Whether events include the previous value.
             keys_only: Whether events omit values.
             now: The monotonic time in seconds, for progress marks.
-            replay_budget: A replay limit that the watches of one receiver share, in addition to the node's limit.
+            replay_budget: A replay limit that the watches of one receiver share, in addition to the node's
+                limit.
 
         Raises:
             HoldfastError: The watch is refused.

@@ -127,7 +127,10 @@ def host_problems(overview: Overview) -> Iterable[Problem]:
     if weakened:
         missing = sorted({node for shard in weakened for node in _nodes_of(shard)} - up)
         without = f"without {'node' if len(missing) == 1 else 'nodes'} {ids(missing)}"
-        text = f"{without}, the loss of one more host ({names_text(sorted(needed))}) would stop {_named(weakened)}"
+        text = (
+            f"{without}, the loss of one more host ({names_text(sorted(needed))}) would"
+            f" stop {_named(weakened)}"
+        )
         yield Problem("host-needed", text, group=weakened[0].group)
 
 

@@ -78,7 +78,8 @@ async def run_seed(
 class _Run:
     """The failure and the recovery for one seed.
 
-    `step` describes the current activity for error messages, and `details` collects fields for the result line.
+    `step` describes the current activity for error messages, and `details` collects fields for the result
+    line.
     """
 
     def __init__(self, cluster: Cluster, choices: Choices, seen: Observed, rng: random.Random) -> None:

@@ -1,7 +1,7 @@
 """One client of a run, which sends the generator's requests and records their outcomes.
 
-A client has several concurrent tasks, called *hands*, and each is a separate process in the record. Requests
-that they send at the same moment share a frame. All hands use one session, which orders only operations that
+A client has several concurrent tasks, and each is a separate process in the record. Requests
+that they send at the same moment share a frame. All tasks use one session, which orders only operations that
 do not overlap.
 
 Invariants: each hand has at most one operation in flight. An invoke is in the file before its request is

@@ -43,9 +43,13 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
     response = json_fields(call_admin(options, lambda admin: admin.history(request)))
     changes = response["changes"] = [{**each.pop("event"), **each} for each in response["changes"]]
     columns: Columns[Fields] = {
-        "REVISION": "revision", "TIME": ("stamp_ms", time_text), "USER": "author", "CHANGE": "kind",
-        "FROM": lambda change: _truncated_cell(change, "previous"), "TO": lambda change: _truncated_cell(change, "value"),
-    }  # fmt: skip
+        "REVISION": "revision",
+        "TIME": ("stamp_ms", time_text),
+        "USER": "author",
+        "CHANGE": "kind",
+        "FROM": lambda change: _truncated_cell(change, "previous"),
+        "TO": lambda change: _truncated_cell(change, "value"),
+    }
     print_rows(options, changes, columns, document=response)
     if response["more"]:
         print_notes(options, "there are older changes: raise --limit")

@@ -1,7 +1,7 @@
 """`holdfast shard top`: lists the busiest or largest shards, or the hottest keys.
 
 A shard's revision grows by one with every key that changes. Two readings of it and the time between them give
-the write rate. Replicas do not count reads, so the command cannot show them.
+the write rate. Read rates are shown only for hot keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""`holdfast backup`: copies a cluster to a folder or an object store, and back. See docs/internals/recovery.md."""
+"""`holdfast backup`: copies a cluster to a folder or an object store, and back.
+
+See docs/internals/recovery.md.
+"""
 
 from __future__ import annotations
 

@@ -89,9 +89,17 @@ def _fields(backup: inventory.Backup | inventory.Unusable) -> Fields:
         return {"backup": backup.folder.shown, "state": backup.state, **dict.fromkeys(_FIELDS)}
     summary = backup.summary
     values = (
-        summary.cluster_id, summary.incarnation, summary.created_ms, list(summary.keys), summary.partial, summary.keys_in(()), summary.size, summary.users,
-        summary.rights_enabled, summary.key_id,
-    )  # fmt: skip
+        summary.cluster_id,
+        summary.incarnation,
+        summary.created_ms,
+        list(summary.keys),
+        summary.partial,
+        summary.keys_in(()),
+        summary.size,
+        summary.users,
+        summary.rights_enabled,
+        summary.key_id,
+    )
     return {"backup": backup.folder.shown, "state": "complete", **dict(zip(_FIELDS, values, strict=True))}
 
 

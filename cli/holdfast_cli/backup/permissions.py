@@ -23,8 +23,8 @@ def should_restore_users(
 ) -> bool:
     """Returns whether the backup's users replace the cluster's users.
 
-    `requested` is True for --replace-users, False for --no-users, and None for neither. `is_all` says whether all
-    namespaces are restored. Raises HoldfastError if the operator must decide.
+    `requested` is True for --replace-users, False for --no-users, and None for neither. `is_all` says whether
+    all namespaces are restored. Raises HoldfastError if the operator must decide.
     """
     present = known.catalog
     if requested is False or known.restore.whole_cluster:

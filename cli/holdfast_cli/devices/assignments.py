@@ -114,8 +114,8 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
 def labels_of(pairs: tuple[tuple[str, str], ...], escape_hint: str) -> dict[str, str]:
     """Converts --label pairs to a dict, and checks them for likely mistakes.
 
-    `escape_hint` tells the user how to give a value that looks like several labels. If it is empty, such a value
-    is accepted as it is.
+    `escape_hint` tells the user how to give a value that looks like several labels. If it is empty, such a
+    value is accepted as it is.
     """
     advice = "give each label once, with its own --label"
     if len(dict(pairs)) < len(set(pairs)):

@@ -62,16 +62,23 @@ def advise(options: Options, name: str) -> None:
         else "This namespace never evicts keys, so its size does not change its hit ratio."
     )
     if options.is_json:
-        print_json({
-            "name": name, "eviction": eviction_name(namespace), "setting": setting,
-            "measured_hit_ratio": prediction.measured and round(prediction.measured, 4),
-            "reads": prediction.reads, "seconds": prediction.seconds, "sampled_reads": prediction.sampled_reads,
-            "predictions": [
-                {"factor": factor, "size": int(factor * size), "hit_ratio": round(ratio, 4)}
-                for factor, ratio in ratios.items()
-            ],
-            "advice": advice, "unanswered": unanswered,
-        })  # fmt: skip
+        print_json(
+            {
+                "name": name,
+                "eviction": eviction_name(namespace),
+                "setting": setting,
+                "measured_hit_ratio": prediction.measured and round(prediction.measured, 4),
+                "reads": prediction.reads,
+                "seconds": prediction.seconds,
+                "sampled_reads": prediction.sampled_reads,
+                "predictions": [
+                    {"factor": factor, "size": int(factor * size), "hit_ratio": round(ratio, 4)}
+                    for factor, ratio in ratios.items()
+                ],
+                "advice": advice,
+                "unanswered": unanswered,
+            }
+        )
         return
     if ratios:
         _print_ratios(prediction, setting, size)
@@ -135,7 +142,8 @@ def advice_of(prediction: Prediction, setting: str, size: int, used: float | Non
     """
     if not prediction.ratios:
         return (
-            f"Too few reads for advice: the sample has {prediction.sampled_reads} and needs {prediction.reads_needed},"
+            f"Too few reads for advice: the sample has {prediction.sampled_reads} and"
+            f" needs {prediction.reads_needed},"
             " so ask again after more traffic."
         )
     present = prediction.ratios[1]

@@ -81,7 +81,10 @@ def plan(options: Options) -> None:
         and f"{count_text(recovery_plan.shards_kept, 'shard')} with a majority will stay unchanged",
         recovery_plan.placement_lost and "the placement group has lost its majority",
         f"access control will be {'on' if recovery_plan.access_enabled else 'OFF'}",
-        f"users, roles and tokens will come from version {recovery_plan.access_version}, the newest that survived",
+        (
+            f"users, roles and tokens will come from version {recovery_plan.access_version},"
+            " the newest that survived"
+        ),
         recovery_plan.finalizes_upgrade
         and "this finalizes the upgrade: older versions cannot be used afterwards",
         recovery_plan.unfinished and "a recovery has begun and must be finished",
@@ -95,7 +98,8 @@ def plan(options: Options) -> None:
     else:
         note("\nIf the missing nodes can be started, start them instead: then nothing is lost.")
     note(
-        f"Once they are switched off permanently:\n  holdfast recover apply {recovery_plan.id} --confirm-off {lost}"
+        "Once they are switched off permanently:\n  holdfast recover apply"
+        f" {recovery_plan.id} --confirm-off {lost}"
     )
 
 

@@ -187,6 +187,7 @@ def _check_success(rollout: Rollout, *, waits: bool) -> None:
         )
     if waits and rollout.state == "done" and (count := rollout.counts["kept"]):
         raise CommandError(
-            f"rollout {rollout.name} is done, but {count_text(count, 'device')} still reported a deleted value."
+            f"rollout {rollout.name} is done, but {count_text(count, 'device')} still"
+            " reported a deleted value."
             " MQTT devices are not told about deletions, so roll out the value that they should use"
         )

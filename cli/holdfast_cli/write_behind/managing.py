@@ -92,9 +92,16 @@ def _mapping_of(arguments: CreateOptions) -> mapping.Mapping:
     if arguments.update_only and arguments.create_table:
         raise click.UsageError("a new table has no rows to update: give --update-only or --create-table")
     return mapping.Mapping(
-        table, schema, key, whole + fields, keeps_prefix=arguments.keep_prefix, devices=arguments.devices,
-        rounds=arguments.rounds, only_updates=arguments.update_only, accepts=tuple(sorted(set(arguments.accepts))),
-    )  # fmt: skip
+        table,
+        schema,
+        key,
+        whole + fields,
+        keeps_prefix=arguments.keep_prefix,
+        devices=arguments.devices,
+        rounds=arguments.rounds,
+        only_updates=arguments.update_only,
+        accepts=tuple(sorted(set(arguments.accepts))),
+    )
 
 
 @asynccontextmanager

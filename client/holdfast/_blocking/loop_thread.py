@@ -49,8 +49,8 @@ class LoopThread:
     Invariant: every coroutine given to `run` ends, even if `stop` is called at the same time.
 
     Attributes:
-        loop_lock: The lock that the loop holds except while it waits for I/O. A thread that holds the lock may use
-            the loop's objects, but must not schedule anything. A fork waits for this lock.
+        loop_lock: The lock that the loop holds except while it waits for I/O. A thread that holds the lock
+            may use the loop's objects, but must not schedule anything. A fork waits for this lock.
     """
 
     def __init__(self) -> None:
@@ -175,7 +175,7 @@ class LoopThread:
         self._wait(self._thread.join)
 
     def stop_soon(self, inner: weakref.ref[Any], close: Close) -> None:
-        """Stops the loop after `UNCLOSED_GRACE_S`, for a client that was garbage-collected without being closed.
+        """Stops the loop after `UNCLOSED_GRACE_S`, if an unclosed client was garbage-collected.
 
         Takes no lock, because the garbage collector may run this at any point.
 

@@ -535,7 +535,7 @@ class Session:
         return True
 
     def _retry_or_fail(self, call: Call, failure: HoldfastError, **circumstances: bool) -> None:
-        """Schedules a retry of the call or fails it, as `retry.Attempts.failed` decides given `circumstances`."""
+        """Schedules a retry of the call or fails it, as `retry.Attempts.failed` decides."""
         is_write = call.level == WRITE
         if call.failures is None:
             call.failures = retry.Attempts(retry.DEFAULT, call.started, call.deadline, is_write, self._budget)

@@ -158,7 +158,7 @@ class SessionLog:
         self.check_later()
 
     def check_later(self) -> None:
-        """Schedules a check that logs which operations are still waiting after `CHECK_INTERVAL_S`, and why."""
+        """Schedules a check that logs which operations still wait after `CHECK_INTERVAL_S`, and why."""
         if self._timer is None and LOGGER.isEnabledFor(logging.WARNING):
             self._timer = self._loop.call_later(CHECK_INTERVAL_S, self._check)
 

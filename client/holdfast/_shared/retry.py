@@ -104,8 +104,8 @@ class FailedAttempt(NamedTuple):
         is_new_group: Whether the group was discovered a moment ago. Some replicas may then not be ready, or
             not know the leader.
         is_changing: Whether a BUSY is due to an upcoming merge or feature level change, rather than to load.
-        is_rate_limited: Whether a BUSY is due to a limit of the namespace. The node paces such retries, so they
-            cost no budget.
+        is_rate_limited: Whether a BUSY is due to a limit of the namespace. The node paces such retries, so
+            they cost no budget.
         node_is_behind: Whether a CROSS_SHARD or WRONG_SHARD came from a node that knows only an earlier group
             than the client does.
         in_first_round: Whether at least one replica has never been tried during this call.

@@ -1,9 +1,9 @@
 """What the SDK and a node ask of the operating system, apart from their event loop: time, ids and ports.
 
-A cluster in virtual time (docs/internals/testing.md) replaces this module's variables, so that a seed replays. So
-call them as `system.monotonic()`, and do not import them by name. Each holds the standard library's own
-function, which makes the indirection free. Code that waits for real threads, and code that makes secrets,
-uses the standard library directly.
+A cluster in virtual time (docs/internals/testing.md) replaces this module's variables, so that a seed
+replays. So call them as `system.monotonic()`, and do not import them by name. Each holds the standard
+library's own function, which makes the indirection free. Code that waits for real threads, and code that
+makes secrets, uses the standard library directly.
 
 The module is also the `Clock` that a node gives to `holdfast_raft`.
 """

@@ -83,7 +83,18 @@ def rollout_of(message: pb.Rollout) -> Rollout:
     }  # fmt: skip
     counts = {outcome.value: 0 for outcome in Outcome} | {DELETED: 0} | dict(message.counts)
     return Rollout(
-        message.namespace, message.name, message.state, message.reason or None, message.problem or None, message.total,
-        message.stage, message.limit, counts, json.loads(plan.desired or "{}"), settings, message.created_ms,
-        message.waits_for or None, verdicts_of(counts, message.state) | dict(message.verdicts),
-    )  # fmt: skip
+        message.namespace,
+        message.name,
+        message.state,
+        message.reason or None,
+        message.problem or None,
+        message.total,
+        message.stage,
+        message.limit,
+        counts,
+        json.loads(plan.desired or "{}"),
+        settings,
+        message.created_ms,
+        message.waits_for or None,
+        verdicts_of(counts, message.state) | dict(message.verdicts),
+    )

@@ -43,7 +43,8 @@ def check_log(
         if entry is not None and not holds(log, snapshots.get(group, []), entry):
             raise LogShortened(
                 f"the WAL has lost synced entries: the file `{PATH}` proves that it held entry {entry.index}"
-                f" of term {entry.term} of group {group}, but that log now ends at {log.state.last} without it"
+                f" of term {entry.term} of group {group},"
+                f" but that log now ends at {log.state.last} without it"
             )
 
 

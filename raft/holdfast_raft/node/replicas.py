@@ -117,7 +117,8 @@ class Replicas:
             new.created.base_index, snapshot.index if snapshot else 0
         ):
             new.stop(
-                f"the WAL has lost synced entries: it once held entry {committed.index} of this group, which is"
+                f"the WAL has lost synced entries: it once held entry {committed.index} of"
+                " this group, which is"
                 f" now created again at {new.created.base_index}. Restart the node: it will explain how to"
                 " recover"
             )

@@ -1,7 +1,7 @@
 """A thread that runs blocking jobs in order, and the interface by which tests replace it.
 
 An executor's handover takes longer: a sync of the WAL takes 0.18 ms with an executor, 0.14 ms with this
-thread and 0.07 ms inline (docs/internals/benchmarks.md). Also, a job that hangs here does not keep the
+thread and 0.07 ms inline. Also, a job that hangs here does not keep the
 process from ending.
 """
 

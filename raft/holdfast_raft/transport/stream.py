@@ -129,7 +129,10 @@ class PeerStream(asyncio.Protocol):
         return await asyncio.shield(self._first_envelope)
 
     def deliver_to(self, on_envelope: Callable[[bytes], None]) -> None:
-        """Delivers all further envelopes to `on_envelope`, including empty ones. `on_envelope` may raise WireError."""
+        """Delivers all further envelopes to `on_envelope`, including empty ones.
+
+        `on_envelope` may raise WireError.
+        """
         if self._is_closed:
             return
         self._on_envelope = on_envelope

@@ -1,1 +1,1 @@
-"""Runs the Helm chart and the plain manifests against a real control plane: `make test-deploy ENGINE=kubernetes`."""
+"""Runs the chart and the manifests against a real control plane: `make test-deploy ENGINE=kubernetes`."""

@@ -135,7 +135,8 @@ async def _checked(clusters: Clusters, name: str, options: MirrorOptions) -> _Pa
     source, here = await clusters.source(options.source, name), clusters.here(name)
     if source.is_same_cluster(here):
         raise refusal(
-            f"{options.source} is this cluster ({here.peer}), and a namespace cannot mirror itself: choose the"
+            f"{options.source} is this cluster ({here.peer}), and a namespace cannot mirror itself:"
+            " choose the"
             " cluster of the copy with --context or --endpoints"
         )
     check_level(source, "the source")

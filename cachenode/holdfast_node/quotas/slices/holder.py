@@ -3,7 +3,8 @@
 Invariants:
 - Nothing here decides whether a write takes effect: the state machine does, by the slice in its policy.
   Waiting only avoids refusals and evictions while the namespace has capacity.
-- Writes wait at most `WAIT_TIMEOUT` seconds for an answer. After that they do not wait until an order arrives.
+- Writes wait at most `WAIT_TIMEOUT` seconds for an answer. After that they do not wait until an order
+  arrives.
 - One order is followed at a time, and only if it has the ticket of the current reports. The ticket changes
   when an order has taken effect and when the leader changes, so a late or retried order does nothing.
 - An order takes away no capacity that is in use, unless it says that keys are to be evicted.

@@ -152,7 +152,10 @@ class TaskBlock(Block):
 
 
 async def _despite_cancellation(task: asyncio.Task[None]) -> None:
-    """Waits for the task, and puts off a cancellation for RELEASE_WAIT_S. anyio repeats one at every await."""
+    """Waits for the task, and defers a cancellation for up to RELEASE_WAIT_S.
+
+    anyio repeats a cancellation at every await.
+    """
     try:
         await asyncio.wait([task])
     except asyncio.CancelledError:

@@ -1,8 +1,8 @@
 """Lets one coroutine serve every kind of caller, in the caller's own thread or task.
 
 Code that runs user functions is written once, as a coroutine. It reaches the client's event loop only through
-its `Caller`. In a plain thread these methods block instead of suspending, so `run_blocking` can run the coroutine
-there without an event loop.
+its `Caller`. In a plain thread these methods block instead of suspending, so `run_blocking` can run the
+coroutine there without an event loop.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
 
 
 async def called_shallow(call: Callable[[], T]) -> T:
-    """Has `run_blocking` make the call, so that a recursive function does not fill the stack with SDK frames."""
+    """Has `run_blocking` make the call, so that recursion does not fill the stack with SDK frames."""
     result: T
     result, error = await _suspended(call)
     if error is not None:

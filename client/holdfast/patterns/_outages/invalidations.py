@@ -3,7 +3,8 @@
 Invariant: from the start of an invalidation until the cluster has confirmed it, `covers` is true for its
 keys. Readers of this client then bypass them.
 
-Any thread may call `covers`, `record_bound` and `bound_of`. Everything else belongs to the client's event loop.
+Any thread may call `covers`, `record_bound` and `bound_of`. Everything else belongs to the client's event
+loop.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Makes a job the writer of its table, and keeps the position's notes true. See docs/internals/write-behind.md.
+"""Makes a job the writer of its table, and keeps the position's notes true.
+
+See docs/internals/write-behind.md.
 
 Invariants:
 - A table that another job may still write is taken only with `Settings.takes_over`.
