@@ -28,7 +28,10 @@ data:
 
 
     def has_earlier_volumes() -> bool:
-        """Whether a volume is a copy or is older than this installation. Release 0.5.0 kept no record."""
+        """Returns whether a seed's volume is a copy or is older than this installation.
+
+        This check is needed because release 0.5.0 kept no record.
+        """
         installed = cluster.get("configmaps", "holdfast-bootstrap")["metadata"]["creationTimestamp"]
         claims = [cluster.get("persistentvolumeclaims", f"data-{seed}") for seed in cluster.SEEDS]
         return any(
@@ -38,7 +41,7 @@ data:
 
 
     def bootstrap() -> bool:
-        """Returns whether it has run `cluster init`. Otherwise, a cluster exists or may have existed."""
+        """Runs `cluster init` unless a cluster exists or may have existed, and returns whether it did."""
         state = cluster.recorded("bootstrap")
         if state == "done" or has_earlier_volumes():
             return False
@@ -61,7 +64,10 @@ data:
 
 
     def main() -> None:
-        """Waits without a time limit, because volumes and machines can take long to arrive."""
+        """Bootstraps the cluster if it is new, and records that the bootstrap is done.
+
+        There is no timeout, because volumes and machines can take a long time to arrive.
+        """
         cluster.start()
         is_new = cluster.retry(bootstrap, math.inf)
         cluster.retry(lambda: cluster.record("bootstrap", "done"), math.inf)
@@ -120,7 +126,10 @@ data:
 
 
     def retry(step: Callable[[], Any], wait_s: float) -> Any:
-        """Repeats a step until it returns, and logs why it waits. After wait_s, it raises the last error."""
+        """Retries a step while it raises NotYetError, and logs the reason.
+
+        After `wait_s`, it raises the last error.
+        """
         deadline = time.monotonic() + wait_s
         reason = ""
         while True:
@@ -150,7 +159,7 @@ data:
         try:
             connection.request(method, path, json.dumps(body) if body else None, headers)
             response = connection.getresponse()
-            answer = json.load(response)
+            response_body = json.load(response)
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise NotYetError(f"the API server did not answer {method} {path}: {error}") from error
         finally:
@@ -158,8 +167,8 @@ data:
         if method == "GET" and response.status == HTTPStatus.NOT_FOUND:
             return {}
         if response.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
-            raise NotYetError(f"the API server refused {method} {path}: {answer.get('message')}")
-        return answer
+            raise NotYetError(f"the API server refused {method} {path}: {response_body.get('message')}")
+        return response_body
 
 
     def find(kind: str, name: str) -> dict:
@@ -168,11 +177,11 @@ data:
 
 
     def get(kind: str, name: str) -> dict:
-        """Returns an object that has to exist."""
-        found = find(kind, name)
-        if not found:
+        """Returns a Kubernetes object, or raises NotYetError if it does not exist."""
+        resource = find(kind, name)
+        if not resource:
             raise NotYetError(f"{kind}/{name} does not exist")
-        return found
+        return resource
 
 
     def recorded(key: str) -> str:
@@ -188,7 +197,7 @@ data:
 
 
     def is_ready(pod: dict) -> bool:
-        """Whether a pod is ready and is not being deleted."""
+        """Returns whether a pod is ready and is not being deleted."""
         conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", [])}
         return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
@@ -209,12 +218,12 @@ data:
         command = ["holdfast", *words, "--endpoints", endpoints, "--output", "json"]
         shown = f"`holdfast {' '.join(words)}`"
         try:
-            ended = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
+            completed = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
         except subprocess.TimeoutExpired as error:
             raise NotYetError(f"{shown} has not finished within {timeout_s} s") from error
-        if ended.returncode:
-            raise NotYetError(f"{shown} failed: {(ended.stderr or ended.stdout).strip()}")
-        return json.loads(ended.stdout)
+        if completed.returncode:
+            raise NotYetError(f"{shown} failed: {(completed.stderr or completed.stdout).strip()}")
+        return json.loads(completed.stdout)
 
 
     def nodes_of(*pods: str) -> list[dict]:

@@ -54,13 +54,16 @@ data:
 
 
     def is_bootstrapping() -> bool:
-        """Whether the bootstrap is at work. Pods become ready before it has given each shard all its replicas."""
+        """Returns whether the bootstrap Job is still at work.
+
+        Readiness does not show this, because pods become ready before every shard has all its replicas.
+        """
         is_active = cluster.find("jobs", "holdfast-bootstrap").get("status", {}).get("active")
         return bool(is_active) and cluster.recorded("bootstrap") != "done"
 
 
     def cordon(name: str) -> None:
-        """Raises NotYetError unless every shard can do without this pod."""
+        """Cordons a pod's nodes, or raises NotYetError if some shard cannot do without them."""
         nodes = cluster.nodes_of(name)
         if not nodes:
             return
@@ -122,12 +125,12 @@ data:
 
 
     def is_running(pod: dict) -> bool:
-        """Whether a pod's nodes may be voting, which they can do without being ready."""
+        """Returns whether a pod's container is running, so that its nodes may vote even if not ready."""
         return "running" in cluster.container_status(pod).get("state", {})
 
 
     def rank(pod: dict) -> tuple[bool, bool]:
-        """Sorts pods by how much the cluster would miss them."""
+        """Returns a sort key that orders pods by how much the cluster would miss them."""
         return cluster.is_ready(pod), is_running(pod)
 
 
@@ -146,7 +149,7 @@ data:
 
 
     def main() -> None:
-        """Exits with an error if one step takes longer than WAIT_S."""
+        """Replaces all outdated pods and assigns zones, failing if a step takes longer than WAIT_S."""
         cluster.start()
         wait_s = int(os.environ["WAIT_S"])
         try:
@@ -209,7 +212,10 @@ data:
 
 
     def retry(step: Callable[[], Any], wait_s: float) -> Any:
-        """Repeats a step until it returns, and logs why it waits. After wait_s, it raises the last error."""
+        """Retries a step while it raises NotYetError, and logs the reason.
+
+        After `wait_s`, it raises the last error.
+        """
         deadline = time.monotonic() + wait_s
         reason = ""
         while True:
@@ -239,7 +245,7 @@ data:
         try:
             connection.request(method, path, json.dumps(body) if body else None, headers)
             response = connection.getresponse()
-            answer = json.load(response)
+            response_body = json.load(response)
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise NotYetError(f"the API server did not answer {method} {path}: {error}") from error
         finally:
@@ -247,8 +253,8 @@ data:
         if method == "GET" and response.status == HTTPStatus.NOT_FOUND:
             return {}
         if response.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
-            raise NotYetError(f"the API server refused {method} {path}: {answer.get('message')}")
-        return answer
+            raise NotYetError(f"the API server refused {method} {path}: {response_body.get('message')}")
+        return response_body
 
 
     def find(kind: str, name: str) -> dict:
@@ -257,11 +263,11 @@ data:
 
 
     def get(kind: str, name: str) -> dict:
-        """Returns an object that has to exist."""
-        found = find(kind, name)
-        if not found:
+        """Returns a Kubernetes object, or raises NotYetError if it does not exist."""
+        resource = find(kind, name)
+        if not resource:
             raise NotYetError(f"{kind}/{name} does not exist")
-        return found
+        return resource
 
 
     def recorded(key: str) -> str:
@@ -277,7 +283,7 @@ data:
 
 
     def is_ready(pod: dict) -> bool:
-        """Whether a pod is ready and is not being deleted."""
+        """Returns whether a pod is ready and is not being deleted."""
         conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", [])}
         return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
@@ -298,12 +304,12 @@ data:
         command = ["holdfast", *words, "--endpoints", endpoints, "--output", "json"]
         shown = f"`holdfast {' '.join(words)}`"
         try:
-            ended = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
+            completed = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
         except subprocess.TimeoutExpired as error:
             raise NotYetError(f"{shown} has not finished within {timeout_s} s") from error
-        if ended.returncode:
-            raise NotYetError(f"{shown} failed: {(ended.stderr or ended.stdout).strip()}")
-        return json.loads(ended.stdout)
+        if completed.returncode:
+            raise NotYetError(f"{shown} failed: {(completed.stderr or completed.stdout).strip()}")
+        return json.loads(completed.stdout)
 
 
     def nodes_of(*pods: str) -> list[dict]:

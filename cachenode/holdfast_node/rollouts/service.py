@@ -1,4 +1,4 @@
-"""The handlers of holdfast.v1.Rollouts. rights.py has checked the caller; methods.py does the work."""
+"""The handlers of holdfast.v1.Rollouts. permissions.py has checked the caller; methods.py does the work."""
 
 from __future__ import annotations
 
