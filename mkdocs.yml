@@ -8,6 +8,7 @@ not_in_nav: |
   /internals/
   /repository/
 hooks: [tests/repo/site_links.py]
+extra_css: [site.css]
 
 theme:
   name: material
@@ -28,7 +29,6 @@ markdown_extensions:
 plugins:
   - search:
       separator: '[\s\-,:!=\[\]()"`/]+|\.(?!\d)'
-      pipeline: [stemmer, stopWordFilter, trimmer]
   - mkdocstrings:
       handlers:
         python:
@@ -37,6 +37,7 @@ plugins:
             extensions: [tests/repo/site_api.py]
             filters: ["!^_"]
             heading_level: 2
+            inherited_members: [close, hold, next]  # public methods of private base classes
             members_order: source
             merge_init_into_class: true
             separate_signature: true

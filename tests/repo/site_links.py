@@ -20,7 +20,8 @@ CODE_OR_LINK = re.compile(r"(?ms)^ *(`{3,}).*?^ *\1|`[^`\n]+`|\]\((?!\w+:)(?P<pa
 SEARCH = {
     "repository/": {"exclude": True},
     "internals/": {"boost": 0.2},
-    "reference/api.md": {"boost": 0.5},
+    "reference/": {"boost": 0.5},
+    "consistency.md": {"boost": 1.5},
 }
 
 
