@@ -102,7 +102,7 @@ MISSES_LEVEL: Final = 5
 READERS_LEVEL: Final = 5
 CONNECTIONS_LEVEL: Final = 5
 LEASES_LEVEL: Final = 5
-FIRST_PERMISSIONS_LEVEL: Final = 5
+FIRST_RIGHTS_LEVEL: Final = 5
 POLICY_ORDERS_LEVEL: Final = 5
 """The program level that a node needs to receive policy orders, whatever the active level."""
 

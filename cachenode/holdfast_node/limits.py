@@ -22,7 +22,7 @@ MIB: Final = 1024 * 1024
 
 # ---- addresses (refused INVALID, or at the start) -----------------------------------------------------
 
-# Other nodes connect to a node at its gRPC port + this number (decision 0008).
+# Other nodes connect to a node at its gRPC port + this number (decision 8).
 PEER_PORT_ABOVE: Final = hosts.PEER_PORT_ABOVE
 GRPC_PORT_MAX: Final = 65_535 - PEER_PORT_ABOVE
 

@@ -67,7 +67,7 @@ def _single(
         here = self._in_this_process()
         if here._own_thread_client is None or running_loop() is not None:
             return here._thread.run(method(here._client, *args, **kwargs))
-        here._thread.owner_process.check()
+        here._thread.birth.check()
         try:
             method(here._own_thread_client, *args, **kwargs).send(None)
         except StopIteration as end:
@@ -177,7 +177,7 @@ class BlockingClient(Adapter[Client]):
 
     def close(self) -> None:
         """Closes the client and ends its background thread. May be called more than once."""
-        if self._thread.owner_process.is_inherited:
+        if self._thread.birth.is_inherited:
             return
         self._finalizer.detach()
         try:

@@ -134,7 +134,7 @@ CACHE_BUGS = (
                 "            raise UnknownEntry(str(exc)) from exc\n"
                 "        late, wall_ms = state._space.deadlines, self.clock.wall_ms()\n"
                 "        if late.has_due(wall_ms) and data[0] == EXPIRE:\n"
-                "            state._space.expire(late.freeze_before(wall_ms, 1000))\n",
+                "            state._space.expire(late.due_keys(wall_ms, 1000))\n",
             ),
         ),
     ),

@@ -53,7 +53,7 @@ LEASE_BUGS = (
         "A group whose leases were just switched on uses the promises that other groups have asked for.",
         RULES,
         "A leader of two groups is cut off while one has no leases, which are then switched on.",
-        (Edit(LEASES, "request.groups.intersection(accepted),", "frozenset(accepted),  # request or not"),),
+        (Edit(LEASES, "request.groups.intersection(accepted),", "frozenset(accepted),  # requested or not"),),
     ),
     Bug(
         "lease-renewed-by-rounds",

@@ -39,7 +39,7 @@ class Bug(NamedTuple):
     Attributes:
         what: what the edits break.
         rule: the rule: D1..D30 (docs/internals/decisions.md), or a heading of
-            docs/design.
+            docs/internals.
         shown_by: the events that reveal it.
         edits: in the order in which they are made.
     """

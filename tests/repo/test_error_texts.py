@@ -22,6 +22,7 @@ EXCEPTIONS = {
     "holdfast_worker.mqtt.actions": "released nodes give one reason and field for any wrong section",
     "holdfast_worker.write_behind.database.sqlite": "SQLite has one code for many errors",
     "holdfast_cli.files.json_rows": "json has one type for all errors",
+    "holdfast_cli.files.tables": "csv has one type for all errors",
     "holdfast_cli.files.errors": "json has one type for all errors",
     "holdfast.patterns._outages.callers": "Python replaces StopIteration with a plain RuntimeError",
     "holdfast_cli.commands": "it only avoids printing a field twice",

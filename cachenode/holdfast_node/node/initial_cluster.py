@@ -16,7 +16,7 @@ from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.feature_levels import (
     ACCESS_LEVEL,
     EVICTION_LEVEL,
-    FIRST_PERMISSIONS_LEVEL,
+    FIRST_RIGHTS_LEVEL,
     LEASES_LEVEL,
     VERSIONS_LEVEL,
 )
@@ -61,7 +61,7 @@ def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCl
         level=level,
         incarnation=incarnation if level else 0,
         awaits_restore=config.restore and level >= ACCESS_LEVEL,
-        has_rights=config.bootstraps_with_access_control and level >= FIRST_PERMISSIONS_LEVEL,
+        has_rights=config.bootstraps_with_access_control and level >= FIRST_RIGHTS_LEVEL,
     )
     return InitialCluster(metadata, first)
 

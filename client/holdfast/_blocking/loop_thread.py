@@ -24,21 +24,21 @@ Close = Callable[[], Coroutine[Any, Any, None]]
 UNCLOSED_GRACE_S: Final = 1.0
 
 
-def _selector(loop_lock: threading.RLock, is_green: bool) -> selectors.BaseSelector:
-    """Returns a selector that releases the lock `loop_lock` while the loop waits for I/O."""
+def _selector(turn: threading.RLock, is_green: bool) -> selectors.BaseSelector:
+    """Returns a selector that releases the lock `turn` while the loop waits for I/O."""
     kind: Any = green_threads.selector_class() if is_green else selectors.DefaultSelector
-    owner_process = fork_guard.OwnerProcess()
+    birth = fork_guard.OwnerProcess()
 
     class Selector(kind):  # type: ignore[misc]  # gevent may patch after this module was imported
         def select(self, timeout: float | None = None) -> Any:
-            loop_lock.release()
+            turn.release()
             try:
                 ready = super().select(timeout)
-                if is_green and owner_process.is_inherited:
+                if is_green and birth.is_inherited:
                     green_threads.sleep_forever()
                 return ready
             finally:
-                loop_lock.acquire()
+                turn.acquire()
 
     return Selector()
 
@@ -49,16 +49,16 @@ class LoopThread:
     Invariant: every coroutine given to `run` ends, even if `stop` is called at the same time.
 
     Attributes:
-        loop_lock: The lock that the loop holds except while it waits for I/O. A thread that holds the lock
+        turn: The lock that the loop holds except while it waits for I/O. A thread that holds the lock
             may use the loop's objects, but must not schedule anything. A fork waits for this lock.
     """
 
     def __init__(self) -> None:
         fork_guard.check_threads_allowed()
         self._is_green = green_threads.are_used()
-        self.owner_process = fork_guard.OwnerProcess()
-        self.loop_lock = fork_locks.new_lock()
-        self._loop = asyncio.SelectorEventLoop(_selector(self.loop_lock, self._is_green))
+        self.birth = fork_guard.OwnerProcess()
+        self.turn = fork_locks.new_lock()
+        self._loop = asyncio.SelectorEventLoop(_selector(self.turn, self._is_green))
         self._is_stopped = False
         # Held while submitting work, so that nothing is submitted after `stop`.
         self._lock = threading.RLock()
@@ -68,31 +68,29 @@ class LoopThread:
     def _serve(self) -> None:
         if self._is_green:
             green_threads.keep_loop_private()
-        with self.loop_lock:
+        with self.turn:
             try:
                 self._loop.run_forever()
             finally:
-                if (
-                    not self.owner_process.is_inherited
-                ):  # a forked process may end the greenlets of its parent
+                if not self.birth.is_inherited:  # a forked process may end the greenlets of its parent
                     self._loop.run_until_complete(_cancel_tasks())
                     self._loop.run_until_complete(self._loop.shutdown_asyncgens())
                     self._loop.close()
 
     def _wait(self, for_loop: Callable[[], T]) -> T:
-        """Calls `for_loop`, which waits for the loop, with this thread's hold on `loop_lock` released.
+        """Calls `for_loop`, which waits for the loop, with this thread's hold on `turn` released.
 
         A signal handler may use the client while its thread holds that lock, which the loop then needs.
         """
         try:
-            self.loop_lock.release()
+            self.turn.release()
         except RuntimeError:
             pass
         else:
             try:
                 return self._wait(for_loop)
             finally:
-                self.loop_lock.acquire()
+                self.turn.acquire()
         return for_loop()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
@@ -154,7 +152,7 @@ class LoopThread:
             raise
 
     def _submit(self, start: Callable[[], object]) -> None:
-        self.owner_process.check()  # a forked process has neither the loop nor the thread
+        self.birth.check()  # a forked process has neither the loop nor the thread
         if threading.current_thread() is self._thread:
             message = (
                 "this call runs on the client's own event loop, which would wait for itself:"
@@ -183,7 +181,7 @@ class LoopThread:
             inner: The asyncio client, which is closed first if it still exists.
             close: Closes the connections if the asyncio client no longer exists.
         """
-        if not self.owner_process.is_inherited:
+        if not self.birth.is_inherited:
             with suppress(RuntimeError):  # closed already
                 later = self._loop.call_later
                 self._loop.call_soon_threadsafe(later, UNCLOSED_GRACE_S, self._stop_here, inner, close)

@@ -135,14 +135,14 @@ class OwnThread:
                 return await self.submit(namespace, where, key, kind, level, timeout_s)
         try:
             if timeout_s >= CHECK_INTERVAL_S and wire.size_of(kind) <= KIND_BYTES_MAX:
-                with self._thread.loop_lock:
+                with self._thread.turn:
                     prepared = session.prepare(namespace, where, key, kind, level, timeout_s)
                     header = session.frame_header([prepared[0]] if prepared and level == SESSION else ())
                 if prepared is not None:
                     return self._attempt(*prepared, header)
         finally:
             if prepared is not None:
-                with self._thread.loop_lock:
+                with self._thread.turn:
                     prepared[0].table.pop(prepared[0].sequence, None)
 
         async def on_loop() -> Answer:
@@ -173,7 +173,7 @@ class OwnThread:
             ):
                 connection.socket.close()
         if answers is not None and not (result := answers.results[0]).HasField("error"):
-            with self._thread.loop_lock:
+            with self._thread.turn:
                 if stream.ready and self._session.map.group(answers.token.group) is not None:
                     return result, self._session.on_answers(stream, answers)
         try:
@@ -190,7 +190,7 @@ class OwnThread:
 
     def _begin_sending(self, call: Call) -> bool:
         """Marks the call as sent. Returns False if `close` in another thread has already failed it."""
-        with self._thread.loop_lock:
+        with self._thread.turn:
             if not call.done():
                 call.frame = Frame(1, call.started)
         return call.frame is not None
@@ -222,7 +222,7 @@ class OwnThread:
         if stream.liveness.round_trip_s > DIAL_S:
             return None
         self.close(only_ended=True)
-        with self._thread.loop_lock:
+        with self._thread.turn:
             context, name = self._session.channels.direct_tls(target.host)
         limit_s = min(DIAL_S, DIAL_SHARE * (call.deadline - call.started))
         with fork_locks.new_lock(), contextlib.ExitStack() as stack:

@@ -7,7 +7,7 @@ every part that is not used raises.
 
 Python spells the core's private `__x` as `_SyncObj__x`; a subclass that defines that name replaces it.
 Because this reaches into private parts, the file is pinned by hash: import fails with any other syncobj.py,
-since every correction here was audited against exactly this text (docs/decisions/0002).
+since every correction here was audited against exactly this text (docs/internals/decisions.md).
 
 Corrects, with guard.py: D1-D3, D5-D8, D12-D16, D20-D25, D30. Each has its test in
 tests/unit/holdfast_raft/consensus/test_engine_deviations.py.

@@ -1,8 +1,8 @@
 """Message rules: which parts of a peer's message may reach the consensus core, and in which form.
 
 Without these rules PySyncObj's core loses acknowledged writes. Each rule carries the number of the deviation
-that it corrects (docs/decisions/0002). The functions are pure: they take facts and return a result, which the
-engine carries out. Comments cite etcd-io/raft where its code has the same rule.
+that it corrects (docs/internals/decisions.md). The functions are pure: they take facts and return a result,
+which the engine carries out. Comments cite etcd-io/raft where its code has the same rule.
 
 Elsewhere: when elections start (election.py), barrier rounds (reads/read_index.py).
 """

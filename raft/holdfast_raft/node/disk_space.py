@@ -31,7 +31,7 @@ from holdfast_raft.snapshots.files import SnapshotDamaged
 from holdfast_raft.snapshots.reserve import Reserve
 from holdfast_raft.wal.wal import Wal
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("holdfast_raft.node.disk_room")  # Log filters rely on the released name.
 
 AMPLE_BYTES = 8 << 30
 """The free space beyond the need above which no reserve is held, as there is time to claim it."""

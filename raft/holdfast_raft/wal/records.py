@@ -80,7 +80,7 @@ class Created(NamedTuple):
     """A creation record, which states that this node has a replica of the group.
 
     If the group continues the state of another group, the record is also a vote. The first term is the base
-    term + 1, and every member votes for the first member in it (docs/decisions/0006).
+    term + 1, and every member votes for the first member in it (docs/internals/decisions.md).
 
     Attributes:
         base_index, base_term: The position of the replica's first state. The log of a replica that was a copy

@@ -198,7 +198,7 @@ def test_a_dropped_client_ends_its_thread(monkeypatch):
         (thread,) = [thread for thread in threading.enumerate() if thread.name == "holdfast"]
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
-            with watch._thread.loop_lock:  # or the loop could end before the collector has warned
+            with watch._thread.turn:  # or the loop could end before the collector has warned
                 del watch
                 gc.collect()
             thread.join(10)
@@ -216,7 +216,7 @@ def test_a_dropped_client_closes_its_sockets_however_soon_its_loop_ends(connect,
             client._thread.run(client._inner._connection._connect(cluster.endpoints[0], 30))
         thread, transports = client._thread._thread, client._thread._loop._transports.values()
         sockets = [each.get_extra_info("socket") for each in transports]
-        with client._thread.loop_lock:
+        with client._thread.turn:
             del client
             gc.collect()
         thread.join(60)

@@ -222,7 +222,7 @@ def caller_of(given: AnyClient, *, blocks: bool) -> Caller:
         return Caller(Cluster.of(given))
     assert isinstance(given, BlockingClient)
     client = given._in_this_process()
-    client._thread.owner_process.check()
+    client._thread.birth.check()
     if "_cluster" not in vars(client._client):
         _blocking_clients.add(client)
     return (ThreadCaller if blocks else OtherLoopCaller)(Cluster.of(client._client), client)

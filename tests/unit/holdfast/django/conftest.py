@@ -14,22 +14,22 @@ from holdfast.testing import FakeBackend, FakeBlockingClient
 
 
 class Failing(FakeBackend):
-    """Refuses everything while `is_down`. With a `authorizer`, it freezes at a write until that is set."""
+    """Refuses everything while `is_down`. With a `gate`, it freezes at a write until that is set."""
 
     is_down = False
     is_frozen = False
-    authorizer = None
+    gate = None
 
     def is_cut_off(self, group, within_s):
         return self.is_down
 
     def ping(self, group):
-        return self.authorizer or super().ping(group)
+        return self.gate or super().ping(group)
 
     async def _carry_out(self, namespace, operation, level):
-        if self.authorizer and (self.is_frozen or not level):
+        if self.gate and (self.is_frozen or not level):
             self.is_frozen = True
-            await self.authorizer.wait()
+            await self.gate.wait()
         if self.is_down:
             raise error(Reason.NO_QUORUM, "the shard is down")
         return await super()._carry_out(namespace, operation, level)

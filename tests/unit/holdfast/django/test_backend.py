@@ -242,10 +242,10 @@ def test_a_write_does_not_wait_long_for_a_delete_that_is_refused(site):
 
 def test_a_late_add_gives_its_lock_back(site, cache):
     """Its caller was told that it does not have it."""
-    site.backend.authorizer = asyncio.Event()
+    site.backend.gate = asyncio.Event()
     assert not site.cache({"CACHE_TIMEOUT": 0.01}).add("lock", 1, None)
 
-    site.client._call(site.backend.authorizer.set)
+    site.client._call(site.backend.gate.set)
     eventually(lambda: site.backend.store.revision == 2, "the lock is taken and released")
     site.returns()
     assert cache.add("lock", 2)

@@ -1,4 +1,4 @@
-"""Each deviation of PySyncObj from Raft, and its correction, by its number in decision 0002.
+"""Each deviation of PySyncObj from Raft, and its correction, by its number in decision 2.
 
 D1 to D15 are here, the others in test_engine_deviations_life.py.
 """

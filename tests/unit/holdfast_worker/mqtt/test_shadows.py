@@ -43,7 +43,7 @@ def test_a_bad_update_gets_the_rejection_of_aws(payload, code, message):
     assert raised.value.body["code"] == code
 
 
-def test_common_firmware_quirks_are_accepted():
+def test_usual_firmware_quirks_are_accepted():
     """The end of a C string, a deletion with any content, a state of null, and any timestamp."""
     assert shadows.request_of("get", b'{"clientToken": "t"}\0').token == "t"
     assert shadows.request_of("delete", b"now").token is None

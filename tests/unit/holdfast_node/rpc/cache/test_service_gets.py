@@ -376,7 +376,7 @@ async def test_a_queued_get_outlasts_the_timeout_of_its_neighbour(node, monkeypa
 @pytest.mark.parametrize(
     ("method", "owner", "name"),
     [
-        *[(method, Reads, "take") for method in ("Get", "GetMany", "Stream")],
+        *[(method, Reads, "read_values") for method in ("Get", "GetMany", "Stream")],
         ("Get", responses, "header_field"),
         ("GetMany", responses, "result"),
     ],
