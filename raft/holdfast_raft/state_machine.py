@@ -64,11 +64,11 @@ class StateMachine(Protocol):
         ...
 
     def freeze(self) -> Image:
-        """Starts an image of the current state. Cheap. At most one image exists at a time."""
+        """Returns a frozen image of the state, cheaply. The group holds at most one image at a time."""
         ...
 
     def builder(self) -> Builder:
-        """Starts a restore beside the current state."""
+        """Returns a builder that restores a snapshot without touching the current state."""
         ...
 
     def install(self, builder: Builder) -> None:
@@ -84,7 +84,10 @@ class StateMachine(Protocol):
         ...
 
     def turn(self) -> None:
-        """Does pending work and may propose entries. It runs after a mark, and after unusual events."""
+        """Does pending work, and may propose entries.
+
+        It is called after `Driver.mark` has requested a turn, and after events such as a role change.
+        """
         ...
 
     def close(self) -> None:

@@ -55,7 +55,10 @@ class ShardContext(Replica, Protocol):
 
     @property
     def stamp_ms(self) -> Callable[[], int]:
-        """Returns the group's time, or the wall clock if that is later and the voters' time is unknown."""
+        """A function that returns the group's time.
+
+        While the voters' time is unknown, it returns the wall clock if that is later.
+        """
         ...
 
     def latest_ms(self) -> int:

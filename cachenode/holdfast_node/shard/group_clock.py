@@ -74,7 +74,7 @@ class GroupClock:
 
     def estimate(self, now: float) -> int:
         """Returns this replica's estimate of the current stamp, or 0 if it has none."""
-        slow_ms = self._slow_ms and self._slow_ms + (now - self._slow_at) * SLOW_MS_PER_S  # `_slow`
+        slow_ms = self._slow_ms and self._slow_ms + (now - self._slow_at) * SLOW_MS_PER_S  # inlined `_slow`
         if self._offset_ms is not None and (voters_ms := 1000 * now + self._offset_ms) > slow_ms:
             return int(voters_ms)
         return int(slow_ms)
@@ -96,7 +96,7 @@ class GroupClock:
             self.observe(1000 * now + self._offset_ms, now)
         if majority_agrees(offsets_ms, voters):
             self.has_agreed, ordered = True, sorted(offsets_ms)
-            # A majority has passed the first, and a majority has not passed the second.
+            # A majority of the clocks is at or after `passed`, and a majority is at or before `not_passed`.
             passed, not_passed = ordered[-1 - voters // 2], ordered[voters // 2]
             before = passed if self._offset_ms is None else self._offset_ms
             self._offset_ms = min(max(before, passed), not_passed + ROUNDING_MS)

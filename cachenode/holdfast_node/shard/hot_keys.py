@@ -34,7 +34,7 @@ class HotKeys:
         self._counts: dict[bytes, int] = {}
         self._began = 0.0
         self._skip = 0
-        self._random = random.Random(0)  # a fixed step would always miss a key of a loop
+        self._random = random.Random(0)  # a fixed step could always miss a key in a repeating pattern
 
     def count(self, keys: Sequence[bytes], now: float) -> None:
         """Samples the keys of some operations; see `item_keys`."""
@@ -69,7 +69,10 @@ class HotKeys:
 
 
 def item_keys(ops: Sequence[Op]) -> list[bytes]:
-    """Returns one key per item: the first key for a transaction, and b'' for a range."""
+    """Returns one key per operation, except that a bulk operation contributes all its keys.
+
+    A transaction contributes its first key, and a range contributes b''.
+    """
     keys: list[bytes] = []
     for op in ops:
         if op.key:

@@ -34,7 +34,7 @@ from holdfast_node.shard.leader_tasks import LeaderTasks
 from holdfast_node.shard.record_budget import RecordBudget, record_bytes
 
 QUIET_PARTS: Final = 16
-"""While the table is below this fraction (1/n) of its limit, writes are not even counted."""
+"""While the session table is below 1/QUIET_PARTS of its limit, writes are not paced or counted."""
 TICK_S: Final = 0.02
 WAIT_SHARE: Final = 0.5
 WAITING_MAX: Final = 4096
@@ -156,7 +156,7 @@ class KeyedPacer:
         return is_below_share and self._operations < 2 * WAITING_MAX
 
     def _start_frames(self) -> None:
-        """Serves the lanes in turn, as far as the credit goes."""
+        """Starts waiting frames, taking the lanes in turn, until the budget runs out of credit."""
         while self._turns:
             lane = self._turns[0]
             if not lane.frames:

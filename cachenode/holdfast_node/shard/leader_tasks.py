@@ -62,12 +62,12 @@ class LeaderTasks:
         # The earliest times for the next expiry, and for any entry after one of ours has failed.
         self._expire_at = 0.0
         self._retry_at = 0.0
-        self._turn_at = _NEVER  # the requested turn
-        self._planned_ms: float = _NEVER  # the deadline for which it was requested
+        self._turn_at = _NEVER  # the time of the next scheduled turn
+        self._planned_ms: float = _NEVER  # the key expiry that the last turn planned for
         self._in_flight: dict[str, object] = {}
         self._policy_holds = 0
         self.are_settled = False
-        """Whether the last turn left nothing that must precede a write, and no turn was requested since."""
+        """Whether writes may be proposed without running `turn` first, because no task is pending."""
         self.confirmed_epoch = 0
         """The epoch whose settings, or later ones, are known to be in the log. See `confirm_policy`."""
         self._requested_epoch = 0
@@ -77,7 +77,7 @@ class LeaderTasks:
 
     @property
     def may_stamp(self) -> bool:
-        """Whether the group's clock has been steered to the present in this leadership."""
+        """Whether the group's clock has been set from the voters' clocks since the last role change."""
         return self._steered
 
     def want_policy(self, policy: Policy | None) -> None:
@@ -228,7 +228,7 @@ class LeaderTasks:
             self.propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)
 
     def _expire(self, now: float, deadline_ms: int | None) -> float:
-        """Proposes an expire entry if one is due. Otherwise returns when it will be."""
+        """Proposes an expire entry if one is due. Returns when to check again, or infinity."""
         self._planned_ms = _NEVER if deadline_ms is None else deadline_ms
         if deadline_ms is None or _EXPIRE in self._in_flight:
             return _NEVER
@@ -272,7 +272,7 @@ class LeaderTasks:
             self._steered = True
         if not self._steered:
             self._steer_at = elapsed + STEER_RETRY
-        elif self.stamps.has_agreed:  # otherwise the next stamp must use a clock that has become known
+        elif self.stamps.has_agreed:  # until the clocks agree, steer again for every stamp
             self._steer_at = elapsed + STEER_EVERY
 
     def request_turn_at(self, when: float) -> None:

@@ -133,7 +133,10 @@ class Read(Struct, eq=False):
 
 
 ReadChunk = tuple[list[Op], Results, Origin, int | None]
-"""Operations, their results and origin, and the size of the values if all are known to be hits of Gets."""
+"""Operations, their results, their origin, and the total size of the values.
+
+The size is None unless all operations are known to be Gets that found their key.
+"""
 
 
 class Reads:
@@ -215,7 +218,10 @@ class Reads:
         return _LINEARIZABLE if needed is None or needed > self._group.applied_index else _SESSION
 
     def _may_be_late(self, bound_ms: int, or_linearizable: bool) -> bool:
-        """Returns whether to use a barrier, because a waiting response recently exceeded such a bound."""
+        """Returns whether to serve a BOUNDED read as LINEARIZABLE because it might miss its bound.
+
+        That is assumed if a read with at least this bound recently became too stale while it waited.
+        """
         return (
             bound_ms <= self._missed_bound_ms
             and self._clock.monotonic() < self._missed_at + MISSED_BOUND_S
@@ -439,7 +445,7 @@ class Reads:
         return None
 
     def _read_several(self, op: Op, hide_at: int) -> OpResult:
-        """Reads a page or columns. A page is filtered if the scan has a search."""
+        """Runs a multi-key read, such as a scan or a bulk get, and applies a scan's search filter."""
         units, now_ms = self._entry.units, self._shard.time_ms()
         result = self._shard.state.read(op, hide_at, now_ms)
         if type(op.feature) is not bytes or result.page is None:
@@ -523,7 +529,7 @@ class Reads:
 
 
 def _values_bytes(result: OpResult) -> int:
-    """Returns the size of the values in a page or in columns."""
+    """Returns the total size of the values in the result of a multi-key read."""
     if result.page is not None:
         return result.page.examined_bytes or sum([len(item[1]) for item in result.page.items])
     if result.changes is not None:

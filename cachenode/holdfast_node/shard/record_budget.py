@@ -29,7 +29,7 @@ RECORD_S: Final = limits.IDEMPOTENCY_RECORD_MS / 1000
 REVIEW_S_MIN, REVIEW_S_MAX = 0.01, 1.0
 """The intervals at which the credit is recomputed when it runs short, and when it does not."""
 SAVED_S: Final = 2.0
-"""Seconds of the floor rate that can be saved up. Enough for the largest frame of a gateway."""
+"""How many seconds of the floor rate can be saved up. This covers a gateway's largest frame."""
 MARGIN_S: Final = 1.0
 """Seconds of the floor rate that stay free in the table, for writes that are proposed and not applied."""
 DROP_S: Final = 1.0

@@ -448,7 +448,10 @@ class WatchHub:
             self._deliver(watcher, events, None, size)
 
     def _overtaken(self, watcher: Watcher) -> None:
-        """Ends a replay whose next events are gone, or switches to a snapshot if it may still do so."""
+        """Handles a replay whose next events have been compacted away.
+
+        The watch switches to a snapshot if it allows one and has received nothing yet. Otherwise it ends.
+        """
         if watcher.or_snapshot and not watcher.started:
             watcher.snapshot = SnapshotUnderWay(watcher.keys.start)
             watcher.line = self._group

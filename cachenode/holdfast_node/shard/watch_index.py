@@ -70,7 +70,7 @@ class WatchIndex(Generic[W]):
             self._ranges.setdefault(keys, {})[watcher] = None
 
     def remove(self, keys: KeyRange, watcher: W) -> None:
-        """Removes a watcher. Takes the arguments of `add`."""
+        """Removes a watcher that was added with the same range."""
         self.size -= 1
         if _is_exact(keys):
             _drop(self._exact, keys.start, watcher)

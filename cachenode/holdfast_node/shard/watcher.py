@@ -223,7 +223,7 @@ class Watcher:
         self.snapshot: SnapshotUnderWay | None = None
         self.backlog: deque[Event] = deque()  # events of the history that are not delivered yet
         self.backlog_ends = 0  # the revision up to which `backlog` is complete
-        # Where the watch continues after `backlog` when the line has ended: (group, revision).
+        # The (group, revision) at which the watch continues after `backlog`, if the group `line` has ended.
         self.then: tuple[int, int] | None = None
         self.pending_bytes = 0  # delivered, but not taken by the receiver
         self.replay_budgets = replay_budgets

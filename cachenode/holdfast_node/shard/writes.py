@@ -136,7 +136,7 @@ class Write:
             if op.kind == PUT_MANY:
                 self.level = COLUMNS_LEVEL
         self.is_admitted = False  # it waits for neither a slice nor memory
-        self.is_held = False  # it cannot overtake a frame that waits for them
+        self.is_held = False  # it is blocked, or cannot overtake a blocked frame
         self.proposed = 0  # the number of operations proposed so far
         self.entries_under_way = 0  # entries that hold some of them and have no outcome yet
         self.outcomes: list[OpResult | HoldfastError] | None = None  # only if it spans several entries
@@ -267,7 +267,7 @@ class Writes:
         self.queue_operations += len(write.ops)
         self._under_way.add(write)
         if self._proposed_at and self._queue_should_wait() and not self._is_stalled():
-            return  # the outcome of that entry proposes the queue
+            return  # the queue is proposed when the outstanding entry completes
         if len(queue) == 1 or queue[0].is_held or was_waiting:
             self._shard.driver.call_in_turn(self._propose_queued)
 

@@ -106,7 +106,7 @@ class Candidacy:
             self.request_pre_votes(now)
 
     def request_pre_votes(self, now: float) -> None:
-        """Sends pre-votes."""
+        """Asks the other members for pre-votes, or postpones that until a lease promise has expired."""
         if self._has_promised(now):
             self.election.wait_until(self._node.leases.promised_until(self._group.id))
             self._node.call_at(self.election.due_at, self._group.tick_now)
@@ -133,7 +133,8 @@ class Candidacy:
     def campaign(self, *, transfer: bool) -> None:
         """Requests votes in the next term.
 
-        `transfer` means that the leader asked for the election, which overrides stickiness.
+        `transfer` means that the leader asked for the election, so members vote even if they still hear that
+        leader.
         """
         self.election.campaigned(self._clock.monotonic())
         self._engine.campaign()

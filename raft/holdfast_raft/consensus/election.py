@@ -60,7 +60,7 @@ class Election:
         self.due_at = now + (timeout if delay is None else delay)
 
     def wait_until(self, when: float) -> None:
-        """Sets the timer to the end of a promise, plus jitter because other followers wait as long."""
+        """Sets the timer to `when`, the end of a lease promise, plus jitter to avoid split votes."""
         self.due_at = when + self._rng.random() * self._timing.lost_leader_jitter
 
     def heard_leader(self, now: float) -> None:
@@ -70,7 +70,7 @@ class Election:
         self.due_at = now + self._latest_timeout
 
     def lost_leader(self, now: float) -> None:
-        """Ends stickiness and shortens the timer after the leader's process closed its connection.
+        """Starts an election soon, and allows votes, after the leader's process closed its connection.
 
         Such a leader is gone, and not just slow.
         """
@@ -90,11 +90,11 @@ class Election:
             self._heard_at = max(self._heard_at, now - self._timing.timeout_min / 2)
 
     def hears_leader(self, now: float) -> bool:
-        """Returns whether a leader was heard recently enough for stickiness to apply."""
+        """Returns whether a leader was heard within the shortest election timeout."""
         return now - self._heard_at < self._timing.timeout_min
 
     def start_pre_vote(self, now: float, next_term: int) -> bool:
-        """Starts to collect pre-votes for `next_term`. Returns whether this replica's own is a majority."""
+        """Starts collecting pre-votes for `next_term`. Returns True if our own vote is a majority."""
         self._pre_vote_term = next_term
         self._supporters = {self._me}
         self.due_at = now + self._timeout()

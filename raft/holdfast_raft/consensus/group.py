@@ -69,12 +69,12 @@ It allows for an entry of 1 MiB, or for a single operation that is a little larg
 PROPOSALS_IN_FLIGHT_MAX = 1024
 PROPOSED_BYTES_MAX = 64 * 1024 * 1024
 AGE_UNKNOWN_SECONDS = 3600.0
-"""The age of the leadership in heartbeats that prove nothing about the followers' state."""
+"""The quorum age that a heartbeat carries when it must not prove that a follower is fresh."""
 _new = tuple.__new__  # the constructor of a named tuple takes three times as long
 
 
 def quorum_age_ms(seconds: float) -> int:
-    """Converts the age of a leadership to the capped milliseconds that a heartbeat carries."""
+    """Converts the time since a majority confirmed the leader to a heartbeat's capped milliseconds."""
     return int(min(seconds, AGE_UNKNOWN_SECONDS) * 1000) + 1
 
 
@@ -145,7 +145,7 @@ class Group:
         self._led_since = float("inf")
         self._seen_leader: int | None = None
         self._notify_index = 0  # an entry whose commit followers learn before it is applied here, or 0
-        self._owes_apply = False  # at the end of the next sync
+        self._owes_apply = False  # whether to apply committed entries after the next sync
         self._is_machine_waiting = False  # for capacity in the proposal window or on the disk
         self._is_machine_running = False
         # These are called for every message or read, so they are bound here to save a second call.
@@ -214,11 +214,11 @@ class Group:
         return self.leadership is None and bool(self._node.disk.fault)
 
     def has_given_up_lease(self) -> bool:
-        """Returns whether the replica still leads after a transfer, and so has no lease in this term."""
+        """Returns whether the leader gave up its lease for this term in a transfer that then failed."""
         return self.leadership is not None and not (self.leadership.may_lease or self._transfer.under_way)
 
     def renew_term(self) -> None:
-        """Makes the leader campaign for the next term, in which this term's transfers no longer count."""
+        """Makes the leader campaign for a new term, to regain the lease after a failed transfer."""
         self.wake()
         self._candidacy.campaign(transfer=True)
         self.update_role()
@@ -333,7 +333,7 @@ class Group:
         return self.snapshots.latest()
 
     def entries_after(self, index: int) -> Iterator[tuple[int, int, bytes]]:
-        """Yields (index, term, data) for the machine's entries after an applied one, committed or not."""
+        """Yields (index, term, data) for the state machine's entries after `index`, committed or not."""
         for command, at, term in self.journal[index + 1 - self.journal.base_index :]:
             if command[:1] == REGULAR:
                 yield at, term, command[1:]
@@ -591,7 +591,7 @@ class Group:
         return durable < journal.last_index
 
     def snapshot_installed(self, index: int) -> None:
-        """Releases the callers whose index is covered by a leader's snapshot installed at `index`."""
+        """Wakes the callers that wait for an index up to `index`, after a snapshot was installed there."""
         self._applier.waits.reached(index)
         self._node.mark(self)
 
@@ -607,7 +607,7 @@ class Group:
         self.engine.know_committed(self._recall.committed(self.journal, known, alone=alone))
 
     def catch_up(self) -> None:
-        """Applies everything that is known to be committed, in one call: before the node serves reads."""
+        """Applies all entries that are known to be committed. Call this before the node serves reads."""
         while not self.stopped and self.engine.commit_index > self.engine.applied_index:
             self._apply()
 

@@ -49,9 +49,9 @@ class Leadership:
         )
 
     def committed(self, index: int) -> bool:
-        """Reassigns spares so that the followers that committed `index` are not among them.
+        """Chooses the spare followers again if a follower that is not a spare lacks committed `index`.
 
-        Returns True if the followers were ranked again.
+        A spare is a follower that the majority does not need. Returns True if the spares were chosen again.
         """
         for progress in self._each:
             if progress.match < index and not progress.is_spare:

@@ -215,7 +215,7 @@ class Journal:
         return len(self.commands)
 
     def _destroy(self) -> None:
-        """Keeps the entries: the WAL may still copy them to a newer segment."""
+        """Does nothing, because the WAL may still need to copy the entries to a newer segment."""
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
         """Does nothing, because after a restart the commit index comes from the snapshot (D12)."""

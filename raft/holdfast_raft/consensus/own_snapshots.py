@@ -35,7 +35,7 @@ TRIM_ENTRIES, TRIM_BYTES, TRIM_PAUSE = 500, 4 << 20, 0.002
 A log may have 200 000 entries.
 """
 EARLY_PRICE = 2
-"""The bytes of entries that pay for one byte of an early snapshot."""
+"""How many bytes of entries must be applied for each byte that an early snapshot may write."""
 PACKING_MIN = 0.25
 """The lowest compression ratio assumed in a snapshot's cost.
 
@@ -141,7 +141,7 @@ class OwnSnapshots:
     # ---- taking one ----------------------------------------------------------------------------------
 
     def step(self, is_receiving: Callable[[], bool]) -> None:
-        """Continues the snapshot that is being taken, or starts one that is due while none is received."""
+        """Advances the running snapshot, or starts one that is due unless a leader's is being received."""
         if self._taking is None:
             is_due = self._applied_bytes >= self._node.log_limits.snapshot_after_bytes
             if not (self.is_wanted or is_due):
@@ -159,8 +159,8 @@ class OwnSnapshots:
             pace.work(lambda: self._take_step(is_receiving), node, rest_factor)
             if not (pace.is_resting and self._can_continue()):
                 return
-        # The group waits even right after its own slice. On a busy loop the rest ends before the group's next
-        # turn, and only groups that wait for that end can catch up.
+        # The group joins the wait list even right after its own time slice. On a busy loop the pause ends
+        # before the group's next turn, and only groups on the list can catch up.
         pace.wait(self._group.id, self._group.turn, is_under_way=self._taking is not None)
 
     def _can_continue(self) -> bool:
@@ -227,7 +227,7 @@ class OwnSnapshots:
             self._node.call_later(TRIM_PAUSE, lambda: self._in_steps(steps))
 
     def _trim_memory(self) -> Iterator[bool]:
-        """Frees the covered entries, except the last ones, which late followers and copies may need."""
+        """Frees entries that the snapshot covers, except those that slow followers or copies may need."""
         journal, limits = self._group.journal, self._node.log_limits
         keep, size = self.position.index, 0
         while keep > journal.base_index:

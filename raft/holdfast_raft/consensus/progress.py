@@ -132,7 +132,10 @@ class Progress:
                 self._in_flight_bytes -= in_flight.popleft()[1]
 
     def hurry(self, now: float) -> None:
-        """Marks the follower as not patient for HURRY_S, because its older replies may still arrive."""
+        """Stops delaying messages to this follower.
+
+        For HURRY_S, replies that mark it as patient are ignored, because they may have been sent earlier.
+        """
         self.is_patient, self.hurried_until = False, now + HURRY_S
 
     def heard_snapshot(self) -> None:

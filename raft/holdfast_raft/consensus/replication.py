@@ -179,13 +179,13 @@ class Replication:
                     self._tell_commit(peer, progress)
 
     def hurry(self, peer: int) -> None:
-        """Marks a follower as no longer patient, and sends it the commit index."""
+        """Stops delaying messages to a follower, and sends it the commit index."""
         if (leadership := self._group.leadership) is not None:
             leadership.followers[peer].hurry(self._node.clock.monotonic())
             self.send_commit(peer)
 
     def send_commit_to_all(self) -> None:
-        """Sends the commit index to the followers that no append has brought it to."""
+        """Sends the commit index to the followers that have not yet received it in an append."""
         leadership = self._group.leadership
         if leadership is not None:
             for peer, progress in leadership.followers.items():

@@ -19,9 +19,12 @@ from holdfast_raft.transport.messages import Commits, PeerMessage
 
 COMMIT_DELAY = 0.002
 HEDGE_DELAY = 0.01
-"""Seconds without a commit, after which a patient spare gets the entries too."""
+"""The seconds without a commit after which held-back entries are sent to spare followers too."""
 PATIENT_DELAY = 0.025
-"""A patient spare gets its entries in the first turn after this time, at the latest with the heartbeats."""
+"""The seconds for which entries are held back from a spare follower that nobody reads from.
+
+They are sent in the first turn after this delay, at the latest with the heartbeats.
+"""
 _NEVER = float("inf")
 
 Send = Callable[[], None]
@@ -80,11 +83,11 @@ class CommitNotices:
         self._post = post
 
     def tell(self, peer: int, group: int, term: int, commit_index: int) -> None:
-        """Adds an index to the next message. Call it within a turn."""
+        """Adds a group's commit index to the next message for `peer`. Call this within a turn."""
         self.told[peer].append((group, term, commit_index))
 
     def run(self, now: float) -> None:
-        """Makes the calls that are due."""
+        """Sends the delayed commit notices and entries that are due."""
         if now >= self.notices.due_at:
             self.notices.run(now)
         if now >= self.hedges.due_at:

@@ -43,7 +43,7 @@ RETRY_PAUSE = 0.1
 PULL_BYTES_MAX = 1024 * 1024
 PULL_BYTES_MIN = 4096
 PULL_SECONDS = 0.25
-"""The seconds of the copy's rate that one request asks for, within the two bounds above."""
+"""The size of one request, in seconds at the copy's rate, within the two byte limits above."""
 BURST_SECONDS = 0.05
 """The seconds of its rate that a copy may use as a burst after a pause."""
 UNSYNCED_BYTES_MAX = 4 * 1024 * 1024

@@ -34,14 +34,14 @@ from holdfast_raft.wal.wal import Wal
 logger = logging.getLogger("holdfast_raft.node.disk_room")  # Log filters rely on the released name.
 
 AMPLE_BYTES = 8 << 30
-"""The free space beyond the need above which no reserve is held, as there is time to claim it."""
+"""With this much free space beyond what snapshots need, no space is reserved in advance."""
 SEGMENTS_MIN = 4
 """The minimum disk space besides snapshots, in WAL segments.
 
 Two are for the WAL. The states may grow by one segment before the next check, and are stored twice.
 """
 RELIEF_WITHIN = 10.0
-"""A WAL that is short for this many seconds while no snapshot is written counts as a full disk."""
+"""The disk counts as full if the WAL cannot grow for this many seconds and no snapshot runs."""
 FREED_WITHIN = 2.0
 """Seconds for a round of retention, its snapshots, and the next round, which frees their segments."""
 RETRY_AFTER, RETRY_AFTER_MAX = 1.0, 30.0
@@ -116,7 +116,7 @@ class DiskSpace:
 
     @property
     def is_full(self) -> bool:
-        """Whether the WAL is short, and will stay so until something is deleted."""
+        """Whether the disk is full: the WAL cannot grow until something is deleted."""
         return self._lacking > 0 or self._wal.disk_full
 
     @property
@@ -144,7 +144,7 @@ class DiskSpace:
         return self._busy()
 
     def refusal_of_all(self) -> RaftError | None:
-        """Returns the error for any entry, once even the rest of a short WAL is used up.
+        """Returns the error for any entry, once a WAL that cannot grow has used its remaining space.
 
         Snapshots may still free space, so the first errors are Busy.
         """
@@ -189,7 +189,7 @@ class DiskSpace:
         return True
 
     def release(self, group: int, error: BaseException | None = None) -> None:
-        """Ends the claim of a snapshot that has replaced the older ones, was abandoned, or has failed."""
+        """Releases the disk space reserved for a snapshot that has finished, failed or been abandoned."""
         if self._claims.pop(group, None) is None:
             return
         if error is None:
@@ -212,7 +212,7 @@ class DiskSpace:
         self._failures[group] = _Failure(message, pause, self._node.clock.monotonic() + pause)
 
     def pop_waiting(self) -> list[int]:
-        """Returns the groups whose claim was refused since the last call."""
+        """Returns and forgets the groups whose snapshot `claim` has refused since the last call."""
         waiting, self._waiting = self._waiting, set()
         return sorted(waiting)
 
@@ -225,7 +225,7 @@ class DiskSpace:
             self._retain_soon()
 
     def update(self) -> None:
-        """Decides whether the WAL may grow, and how much the reserve holds."""
+        """Decides whether the WAL may grow, and how much disk space to reserve for snapshots."""
         wal, now = self._wal, self._node.clock.monotonic()
         position = wal.appended_lsn, sum(group.applied_index for group in self._groups.values())
         if position != self._sized_at or not self._is_ample:
@@ -294,7 +294,7 @@ class DiskSpace:
     # ---- measuring -----------------------------------------------------------------------------------
 
     def measure(self) -> None:
-        """Starts to measure `limit_bytes`, and to fill up the reserve."""
+        """Starts a background job that measures `limit_bytes` and refills the snapshot reserve."""
         if self._is_measuring:
             return
         self._is_measuring = True
@@ -325,7 +325,7 @@ class DiskSpace:
             if abs(free - before) < self._reserve.chunk_bytes:
                 break
         else:
-            if stored_bytes is not None:  # the last value is better than a guess, which may put the node out
+            if stored_bytes is not None:  # a wrong guess could take the node out of service
                 return
         self.limit_bytes = min(before, free) + used
 

@@ -99,7 +99,7 @@ class DiskSupervisor:
         self._lagged_at = self._slow_at = _NEVER
 
     def suspend(self, why: str) -> None:
-        """Starts no job until `resume`. The node then behaves as if its disk hung."""
+        """Holds back all disk jobs except `probe` until `resume`. The node acts as if its disk hung."""
         self._suspended = why
         self._syncs.hold()
         self._files.hold()

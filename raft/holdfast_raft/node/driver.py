@@ -168,7 +168,7 @@ class Driver:
         self._next_tick = now
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
-        self._stalled_at = float("inf")  # STALL_AFTER the next tick; the first is due before the loop turns
+        self._stalled_at = float("inf")  # the next tick plus STALL_AFTER; unset before the first tick
         self._tick_put_off = False  # because a turn was late
         self._next_retention = now + RETENTION_EVERY
 
@@ -310,7 +310,7 @@ class Driver:
             self.rows.send()
         if self.commits.told:
             self.commits.send()
-        if self._replies:  # last, because they name indexes that the rest brings
+        if self._replies:  # last, so that followers first get the entries that they name
             for peer, reply in self._replies:
                 self._transport.send(peer, reply)
             self._replies.clear()
@@ -396,7 +396,7 @@ class Driver:
         return {self.me: own_ms, **offsets}
 
     def believed_offsets_ms(self) -> dict[int, float]:
-        """Returns the wall clock offsets without the jumps that are on probation (clock_jumps.py)."""
+        """Returns the wall clock offsets by node, ignoring recent suspicious jumps (clock_jumps.py)."""
         offsets, is_connected = self._heartbeats.walls.believed_offsets_ms(), self._transport.is_connected
         own_ms = offsets.pop(OWN)
         return {self.me: own_ms} | {peer: ms for peer, ms in offsets.items() if is_connected(peer)}
@@ -586,7 +586,7 @@ class Driver:
         for group in self._heartbeats.awake():
             group.tick(now)
         self.commits.patients.run_all()
-        self.rows.send()  # or the heartbeats would prove nothing to a spare
+        self.rows.send()  # first, so that spare followers have what the heartbeats commit
         self._heartbeats.send(now)
         if now >= self._next_retention:
             self._next_retention = now + RETENTION_EVERY
@@ -612,7 +612,8 @@ class Driver:
         if self._marked or self._log_marked or self._unsent or self._events or not self.rounds.due_at:
             self.wake_soon()
             return
-        if due >= self._timer_at and self._cancel_timer is not None:  # an empty turn is rarer than a change
+        # an early timer only costs an empty turn
+        if due >= self._timer_at and self._cancel_timer is not None:
             return
         if self._cancel_timer is not None:
             self._cancel_timer()

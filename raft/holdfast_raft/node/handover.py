@@ -1,4 +1,6 @@
-"""Offers this node's leaderships to members that can serve them better, and renews a term without a lease.
+"""Transfers this node's leaderships to members that can serve better.
+
+It also starts a new term where a failed transfer has ended the leader's lease. It transfers when:
 
     its disk is slow or full     to any member whose disk is not
     a link is broken             to a member that has reached more nodes than this one for a second
@@ -23,7 +25,7 @@ from holdfast_raft.node.peers import Peers
 logger = logging.getLogger(__name__)
 
 BETTER_FOR, BETTER_FOR_BEATS = 0.7, 4
-"""How long a peer must reach more nodes before it gets offers, in seconds plus heartbeats.
+"""How long a peer must be better connected to be offered leadership: seconds plus heartbeats.
 
 Two nodes notice the loss of a third within less than this time of each other.
 """
@@ -101,7 +103,10 @@ class Handover:
         return sorted(members[first:] + members[:first], key=lambda member: -peers.reached_by(member))
 
     def _offer(self, group: Group, members: list[int], now: float, within_s: float) -> None:
-        """Asks one member after the other, because one whose disk has begun to lag does not answer."""
+        """Tries to transfer the leadership to each member in turn, moving on after a timeout.
+
+        A member whose disk has begun to lag does not answer.
+        """
         deadline = now + within_s + OFFER_ROUND_TRIPS * self._peers.round_trip_s(members[0])
 
         def ended(outcome: int | RaftError) -> None:
@@ -111,7 +116,7 @@ class Handover:
         group.transfer(members[0], deadline, ended)
 
     def _renew_terms(self) -> None:
-        """Renews terms whose lease a failed transfer has ended, once a majority could vote quickly."""
+        """Starts a new term in groups that lost their lease in a failed transfer, if a majority is fit."""
         for number in sorted(self._node.leases.wanted):
             group = self._groups.get(number)
             if group is not None and group.has_given_up_lease():

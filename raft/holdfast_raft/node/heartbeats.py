@@ -108,9 +108,9 @@ class HeartbeatExchange:
             )
 
     def _put_leaders_to_sleep(self, led: list[Group], now: float) -> None:
-        """Puts idle leaders to sleep, in one record per set of followers.
+        """Puts the idle groups that this node leads to sleep, in one `SleepingLeaders` per follower set.
 
-        A new record must receive replies before a group can join it.
+        A new `SleepingLeaders` must receive replies before a group can join it.
         """
         known = self._leaders
         self._leaders = {key: sleepers for key, sleepers in known.items() if sleepers.groups}

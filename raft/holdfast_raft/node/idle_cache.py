@@ -19,7 +19,7 @@ class IdleCache(Generic[T]):
         self._values: dict[int, T] = {}
 
     def values(self, groups: Iterable[int], idle_periods: Mapping[int, IdlePeriod]) -> list[T]:
-        """Returns each group's value, deriving it again unless the group has slept since the last call."""
+        """Returns each group's value, cached if the group has been asleep ever since the last call."""
         before, known, derive = self._idle_periods, self._values, self._derive
         self._values = {
             group: known[group]

@@ -41,7 +41,7 @@ class LogRetention:
         self._last_error = ""  # the error message of the last job on the WAL's thread
 
     def run(self) -> bool:
-        """Does one round. Returns whether the next should follow soon, because there is more to copy."""
+        """Compacts the WAL, frees segments and requests snapshots. Returns True if more is left to copy."""
         wal, capacity = self._wal, self._capacity
         more = wal.compact(self._entry_at)
         free_job = wal.free_job()

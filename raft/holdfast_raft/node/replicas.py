@@ -293,7 +293,7 @@ class Replicas:
         committed.keep_only(living | self._tombstone_lsns.keys())
 
     def answer_retired(self, peer: int, message: RaftMessage) -> None:
-        """Answers a message to a group that is not open here, if it is retired."""
+        """Replies `ReplicaRetired` to a message for a retired group, at most once per ANSWER_EVERY."""
         if isinstance(message.body, ReplicaRetired) or not self.is_retired(message.group):
             return
         now = self._node.clock.monotonic()

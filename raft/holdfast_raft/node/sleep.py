@@ -25,7 +25,10 @@ from holdfast_raft.transport.messages import Heartbeats
 
 
 class IdlePeriod(NamedTuple):
-    """One sleep of a group, in which its log and state stay as they are. Each sleep has its own object."""
+    """One period in which an idle group sleeps, so that its log and state do not change.
+
+    Each period is a distinct object, so periods can be compared by identity.
+    """
 
     group: int
     term: int
@@ -36,7 +39,7 @@ _NEVER = float("-inf")
 
 
 class _Sleepers:
-    """Groups that share an exchange. Subclasses implement context.Sleep."""
+    """Sleeping groups that share one heartbeat record. Subclasses implement `context.Sleep`."""
 
     def __init__(self) -> None:
         self.groups: dict[int, Group] = {}
@@ -69,7 +72,7 @@ class SleepingLeaders(_Sleepers):
         self._confirmed_at = _NEVER
 
     def admit(self, group: Group, leadership: Leadership, now: float) -> None:
-        """Puts an idle group to sleep if the latest replies, and nothing later, have confirmed it."""
+        """Puts an idle group to sleep if its latest confirmations are exactly the shared ones."""
         for peer, shared in self.connected.items():
             if not _NEVER < shared.confirmed_at == leadership.followers[peer].confirmed_at:
                 return
@@ -97,7 +100,7 @@ class SleepingLeaders(_Sleepers):
         return min([shared.heard_at for shared in self.connected.values()], default=float("inf"))
 
     def oldest_age(self, now: float) -> float:
-        """Returns the highest `age` among the groups."""
+        """Returns the seconds since a majority last confirmed this node as the leader of these groups."""
         return now - self._confirmed_at if self.replies.followers else 0.0
 
     def age(self, _: int, now: float) -> float:
@@ -122,7 +125,7 @@ class SleepingFollowers(_Sleepers):
         self._rows: dict[int, int] = {}  # each group's position in `_latest`
 
     def admit(self, group: Group) -> None:
-        """Puts an idle group to sleep that has accepted the latest heartbeat, and has its commit index."""
+        """Puts an idle follower to sleep. It must have the latest heartbeat and its commit index."""
         group.asleep = self
         self._add(group)
         self.lsn = max(self.lsn, group.journal.hard_state_lsn)

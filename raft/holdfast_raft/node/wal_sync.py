@@ -22,9 +22,9 @@ logger = logging.getLogger(__name__)
 MARK_AFTER = 0.01
 """Seconds after its last sync at which an idle WAL writes a synced_to mark."""
 RECORD_EVERY = MARK_AFTER
-"""Seconds between two writes of the committed indexes, because each delays its sync.
+"""The minimum seconds between writes of the commit indexes, each of which delays a WAL sync.
 
-At most MARK_AFTER, so that the last sync before an idle time writes them.
+It must not exceed MARK_AFTER, so that the last sync before the WAL goes idle writes them.
 """
 
 

@@ -19,7 +19,10 @@ from holdfast_raft.node.clock_jumps import OWN, JumpFilter
 from holdfast_raft.platform.clock import Clock
 
 AGING = 0.05
-"""The seconds per second by which a known range widens, so that new replies replace it."""
+"""How fast the uncertainty of a measured clock offset grows, in seconds per second.
+
+This lets newer measurements replace it.
+"""
 PROBE_EVERY = 0.5
 """Seconds between heartbeats to all peers. The replies also show which are reachable (peers.py)."""
 TICK_MS = 1.0
@@ -89,7 +92,10 @@ class WallClocks:
         return {peer: _likely_ms(known, own_ms) for peer, known in self._ranges.items()}
 
     def believed_offsets_ms(self) -> dict[int, float]:
-        """Returns the offsets of the peers and of OWN, without jumps on probation (clock_jumps.py)."""
+        """Returns the clock offsets of the peers and this node (OWN), ignoring recent suspicious jumps.
+
+        See clock_jumps.py.
+        """
         own_ms = self.own_offset_ms()
         return self._jumps.believed({OWN: own_ms, **self.peer_offsets_ms(own_ms)}, self._clock.elapsed())
 

@@ -28,7 +28,7 @@ class AsyncioRunner:
         soon: Callable[[Callable[[], None]], object] | None = None,
         new_thread: NewThread = SystemThread,
     ) -> None:
-        """Starts both threads. An owner that orders the work of a pass replaces `call_soon` with `soon`."""
+        """Starts the WAL thread and the file thread. `soon`, if given, replaces `loop.call_soon`."""
         self._loop, self._soon = loop, soon or loop.call_soon
         self._wal = new_thread("holdfast-wal")
         self._files = new_thread("holdfast-files")

@@ -29,7 +29,7 @@ GONE = "gone"
 _UNLIMITED_BYTES = 1 << 50
 _OWN_FOLDERS = ("wal", "snapshots", "reserve", GONE)  # other nodes may have their directories in this one
 _HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one now
-_JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small pieces
+_JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small chunks
 _VECTOR_CHUNKS_MAX = 512  # IOV_MAX is 1024 on Linux
 
 
@@ -97,7 +97,7 @@ class RealFile:
 
 
 class SameDirectory:
-    """Resolves paths for changes in a directory, as long as its path still leads to that directory."""
+    """Resolves paths within a directory, and fails if that directory was removed or replaced."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -112,7 +112,7 @@ class SameDirectory:
 
 
 class _Allocations:
-    """Tracks calls that allocate or free blocks, during which those are neither in a file nor free."""
+    """Tracks running allocations and deletions, whose blocks count as neither used nor free."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()

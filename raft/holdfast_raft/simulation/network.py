@@ -137,7 +137,7 @@ class SimNetwork:
         self._disconnect(self.pair(a, b), closed_by)
 
     def heal(self, a: int, b: int) -> None:
-        """Ends a cut. A stall remains."""
+        """Lets two nodes reconnect after `cut`. It does not end a stall between them."""
         self._cut.discard(self.pair(a, b))
         self._try_connect(a, b)
 

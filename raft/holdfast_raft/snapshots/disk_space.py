@@ -41,7 +41,7 @@ class SnapshotAdmission:
         return True
 
     def failed(self, error: BaseException | None) -> None:
-        """Reports that the current snapshot could not be written."""
+        """Records a failed snapshot write. If the disk was full, `may_begin` refuses for a while."""
         if isinstance(error, OSError) and error.errno in NO_SPACE:
             self._too_little_bytes = self._free_at_start
             self._retry_at = self._monotonic() + RETRY_AFTER_S

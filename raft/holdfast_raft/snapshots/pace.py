@@ -20,9 +20,9 @@ from typing import Final, Protocol
 from holdfast_raft.platform.clock import Clock
 
 SLICE_S: Final = 0.0005
-"""The length of a slice of work. A rest begins after the step that completes the slice."""
+"""The seconds of snapshot work after which snapshots pause, once the current step has finished."""
 CATCH_UP_S_MAX: Final = 0.02
-"""The most that a slice is prolonged by."""
+"""The most seconds of extra snapshot work that may make up for a pause that ended late."""
 LARGE_BYTES: Final = 4 << 20
 
 
@@ -74,7 +74,7 @@ class SnapshotPace:
             self._line.move_to_end(group, last=False)
 
     def work(self, step: Callable[[], bool], timers: Timers, rest_factor: float) -> None:
-        """Runs steps until the slice is used up.
+        """Runs snapshot steps until the time slice is used up or no step is ready.
 
         `step` returns whether another step can follow immediately. A rest lasts `rest_factor` times as long
         as the work before it. Waiting groups shorten the rest, because their logs grow meanwhile, but they

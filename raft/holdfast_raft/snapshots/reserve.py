@@ -35,7 +35,7 @@ class Reserve:
             size = file.size()
         if size == self.chunk_bytes:
             self._chunks.add(int(name))
-        else:  # after a power loss, or with other segments
+        else:  # after a power loss, or a change of the segment size
             self._disk.unlink(f"{FOLDER}/{name}")
 
     @property

@@ -46,7 +46,7 @@ class _RefusedError(Exception):
 
 
 class _IncomingLink:
-    """One epoch of a peer: first the lanes that have sent a hello, then the link."""
+    """An incoming connection from a peer, which collects both lanes and then holds the open link."""
 
     def __init__(self, hello: Hello) -> None:
         self.hello = hello
@@ -167,14 +167,14 @@ class Acceptor:
     def _check(self, stream: PeerStream, hello: Hello) -> None:
         """Raises _RefusedError if this node does not accept links from the sender."""
         objection = self._rules.certificate_objection(stream.certificate, hello)
-        if recovered_as := self._owner.recovered_without(hello):  # even if its certificate has ended with it
+        if recovered_as := self._owner.recovered_without(hello):  # even if its certificate is invalid now
             if not objection:  # an older version does not end by itself
                 self._rules.report_other_cluster(hello)
             why = f"the cluster was recovered without node {hello.node}: stop it"
             self._rules.log_refusal(f"node {hello.node} from {stream.peer}", why)
             address = self._rules.hello.address
             raise _RefusedError(Goodbye(why, lasting=True, other_cluster=address, recovered_as=recovered_as))
-        is_foreign = self._rules.proof_of_other_cluster(hello)  # even if its certificate has ended
+        is_foreign = self._rules.proof_of_other_cluster(hello)  # even if its certificate is no longer valid
         if not objection and self._rules.is_unknown_acquaintance(hello):
             self._owner.met_unknown_node(hello)
         objection = objection or self._rules.objection(hello)

@@ -41,7 +41,7 @@ class Dialer:
         self._retry_now = asyncio.Event()
 
     def retry_now(self) -> None:
-        """Ends the pause before the next attempt, because the peer is there."""
+        """Skips the backoff before the next attempt, because the peer is known to be up."""
         self._retry_now.set()
 
     async def run(self) -> None:

@@ -177,11 +177,11 @@ class HandshakeRules:
         if goodbye.epoch_without:
             self._left_out(goodbye.epoch_without)
         if goodbye.other_cluster or goodbye.why.startswith(_not_admitted(self.hello)):
-            is_peer = address in self._peers.values()  # otherwise each side has given up the other
+            is_peer = address in self._peers.values()  # otherwise each side has removed the other
             self._met_other_cluster(goodbye.other_cluster or address, 0, goodbye.recovered_as * is_peer)
 
     def is_unknown_acquaintance(self, hello: Hello) -> bool:
-        """Returns whether the sender has met this very data directory although it is not a peer."""
+        """Returns whether the sender is not a known peer, yet has met this node's current incarnation."""
         is_unknown = hello.cluster_id == self.hello.cluster_id and hello.node not in self._peers
         return is_unknown and hello.met == self.hello.incarnation
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 APPENDS_LEVEL: Final = 5
-"""The feature level that a peer's program must know to read `Appends`. Others get each row by itself."""
+"""The feature level needed to read `Appends`. Older peers get one `Append` for each group."""
 ROUNDS_LEVEL: Final = 6
 """The feature level needed to read `ReadRound` and its reply. Older peers use released_rounds.py."""
 
@@ -114,7 +114,7 @@ class ReplicaRetired(NamedTuple):
 
 
 class MatchNotice(NamedTuple):
-    """Tells a follower that it has confirmed, in this term, that its log is durable up to `index`."""
+    """Tells a follower the `index` that it acknowledged in this term, so it can detect lost entries."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
 

@@ -68,11 +68,11 @@ class PeerListener(Protocol):
         ...
 
     def met_unknown_node(self, node: int, address: str) -> None:
-        """Handles a hello from a node that is not a peer but has met this very data directory."""
+        """Handles a hello from a node that is not a known peer, yet has met our current incarnation."""
         ...
 
     def recovered_without(self, node: int) -> int:
-        """Returns the cluster's incarnation if a recovery has given up that node, or else 0."""
+        """Returns the cluster's incarnation if the cluster was recovered without that node, or else 0."""
         ...
 
     def epoch_without(self, hello: Hello) -> int:
@@ -127,7 +127,7 @@ class TcpTransport:
         self._limits = (control_bytes_max, bulk_bytes_max)
         self._peers: dict[int, str] = {}  # addresses by node id
         self.former_peers: set[str] = set()
-        """Addresses of nodes that a recovery has given up. They may have recovered a cluster of their own."""
+        """The addresses of nodes that a recovery left out. They may have formed a cluster of their own."""
         self._rules = HandshakeRules(
             hello,
             self._peers,
@@ -218,7 +218,7 @@ class TcpTransport:
         return self._certificates.get(peer)
 
     def check_certificates(self) -> None:
-        """Ends the links and forgets the hellos whose certificates no longer prove them."""
+        """Disconnects the peers whose certificates are no longer acceptable, and forgets their hellos."""
         for peer, hello in list(self._hellos.items()):
             if objection := self._rules.certificate_objection(self._certificates[peer], hello):
                 if peer in self._links:

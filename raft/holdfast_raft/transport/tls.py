@@ -80,7 +80,7 @@ class TlsSession:
         """The other side's certificate chain, once the handshake has verified it."""
 
     def write(self, data: bytes) -> None:
-        """Encrypts and sends."""
+        """Encrypts and sends data, or buffers it until the handshake has finished."""
         if self._is_open:
             self._ssl.write(data)
             self._send(self._outgoing.read())

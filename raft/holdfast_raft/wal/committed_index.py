@@ -133,7 +133,7 @@ class CommittedIndexes:
         return {group: CommittedEntry(*fields) for group, fields in self._entries.items()}
 
     def record(self, group: int, index: int, term: int, complete_at_ms: int) -> None:
-        """Keeps an entry that is applied and durable here for the next write."""
+        """Records a group's latest applied and durable entry, for the next write of the file."""
         self._entries[group] = index, term, complete_at_ms
         self.unwritten.add(group)
 
@@ -170,7 +170,7 @@ class CommittedIndexes:
         return self._slots[group]
 
     def keep_only(self, groups: Container[int]) -> None:
-        """Removes all other groups and reuses their slots."""
+        """Forgets every group that is not in `groups`, and frees its slot in the file."""
         for group in [group for group in self._entries if group not in groups]:
             del self._entries[group]
             self.unwritten.discard(group)

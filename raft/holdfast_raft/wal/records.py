@@ -136,7 +136,10 @@ class Header(NamedTuple):
 
     @property
     def is_from_start(self) -> bool:
-        """Whether a starting process surely made the segment. A running one takes the next number."""
+        """Whether the segment was certainly created at startup.
+
+        A running process always numbers a new segment one higher than the previous one.
+        """
         return self.previous == 0 or self.previous != self.segment - 1
 
 

@@ -260,7 +260,7 @@ def _check_tail(replay: Replay, files: list[SegmentFile]) -> None:
 
 
 def _check_end(tail: SegmentFile, files: list[SegmentFile]) -> None:
-    """Finds a lost end of the WAL by the sizes and numbers of its files."""
+    """Raises WalDamaged if the sizes or numbers of the segment files show that the WAL lost its end."""
     if tail.is_cut:
         raise _damage(tail, f"the file was cut short at {tail.size} bytes, after LSN {tail.last_lsn}")
     assert tail.header is not None, "the last segment of a chain has a header"

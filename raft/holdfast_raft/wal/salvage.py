@@ -34,7 +34,7 @@ class SalvagedWal(NamedTuple):
     gaps: list[int]
 
     def restart_log(self, log: GroupReplay, index: int, term: int) -> None:
-        """Lets a log begin after this position, and end before the first entry that does not continue it."""
+        """Rebases a salvaged log on (index, term), keeping only the unbroken run of entries after it."""
         entries: dict[int, Stored] = {}
         before = log.entries.get(index)
         if before is None or before.term == term:

@@ -131,7 +131,7 @@ class SegmentFiles:
             del chunks[0]
 
     def _grow_to(self, end: int) -> None:
-        """Lengthens a file that is too short, durably and with zeros. A torn write never ends it then."""
+        """Durably extends the file with zeros up to `end`, so that it never ends within a torn write."""
         size = self._file.size()
         if end > size:
             self._write_at(size, [bytes(end - size)])

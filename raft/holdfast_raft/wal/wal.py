@@ -79,7 +79,7 @@ FOLDER = "wal"
 _COMPACT_BELOW = 16  # an oldest segment with less than 1/16 of live entries is emptied by copying them
 _COMPACT_SLICE_BYTES = 64 * 1024  # copied in one call, to keep the loop responsive
 _SNAPSHOT_BYTES_PER_LOG_BYTE = 6
-_KEPT, _KEPT_FROM_VITAL = 8, 32  # parts of the last segment that entries leave free
+_KEPT, _KEPT_FROM_VITAL = 8, 32  # entries leave 1/8 of the last segment free, vital ones 1/32
 _WAL_ID_BYTES = 16
 _SMALL_BODY_BYTES = 16  # limit for all records that change a group's state, except creation records
 
@@ -249,7 +249,7 @@ class Wal:
         return lsn
 
     def append_mark(self) -> None:
-        """Appends a mark, if no batch is open. An idle node needs one, see `needs_mark`."""
+        """Opens a batch if none is open, so that the next sync writes a sync mark; see `needs_mark`."""
         self._make_room(0)
 
     @property
@@ -346,7 +346,10 @@ class Wal:
         self.files.wants_spare = may_grow or may_have_spare or len(self._segments) == 1
 
     def entries_fit(self, size: int, *, is_vital: bool = False) -> bool:
-        """Returns whether `size` bytes of entries fit. A short WAL keeps its end for vital ones and votes."""
+        """Returns whether `size` bytes of entries fit in the WAL.
+
+        If the WAL cannot grow, its last bytes are reserved for votes and for entries with `is_vital`.
+        """
         if not self.is_short:
             return True
         kept, spare = _KEPT_FROM_VITAL if is_vital else _KEPT, self.spare_bytes

@@ -72,7 +72,7 @@ class Barriers:
             self._group.wait_applied(index, deadline, lambda error: done(index if error is None else error))
 
     def start_leading(self) -> None:
-        """Fails the running attempt after this replica is elected, as the old leader may never reply.
+        """Fails the reads in flight once this replica is elected, as the old leader may never reply.
 
         The other waiting reads are held until the replica serves.
         """

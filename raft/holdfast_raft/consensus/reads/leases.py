@@ -31,7 +31,7 @@ _NEVER: Final = float("-inf")
 
 
 class _PromiseRequest(NamedTuple):
-    """The heartbeats of one tick, with the time of their sending by each clock."""
+    """The groups that asked for lease promises in one heartbeat, and its send time by each clock."""
 
     groups: frozenset[int]
     monotonic: float
@@ -101,7 +101,7 @@ class Leases:
             )
 
     def holds(self, group: int, others: tuple[int, ...], led_since: float) -> bool:
-        """Returns whether this replica and the running promises for its leadership form a majority."""
+        """Returns whether this leader and the followers with unexpired lease promises form a majority."""
         missing, elapsed, wall_ms = (len(others) + 1) // 2, self._clock.elapsed(), self._clock.wall_ms()
         for peer in others:
             if (granted := self._granted.get(peer)) is not None:

@@ -172,7 +172,7 @@ class ReadRounds:
     # ---- reads arrive ----
 
     def join(self, member: Member, waiter: Waiter) -> None:
-        """Adds reads to the group's next attempt."""
+        """Queues reads for the group's next read round."""
         member.waiting.append(waiter)
         if waiter.deadline < self._expire_at:
             self._expire_at = waiter.deadline
@@ -181,7 +181,10 @@ class ReadRounds:
             self.schedule(member)
 
     def schedule(self, member: Member) -> None:
-        """Puts a group with waiting reads, and without an attempt, into the queue of the peer to ask."""
+        """Queues a group's waiting reads for the next round with a peer, or ends them if there is none.
+
+        The group must have no reads in flight.
+        """
         group = member.group
         if not (group.is_leader and group.engine.is_leader):
             number = group.leader
@@ -275,7 +278,10 @@ class ReadRounds:
             self._round_for(peer).led.extend((member.group.id, member.term))
 
     def _review(self, now: float) -> None:
-        """Frees the rounds of silent peers, and asks again for the attempts that are late."""
+        """Marks peers with an overdue reply as silent, and repeats the requests that are overdue.
+
+        A silent peer no longer has a round in flight, so its next round may start.
+        """
         for peer in self._peers.values():
             if now >= peer.late_at:
                 peer.late_at = _NEVER
@@ -357,7 +363,7 @@ class ReadRounds:
             waiter.done(outcome)
 
     def fail_attempt(self, member: Member, error: RaftError) -> None:
-        """Ends the attempt under way. The reads that wait for the next one are scheduled again."""
+        """Fails the group's reads that are in flight, and reschedules the reads that are still queued."""
         member.peer = 0
         self._end_attempt(member, error)
 
