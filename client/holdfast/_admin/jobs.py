@@ -145,7 +145,7 @@ class Jobs:
                 wanted = placement_pb2.Namespace(name=JOBS_NAMESPACE)
                 await self._admin.create_namespace(placement_pb2.CreateNamespaceRequest(namespace=wanted))
         except InvalidError as error:
-            if error.field != "namespace.name" or not await self.exist():  # another client may have won
+            if error.field != "namespace.name" or not await self.exist():  # another client may have made it
                 raise
         await learn_namespace(self.client, JOBS_NAMESPACE)
 

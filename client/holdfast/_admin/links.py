@@ -75,7 +75,7 @@ class Links:
     """The links of a `Connection` and its copies, at most one to each address.
 
     Attributes:
-        connect_s: how long the fastest link took to open, which shows how far away the cluster is.
+        connect_s: How long the fastest link took to open, which shows how far away the cluster is.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Waits for work that the cluster does by itself, such as a plan. Waiting only reads, so it stops nothing."""
+"""Polls for work that the cluster does by itself, such as a plan. Giving up does not stop that work."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gets the plan of a recovery, and checks what only the operator can know: whether its lost nodes answer.
+"""Gets a recovery plan, and checks that the nodes it declares lost do not answer this client.
 
 The node that plans a recovery may be the one that is cut off. To it, the others look lost.
 """
@@ -14,7 +14,7 @@ from holdfast.v1.types_pb2 import Replica
 
 
 async def checked_plan(admin: Connection, timeout_s: float) -> RecoveryPlan:
-    """Returns the recovery plan, or raises CONDITION_FAILED if a node that it gives up still answers.
+    """Returns the recovery plan, or raises CONDITION_FAILED if a supposedly lost node answers.
 
     Even without a majority, such a node may have acknowledged writes that the survivors lack. A recovery that
     has already begun is not refused, because its groups are closed until it finishes.

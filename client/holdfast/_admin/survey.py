@@ -22,7 +22,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.cluster_pb2 import GetStatusRequest
 
 MAP_READS_MAX: Final = 3
-"""How often an overview is read at most, if a split, merge or move finishes between its queries."""
+"""The most attempts at an overview, which is reread if a split, merge or move ends meanwhile."""
 GROUPS_AT_ONCE: Final = 32
 
 
@@ -54,7 +54,7 @@ async def overview(admin: Connection, *, with_disks: bool = False, directly: boo
             mapped.cluster_id, shards.epoch, list(shards.shards), known, own.replicas, group, own.unanswered,
             own.reported, warnings,
         )  # fmt: skip
-        with contextlib.suppress(HoldfastError):  # the gaps remain
+        with contextlib.suppress(HoldfastError):  # keep the incomplete overview
             result = await _fill_gaps(admin, result, directly=directly)
         if not result.lacks_replicas():
             break
@@ -62,7 +62,10 @@ async def overview(admin: Connection, *, with_disks: bool = False, directly: boo
 
 
 async def _fill_gaps(admin: Connection, incomplete: Overview, *, directly: bool) -> Overview:
-    """Fills the gaps of nodes that answer another node, but not this client."""
+    """Adds the replicas of nodes that this client cannot reach, as another node reports them.
+
+    If `directly` is set, it only explains why those nodes did not answer.
+    """
     silent = {
         node.id
         for node in incomplete.nodes

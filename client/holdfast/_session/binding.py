@@ -56,6 +56,6 @@ class Binding:
 
 @dataclass(frozen=True, slots=True)
 class Fence(Compare):
-    """The condition of a lease, which can hold only in the cluster that has granted the lease."""
+    """A condition that a lease is still held. It is valid only in the cluster that granted the lease."""
 
     origin: Origin | None = None

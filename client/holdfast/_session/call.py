@@ -121,7 +121,7 @@ class Call(asyncio.Future[Answer]):
         self.frame: Frame | None = None  # None until the current attempt is sent
         self.attempts = 0  # the number of failed attempts
         self.queued_at = 0.0  # when the current attempt began to wait for a frame
-        self.tried = 0  # bit set of the nodes that failed it
+        self.tried = 0  # bit set of the nodes where an attempt failed
         self.node = 0  # the last node asked
         self.group = 0  # the group that node was asked for
         self.is_forwarded = False  # whether that node forwards the call to the shard

@@ -55,12 +55,12 @@ class Claims:
         return len(self._claims)
 
     def add(self, entry: TokenEntry) -> None:
-        """Claims an entry of another session's token."""
+        """Records an entry of another session's token as a claim."""
         self.count += 1
         self._keep(_Claim(entry, self.count))
 
     def add_unknown(self, span: Span) -> None:
-        """Claims that the session has seen some state of these positions."""
+        """Records that the session has read these positions without receiving a token for them."""
         self.add(TokenEntry(*span, UNKNOWN_GROUP, 0))
 
     def _keep(self, claim: _Claim) -> None:

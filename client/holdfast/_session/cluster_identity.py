@@ -113,14 +113,14 @@ class ClusterIdentity:
         return bool(self.endpoints) and set(self.endpoints).isdisjoint(learned)
 
     def trusts_rejection(self, address: str) -> bool:
-        """Returns whether a node that rejects the client's credentials speaks for the session's cluster.
+        """Returns whether a rejection of credentials can be attributed to the session's cluster.
 
         A rejection names no cluster, and a node at a learned address could belong to any cluster.
         """
         return address in self._served or not self._rejecting.isdisjoint(self.endpoints)
 
     def addresses_to_check(self, own: Origin, learned: Collection[str]) -> list[str]:
-        """Returns the addresses whose answers could show that the session is with the wrong cluster."""
+        """Returns the addresses to dial to find out whether the endpoints now lead to another cluster."""
         if any(self._origins.get(address) not in (own, None) for address in self.endpoints):
             return [*self.endpoints, *learned]
         unknown = [each for each in self.endpoints if each not in learned and each not in self._served]

@@ -28,7 +28,7 @@ class DeviceCall(Call):
 
     __slots__ = ("_sent_at",)
     _sent_at: float
-    """When the first attempt in doubt was sent, or else the latest attempt."""
+    """When the first attempt with an unknown outcome was sent, or else the latest attempt."""
 
     def encode(self) -> bytes:
         kind, now = wire.encoded(self.kind), self.get_loop().time()

@@ -42,7 +42,10 @@ class _Turn:
 
 
 class ForwardedWrites:
-    """The turns of one session. `send` receives the writes that have waited, ordered by sequence."""
+    """Makes the forwarded writes to each key wait for earlier ones, so that they stay in order.
+
+    `send` receives the writes that have waited, ordered by sequence.
+    """
 
     def __init__(self, send: Callable[[list[Call]], None]) -> None:
         self.turns: dict[tuple[str, bytes], _Turn] = {}  # by namespace and key

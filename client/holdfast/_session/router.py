@@ -211,9 +211,9 @@ class Router:
         return bool(self._readers_of(shard))
 
     def stand_in(self, shard: Shard, now: float, tried: int = 0) -> int:
-        """Chooses a substitute for a bypassed node, preferring a replica because it knows the leader.
+        """Chooses a node to use instead of one that has no stream.
 
-        The choice is stable, so that calls share frames.
+        It prefers a replica, which knows the leader. The choice is stable, so that calls share frames.
         """
 
         def rank(node: int) -> tuple[bool | int, ...]:
@@ -309,7 +309,7 @@ class Router:
             self._suspect.pop(node, None)
 
     def mark_unresponsive(self, node: int) -> None:
-        """Diverts reads to other replicas until the node sends its outstanding answers."""
+        """Diverts reads to other replicas until the node answers again."""
         if node not in self._unresponsive:
             self._unresponsive.add(node)
             self._readers.clear()

@@ -78,7 +78,7 @@ class Seen:
             return None
 
     def is_claimed(self, span: Span) -> bool:
-        """Returns whether a read of these positions depends on a claim."""
+        """Returns whether reading these positions requires state that the session's own token lacks."""
         return bool(self.claims.within(span, self.token))
 
     def needs_leader(self, span: Span) -> bool:

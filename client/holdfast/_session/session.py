@@ -64,7 +64,7 @@ T = TypeVar("T")
 
 CONNECT_PAUSE_S: Final = 0.25  # between two searches for replicas without a stream
 FIRST_PAUSE_S: Final = 0.15  # between two rounds over the endpoints, until the first connection
-MISTAKE_PAUSE_S: Final = 1.0  # the same after a mistake, which costs a node a handshake each time
+MISTAKE_PAUSE_S: Final = 1.0  # the pause after a configuration error; each round costs handshakes
 CHECK_PAUSE_S_MIN: Final = 0.1  # between two rounds of `_check_addresses`; doubles up to the maximum
 CHECK_PAUSE_S_MAX: Final = 2.0
 REENCODE_S_MIN: Final = 0.02  # with less time left, a write is not encoded again
@@ -115,7 +115,7 @@ class Session:
         self.channels = channels or Channels()
         self.channels.check_peer = self._check_peer
         self.closed = False
-        self.binding: Binding | None = None  # applies to all calls, and overrides that of their context
+        self.binding: Binding | None = None  # applies to all calls, and overrides CURRENT_BINDING
         self.tracer = _tracer()
         self._identity = ClusterIdentity()
         self._address_checks: asyncio.Task[None] | None = None
@@ -185,7 +185,7 @@ class Session:
             await self._failures.wait_for_first(timeout_s)
 
     def _route_early_calls(self) -> None:
-        """Sends the calls that have waited for the first connection, or ends them after a mistake."""
+        """Sends the calls that waited for the first connection, or fails them on a configuration error."""
         self._route_all([*self._writes.values(), *self._reads.values()])
 
     async def close(self) -> None:
@@ -431,9 +431,10 @@ class Session:
                     self._allow_for(call, call.failures.silences, now)
 
     def _allow_for(self, call: Call, silences: int, now: float) -> None:
-        """Gives the call extra time for a large value, if its node connected after the call began.
+        """Lets the call's node stay silent for longer, in case a large value is still in transit.
 
-        Any other node may have frozen together with the nodes where the call has already failed.
+        This applies only to a node that connected after the call began. Any other node may have frozen
+        together with the nodes where the call has already failed.
         """
         stream = self.streams.by_node.get(call.node)
         if stream is not None and stream.ready and stream.created_at > call.started:
@@ -706,7 +707,7 @@ class Session:
         request, seen = wire.renewal(namespace, key, revision, ttl_ms), self.seen
         is_ours, token = wire.renewed(await unary.call(self, wire.TXN, request, timeout_s))
         for entry in token.entries:
-            seen.add(entry)  # not `self.seen`, which may be of another cluster by now
+            seen.add(entry)  # `self.seen` may belong to another cluster by now
         return is_ours
 
     # ---- events of streams (StreamListener) ----
@@ -832,7 +833,7 @@ class Session:
                 self._group_clocks.learn(group, stamp_ms, now_ms)
             if level <= LINEARIZABLE:
                 self._heard_ms[group, not level] = now_ms
-            if self.router.map.group(group) is None:  # it has taken over the key
+            if self.router.map.group(group) is None:  # a new group has taken over the key
                 self._map_refresh.fetch_for_new_group(stream.address)
             self._budget.succeeded(len(answers.results))
             if stream.ready:  # after its goodbye a node still names itself as leader

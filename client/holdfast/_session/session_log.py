@@ -69,8 +69,8 @@ class SessionLog:
         self._retries: Counter[str] = Counter()  # since the last check, by reason
         self._last_retry = ""
         self._slow_since: float | None = None
-        self._has_warned = False  # about the present delay
-        self._epoch = 0  # of the latest map
+        self._has_warned = False  # whether the current delay has been logged
+        self._epoch = 0  # the epoch of the latest logged map
         self._mistakes: set[Reason] = set()  # the mistakes that were already logged
         self._timer: asyncio.TimerHandle | None = None
 

@@ -31,7 +31,7 @@ POLICY: Final = Policy(busy_spread=0.0)
 ONCE_POLICY: Final = Policy(busy_spread=0.0, repeats_unknown=False)
 ATTEMPT_SHARE: Final = 0.4  # of the timeout; a frozen node must leave time for another one
 ATTEMPT_S_MIN, ATTEMPT_S_MAX = 1.0, 20.0
-REACH_S: Final = 1.0  # for a stream, while none is ready; it keeps connecting afterwards
+REACH_S: Final = 1.0  # the wait for a stream while none is ready; connecting continues afterwards
 
 
 class Session(Protocol):

@@ -1,4 +1,4 @@
-"""Makes a call that any node may take, and retries it by the table of `retry.py`."""
+"""Makes a call that any node can serve, and retries it according to the rules in `retry.py`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""What `holdfast.patterns`, `holdfast warm` and nodes must agree on: the marks in values, and times to live.
+"""The value markers and TTLs that `holdfast.patterns`, `holdfast warm` and nodes must agree on.
 
-Values that begin with RESERVED are marks. A serialized value with that beginning gets the mark ESCAPED.
+Values that begin with RESERVED are markers. A serialized value that happens to begin that way is prefixed
+with ESCAPED.
 """
 
 from __future__ import annotations

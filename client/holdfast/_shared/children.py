@@ -51,7 +51,10 @@ async def ends_before(waiting: Awaitable[object], event: asyncio.Event) -> bool:
 
 
 async def reap(children: Iterable[Process], within_s: float, hurry: asyncio.Event) -> list[Process]:
-    """Waits for children that were told to stop. Kills and returns those that outlast the time or `hurry`."""
+    """Waits for children that were told to stop, for `within_s` or until `hurry` is set.
+
+    It then kills the children that are still running, and returns them.
+    """
     ends = {asyncio.ensure_future(child.wait()): child for child in children}
     if ends:
         await ends_before(asyncio.wait(ends, timeout=within_s), hurry)

@@ -12,7 +12,7 @@ QUEUE_BYTES_MAX: Final = 1 << 40
 LEASE_MS_MIN, LEASE_MS_DEFAULT, LEASE_MS_MAX = 1000, 10_000, 600_000
 READER_BYTES_MAX: Final = 128
 READER: Final = "reader"
-"""The `field` of a refusal because of another reader's lease."""
+"""The `field` of the error that is returned when another reader holds the lease."""
 LEASE_LOST: Final = (
     "another reader has taken over, and may have applied later changes before this one finished its page:"
     " compare the keys of that page with their target"

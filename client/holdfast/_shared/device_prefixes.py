@@ -1,4 +1,4 @@
-"""The bytes with which the stored data of devices begins. Change queues recognise it by them alone."""
+"""The prefixes of stored device data. Change queues recognise such data by these prefixes alone."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ PLAIN, DEFLATED = b"\xffD\x01", b"\xffD\x02"
 DELETED_PREFIX: Final = b"\xffdeleted/"
 """The prefix that, with a device's name, forms the key for its deleted document's last version.
 
-Such keys are written only if the key without a name exists, which an MQTT bridge writes. Programs that watch
-other namespaces expect no key but the schema's beside the names of devices.
+Such keys are written only if a key consisting of the bare prefix exists, which an MQTT bridge creates.
+Programs that watch other namespaces expect only device names and the schema's key.
 """

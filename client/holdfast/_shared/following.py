@@ -30,11 +30,11 @@ def cluster_to_follow(
     """Returns the cluster that has replaced `own`, or None if the client stays.
 
     Args:
-        own: the cluster that the client belongs to.
-        endpoints: for each endpoint, the cluster that the latest attempt to connect found there, or None if
+        own: The cluster that the client belongs to.
+        endpoints: For each endpoint, the cluster that the latest attempt to connect found there, or None if
             that attempt failed. An address that has not been tried yet counts as `own`.
-        learned: the same for each address in the shard map.
-        silent_s: for how long the client has had no connection to `own`.
+        learned: The same for each address in the shard map.
+        silent_s: How long the client has had no connection to `own`.
     """
     others = Counter(origin for origin in endpoints if origin is not None and origin != own)
     remaining = max(endpoints.count(own), learned.count(own))

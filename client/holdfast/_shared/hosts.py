@@ -66,10 +66,10 @@ def _first(_chosen: Sequence[int], candidates: Sequence[int]) -> int:
 
 
 class HostRule:
-    """The rule for the nodes of one cluster at one moment.
+    """Checks and chooses replicas so that no host holds the majority of a group.
 
     Attributes:
-        applies: whether the cluster has enough hosts.
+        applies: Whether the cluster has enough hosts for the rule to be enforced.
     """
 
     def __init__(self, addresses: Mapping[int, str], staying: Iterable[int]) -> None:

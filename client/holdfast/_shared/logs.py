@@ -79,7 +79,7 @@ class PipeHandler(logging.Handler):
             self.handleError(record)
 
     def flush(self) -> None:
-        """Gives the reader a last chance when the process exits."""
+        """Writes any pending output, waiting longer for the reader because the process is exiting."""
         self._unwritten += self._gap_notice().encode()
         self._dropped = 0
         self._write(EXIT_TIMEOUT_S)
@@ -91,7 +91,7 @@ class PipeHandler(logging.Handler):
         return self.format(logging.LogRecord(__name__, logging.WARNING, "", 0, message, (), None)) + "\n"
 
     def _write(self, timeout_s: float) -> bool:
-        """Continues the current line, and returns whether it is complete."""
+        """Writes the rest of the pending line, and returns whether all of it was written."""
         while self._unwritten and select.select([], [self._descriptor], [], timeout_s)[1]:
             written = os.write(self._descriptor, self._unwritten[: select.PIPE_BUF])
             self._unwritten = self._unwritten[written:]

@@ -27,7 +27,7 @@ BACKOFF_MS_MIN: Final = 10.0
 BACKOFF_MS_MAX: Final = 100.0  # much shorter than an election, so that the new leader is found soon after it
 NEW_GROUP_WAIT_MS: Final = 20.0  # a group that was just created has a leader within tens of ms
 FREE_REDIRECTS: Final = 3  # hints followed without a pause; after that two nodes may be naming each other
-BUSY_MARGIN: Final = 0.1  # of a write's time: a later retry might get no answer, and end as unknown
+BUSY_MARGIN: Final = 0.1  # BUSY is not retried in this last share of a write's time: it might end as unknown
 NAMESPACE_ATTEMPTS: Final = 2  # the map may be older than the namespace
 
 
@@ -73,7 +73,7 @@ class Policy:
 MIRROR = "mirror"
 """The `field` of a LAGGING error when the whole mirror is behind, so no other replica can help."""
 UNSTORED: Final = "cached"
-"""The `field` of the BUSY error that `is_unstored` recognises."""
+"""The `field` of a BUSY for a `cached` write whose key has a change not yet in the database."""
 EARLY: Final = "feature_level"
 """The `field` of a BUSY for a write that needs a higher feature level than its shard has."""
 NOT_YET: Final = "not yet: "
@@ -390,7 +390,7 @@ class Attempts:
         if circumstances.get("has_hint"):  # a redirect that is followed does not explain what fails after it
             self._best_error = before
         self.count += 1
-        if is_unstored(failure):  # its value would be just as old later
+        if is_unstored(failure):  # a retry would carry the same outdated value
             return GiveUp()
         self._redirects = self._redirects + 1 if circumstances.get("has_hint") else 0
         self._in_first_round &= circumstances.get("has_untried", False)

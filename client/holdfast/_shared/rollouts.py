@@ -14,11 +14,14 @@ DELETED: Final = "deleted"
 BATCH_MAX: Final = 250
 """The most devices in one step. Their names are kept in the job's state."""
 RANK_MAX: Final = 0xFFFF
-"""The highest rank of a device whose answer would prove something. See `rank_max` in rollouts.proto."""
+"""The highest rank of a device whose response can show whether a change works.
+
+See `rank_max` in rollouts.proto.
+"""
 
 
 class Goal(StrEnum):
-    """What the operator wants, in the job's settings."""
+    """What the operator wants a rollout to do, as stored in the settings of its job."""
 
     RUN = "run"
     ABORT = "abort"

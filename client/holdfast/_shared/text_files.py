@@ -51,7 +51,7 @@ _NO_TEXT = (
     (b"\xfd7zXZ\0", "compressed with xz: unpack it first, or use gzip"),
     *((b"BZh%d1AY" % level, "compressed with bzip2: unpack it first, or use gzip") for level in range(1, 10)),
 )
-_MAGIC_BYTES_MIN = 4  # of the mark of UTF-32, and of what arrives at once from the slowest pipe
+_MAGIC_BYTES_MIN = 4  # fits the UTF-32 byte-order mark, and arrives at once even from a slow pipe
 _HEAD_BYTES = 64
 _TAR_MARK_AT = 257
 _BLOCK_BYTES = 64 << 10

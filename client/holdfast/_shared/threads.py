@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 async def in_new_thread(function: Callable[[], T]) -> T:
-    """Calls the function with a copy of the context. Cancelling the call does not stop its thread.
+    """Runs a function in a new thread with a copy of the context. Cancellation does not stop the thread.
 
     Unlike an executor's, the thread is a daemon: a call that hangs does not keep the program from ending.
     """

@@ -46,7 +46,7 @@ ANSWER_TIME_WEIGHT: Final = 0.1  # of the newest frame in the average answer tim
 WAIT_SHARE: Final = 0.5  # of a call's remaining time that it may wait here; the rest is for the node
 FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with the token below the node's limit of 4 MiB
 BACKLOG_S: Final = 2.0  # after this time without a welcome, waiting calls are sent to another node
-CONNECTING_BACKLOG_S: Final = 1.0  # the same without a connection
+CONNECTING_BACKLOG_S: Final = 1.0  # the same limit while the connection is not yet established
 AWAITED_S: Final = 0.2  # how long calls that could be forwarded wait for their node's first stream
 _GROUP: Final = attrgetter("group")
 
@@ -131,7 +131,7 @@ class NodeStream(Link):
         self.takes_traces = False
         self.takes_devices = False
         self.forwards = False
-        self.is_awaited = True  # it may be ready in a moment, so calls do not go around it yet
+        self.is_awaited = True  # it may be ready soon, so calls are not sent to other nodes yet
         self.is_foreign = False  # it leads to another cluster than its session's
         self.traced: dict[Call, bytes] = {}  # see `Tracer.calls`
         # The key is (namespace, is_forwarded), because all calls in a frame must agree on both.

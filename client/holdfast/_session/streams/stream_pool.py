@@ -132,7 +132,10 @@ class StreamPool:
         return stream.ready or stream.is_awaited
 
     async def reach(self, address: str, node: int = 0) -> NodeStream:
-        """Connects, and waits until the stream is ready or has ended, or another one is the better choice."""
+        """Connects to an address, and waits until its stream is ready or has ended.
+
+        It returns earlier if the stream is slow to connect and another one is ready.
+        """
         stream = self.open(address, 0 if node in self.by_node else node)
         while not stream.ready and self.by_address.get(address) is stream:
             if not stream.is_awaited and self._has_ready():

@@ -1,4 +1,4 @@
-"""What an MQTT bridge has noted in a document: whether the device is connected, and its last rejection.
+"""The connection state that an MQTT bridge records in a document, and the device's last rejection.
 
 Invariant: a note about a connection counts only while BRIDGE_KEY names the run of the bridge that made it,
 and only in the home where it was made. Otherwise the state is unknown. See docs/internals/devices.md.
@@ -23,7 +23,10 @@ REJECTION_CHARS_MAX: Final = 200
 
 
 def run_in(value: bytes, home: int) -> int:
-    """Returns the run that valid notes carry, given the value of `BRIDGE_KEY`, or 0 if none is valid."""
+    """Returns the bridge run id that a connection record must carry to be current, or 0 if none is.
+
+    `value` is the value of `BRIDGE_KEY`.
+    """
     return RUN.unpack_from(value)[0] ^ home if len(value) >= RUN.size else 0
 
 
@@ -53,9 +56,9 @@ def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
 
 
 def apply(record: DeviceRecord, note: pb.DeviceConnectionNote, now_ms: int, home: int) -> bool:
-    """Applies a bridge's note, and returns whether the record changed.
+    """Applies a bridge's report about a connection, and returns whether the record changed.
 
-    A retried or late note changes nothing.
+    A report that is no newer than the stored connection state changes nothing.
     """
     connection, run = record.connection, note.run ^ home
     if connection.run == run and note.number <= connection.number:

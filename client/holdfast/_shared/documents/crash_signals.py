@@ -25,7 +25,7 @@ BRIEF_MS: Final = 300_000
 """The length below which a connection counts as brief, and may belong to a device that sleeps."""
 CRASH_LOOP_SIGNALS: Final = 2
 UNWATCHED_MS: Final = 3_600_000
-"""How long after its soak time a repeatedly restarting device is doubted if the bridge changes."""
+"""How long past its soak time a restart loop stays suspected once its bridge is gone."""
 
 
 def soak_start(confirmations: Confirmations, mark: Mark) -> int:
@@ -40,7 +40,7 @@ def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
 
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
-    """Returns the fields after which the device crashed or restarted, unless it has stayed up since."""
+    """Returns the rollout fields that preceded a crash or restart, unless the device has stayed up since."""
     paths = []
     age_ms = now_ms - record.created_ms
     for mark in record.marks[:]:

@@ -272,7 +272,7 @@ class Document(StoredDocument):
         return not self._stored["desired"].json and (name == "desired" or not self.key_revision)
 
     def make_known(self) -> None:
-        """Marks `desired` as complete and intended, even if it is empty."""
+        """Marks `desired` as the device's complete settings, even if it is empty."""
         if not self._stored["desired"].json:
             self._stored["desired"].json, self.must_be_stored = "{}", True
         if self.record.is_partial:

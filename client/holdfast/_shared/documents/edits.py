@@ -81,7 +81,7 @@ class Edit:
         marks.take_over(document, paths, untried, from_device=self._from_device)
 
     def _set_by_hand(self, before: Json) -> list[Path]:
-        """Returns the desired paths that this update sets by hand.
+        """Returns the desired paths that this update sets explicitly, which takes them over from rollouts.
 
         Values that a device merely echoes are left out, because some firmware confirms a setting in both
         sections.

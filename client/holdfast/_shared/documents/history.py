@@ -25,7 +25,7 @@ Stamped = tuple[dict[str, Any], Mapping[str, Stamp]]
 
 
 class Write(NamedTuple):
-    """A change from Cache.History. The values of a touch do not count."""
+    """A change from Cache.History. If `is_touch` is set, its values are ignored."""
 
     revision: int
     author: str

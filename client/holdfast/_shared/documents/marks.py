@@ -146,9 +146,9 @@ def add(document: Marked, new: Mark) -> None:
 
 
 def hand_up(mark: Mark, later: list[Mark]) -> list[Mark]:
-    """Forgets the group defaults of this mark that later ones have replaced, so they never come back.
+    """Transfers this mark's undo values to later marks that have replaced its group defaults.
 
-    Returns the marks that have inherited what lay below those defaults.
+    An undo then never restores a replaced default. Returns the later marks that received values.
     """
     fields, fallbacks, heirs = fields_of(mark), fallbacks_of(mark), []
     uncovered = {each.path: each for each in fields if mark.standing and each.holder == Holder.ROLLOUT}
@@ -201,7 +201,10 @@ def take_over(
 
 
 def take_over_unfetched(document: Marked, paths: Collection[Path]) -> None:
-    """Takes fields over from the rollouts that the device has not fetched, and so cannot acknowledge."""
+    """Marks these fields as set by hand in the rollouts that the device has not fetched.
+
+    The device cannot be acknowledging a value that it has not fetched.
+    """
     document.must_be_stored |= _lose(unfetched(document.record), paths)
 
 
@@ -316,7 +319,7 @@ def may_be_queued(record: DeviceRecord, path: Path) -> bool:
 
 
 def is_down(mark: Mark) -> bool:
-    """Returns whether the device went away before passing its trial, and sleep does not explain it."""
+    """Returns whether the device disconnected during a rollout's trial, and sleep does not explain it."""
     return mark.trial.away and mark.trial.grave
 
 

@@ -44,7 +44,7 @@ from holdfast.v1 import devices_pb2 as pb
 
 EVENTS_MAX: Final = 8
 NO_POINT: Final = "0.none"
-"""The point for a device that has none, while its settings are unknown.
+"""The placeholder point returned to a device that sent none and whose settings are unknown.
 
 It makes the first settings arrive in full.
 """
@@ -53,7 +53,7 @@ It makes the first settings arrive in full.
 async def _read_for_response(
     store: Store, device: str, *, is_fetch: bool, is_unasked: bool = False
 ) -> Document:
-    """Reads a document, and first stores what the response commits to: a copy's version, or a fetch.
+    """Reads a document, and stores a copy's new version or a rollout fetch before returning it.
 
     Set `is_fetch` if the read is for the device itself, so that its rollouts learn of the fetch before the
     device gets their values. `is_unasked` corresponds to `DevicesGetRequest.unasked`.
@@ -128,7 +128,10 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
 
 
 def _changes(store: Store, document: Document, section: str, since: str) -> dict[str, Any]:
-    """Returns a section's changes, but lets the caller keep its copy and point if it is unknown."""
+    """Returns a section's changes since a point.
+
+    If the section's content is unknown, it reports no changes, so that the caller keeps its own copy.
+    """
     if document.is_unknown(section) and store.has_tombstones:
         return {"point": since} if since else {"point": NO_POINT, "patch": "{}"}
     return document.changes(section, since)
@@ -284,13 +287,13 @@ async def _delete_uncached(store: Store, request: pb.DevicesDeleteRequest) -> pb
     is_done = False
     while not is_done:
         document = await read_document(store, request.device)
-        if not store.has_tombstones:  # only now, because the answer's token comes from a read
+        if not store.has_tombstones:  # checked after the read, which provides the response's token
             break
         if document.key_revision and not document.record.is_partial:
             break
         if not document.key_revision or document.is_unknown("desired"):  # at most, the device has synced
             is_done = await _remove(store, document)
-        else:  # a patch has come between, and counts as the later write
+        else:  # a concurrent patch arrived, and counts as the later write
             document.make_known()
             document.record_intents(f"/{name}" for name in SECTIONS)
             is_done = bool(await write_document(store, document))

@@ -51,7 +51,7 @@ def _group_text(value: Any) -> str:
 
 
 class Tally:
-    """The counts and doubts of some pages."""
+    """Accumulates the device counts and uncertain comparisons (doubts) from the pages of a search."""
 
     def __init__(self) -> None:
         self.total = 0

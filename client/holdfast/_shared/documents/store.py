@@ -46,7 +46,7 @@ class Store(Protocol):
 
     @property
     def searches_at_shards(self) -> bool:
-        """Whether all nodes know `Scan.device_search`."""
+        """Whether all nodes support `Scan.device_search`."""
 
     @property
     def has_connections(self) -> bool:
@@ -98,7 +98,7 @@ async def read_document(store: Store, device: str) -> Document:
 
 
 async def read_bridge_run(store: Store) -> int:
-    """Returns the bridge run whose notes about connections are valid, or 0 if there is none."""
+    """Returns the run id of the current MQTT bridge, or 0 if there is none or the read may be stale."""
     value, _ = await store.read(BRIDGE_KEY)
     return 0 if store.age_ms else connections.run_in(value, store.home.number)
 
@@ -143,7 +143,7 @@ async def unless_changed(store: Store, document: Document, operation: cache.Oper
 
 
 async def keep_version(store: Store, document: Document) -> None:
-    """Saves the version of a document that is about to be deleted.
+    """Saves the version of a document that is about to be deleted, if an MQTT bridge has enabled that.
 
     A full namespace saves nothing, because deleting must free space.
     """

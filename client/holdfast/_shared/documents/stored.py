@@ -77,7 +77,7 @@ class StoredDocument:
         return self._created_ms + self.record.heard_ms if self.record.HasField("heard_ms") else 0
 
     def copy_desired(self, to: pb.DeviceDocument) -> str:
-        """Fills in what VIEW_DESIRED has, and returns the stored JSON."""
+        """Copies the fields of VIEW_DESIRED into `to`, and returns the stored JSON of `desired`."""
         record = self.record
         to.device, to.version, to.created_ms = self.device, self.version, self._created_ms
         if record.HasField("row_version"):
@@ -85,7 +85,7 @@ class StoredDocument:
         return self._copy_section("desired", record.desired, to.desired)
 
     def copy_values(self, to: pb.DeviceDocument) -> None:
-        """Fills in what VIEW_VALUES has, as if no rollout had marked the document."""
+        """Copies the fields of VIEW_VALUES into `to`, ignoring any rollout marks."""
         record = self.record
         desired = self.copy_desired(to)
         reported = self._copy_section("reported", record.reported, to.reported)

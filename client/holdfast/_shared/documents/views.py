@@ -1,4 +1,4 @@
-"""Makes the response to a Get from a document. A view pays only for the parts that it has."""
+"""Builds the response to a Get from a document, computing only the parts that the view includes."""
 
 from __future__ import annotations
 

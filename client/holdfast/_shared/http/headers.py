@@ -1,4 +1,4 @@
-"""Security headers for every response on every port, which keep other sites from using it."""
+"""The default security headers, which keep other sites from embedding or reading a response."""
 
 from __future__ import annotations
 

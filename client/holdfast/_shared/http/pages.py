@@ -22,7 +22,10 @@ log = logging.getLogger(__name__)
 INPUT_BYTES_MAX: Final = 64 * 1024
 """The size limit for a request's head, and separately for its body."""
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-"""The content type of /metrics. That of prometheus_client names 1.0.0, which older scrapers do not know."""
+"""The content type of /metrics.
+
+The default of prometheus_client names version 1.0.0, which older scrapers do not know.
+"""
 _T = TypeVar("_T")
 
 

@@ -61,7 +61,7 @@ class Entry(NamedTuple):
 
     @property
     def progress(self) -> Progress | None:
-        """The latest report. A job that does not run has no known lag, and no connection."""
+        """The latest progress report, if any. Lag and "connected" are cleared unless the job is running."""
         if self.status is None or self.phase == "running":
             return self.status.progress if self.status else None
         last = self.status.progress
@@ -126,8 +126,8 @@ def _flaw(job: Job, path: str, fields: Container[str]) -> str:
 class Workers(NamedTuple):
     """The running and the lost workers.
 
-    A worker is lost if it fell silent and no new worker has started since. Each is listed with its silence in
-    ms.
+    A worker is lost if it fell silent and no running worker has started since. Each lost worker is listed
+    with its silence in ms.
     """
 
     running: list[Worker]

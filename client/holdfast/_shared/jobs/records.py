@@ -60,7 +60,7 @@ class Job(Struct, frozen=True, kw_only=True):
 
 
 class Progress(Struct, frozen=True, kw_only=True):
-    """What a running job reports about its work. A field is None if it is unknown or does not apply.
+    """What a running job reports about its work. A number is None if it is unknown or does not apply.
 
     Attributes:
         doing: A few words for people, such as "copying".
@@ -99,7 +99,10 @@ class Status(Struct, frozen=True, kw_only=True):
 
 
 class Offer(Struct, frozen=True, kw_only=True):
-    """A destination as others may see it: no address, no secret. Without namespaces, all may use it."""
+    """The public description of a worker's destination, without its address or secrets.
+
+    If `namespaces` is None, every namespace may use the destination.
+    """
 
     type: str
     namespaces: tuple[str, ...] | None = None

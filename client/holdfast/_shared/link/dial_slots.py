@@ -23,7 +23,7 @@ CONNECTING_MAX: Final = 32
 
 
 class DialSlots:
-    """The slots of one address, given out in order. `async with` holds one."""
+    """A thread-safe FIFO semaphore for connection attempts to one address. Use it with `async with`."""
 
     def __init__(self, slots: int = CONNECTING_MAX) -> None:
         self._free = slots

@@ -28,7 +28,7 @@ from holdfast._shared.network.transport_error import TransportError, describe
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason
 
-CONNECT_S: Final = 2.0  # to connect; multiplied by PeerLiveness.slack after failures
+CONNECT_S: Final = 2.0  # the connect timeout; multiplied by PeerLiveness.slack after failures
 # How long to wait for the welcome of a node that has accepted the connection. Such a node is alive, but may
 # be busy with other clients.
 WELCOME_S: Final = 20.0
@@ -66,10 +66,10 @@ class Link(ABC):
         self.missed_welcome = False  # the connection was accepted, but no welcome came in time
         self.was_welcomed = False
         self.is_retired = False
-        self.rejection: HoldfastError | None = None  # the node does not know the caller
-        self.proxy_denial: HoldfastError | None = None  # it says nothing about other addresses
+        self.rejection: HoldfastError | None = None  # set if the node rejects the caller's credentials
+        self.proxy_denial: HoldfastError | None = None  # set if a proxy at this address denies access
         self.is_connecting = False  # the node has not accepted the connection yet
-        self.has_served_watch = False  # on another stream
+        self.has_served_watch = False  # whether the node has served a watch on another stream
         self._accepted_at = math.inf
         self.is_unreachable = False
         """Whether the node failed to answer, in which case a new stream on this connection would fail too."""

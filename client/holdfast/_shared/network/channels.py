@@ -120,7 +120,7 @@ class Channels(ChannelPool):
     async def call_once(
         self, address: str, method: str, request: bytes, timeout_s: float, headers: Metadata, connect_s: float
     ) -> bytes:
-        """Makes a call that cannot be repeated, on a connection that is never given up for its silence."""
+        """Makes a non-repeatable unary call on its own connection, with keepalive checks disabled."""
         timeouts = self._timeouts._replace(connect_s=connect_s, silence_s=math.inf)
         async with self.separate_channel(address, timeouts) as channel:
             return await channel.call(method, request, timeout_s, self._token.metadata() + headers)

@@ -60,7 +60,7 @@ class Pem(NamedTuple):
 
 
 class Credentials(NamedTuple):
-    """One version of the files: as bytes for gRPC, and as a context of `ssl` to connect with."""
+    """The loaded certificate files, as PEM bytes for gRPC and as an `ssl` context for connecting."""
 
     pem: Pem
     client_context: ssl.SSLContext

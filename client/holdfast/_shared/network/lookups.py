@@ -90,7 +90,7 @@ class _Name:
     def __init__(self, host: str, server: str) -> None:
         self.addresses: tuple[str, ...] = ()
         self.failure = (socket.EAI_AGAIN, "no answer yet")
-        self.trouble = ""  # "slow" or "failed" if the latest lookup was
+        self.trouble = ""  # "slow" or "failed" after such a lookup, and otherwise empty
         self._host, self._server = host, server
         self._start()
 

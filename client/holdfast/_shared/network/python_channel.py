@@ -122,7 +122,7 @@ class PythonChannel:
         self.check: PeerCheck | None = None
         self._new_connection = partial(_Connection, address, credentials, lookups, timeouts)
         self._connection: _Connection | None = None
-        self._retired: list[_Connection] = []  # they finish their calls
+        self._retired: list[_Connection] = []  # replaced connections that are finishing their calls
 
     def is_stuck(self) -> bool:
         """Returns False, because each connection attempt resolves the name again."""
@@ -252,7 +252,7 @@ class _Connection(asyncio.Protocol):
 
     @property
     def origin(self) -> Metadata:
-        """The headers that name the node."""
+        """The `:scheme` and `:authority` headers for calls on this connection."""
         authority = "localhost" if self._address.startswith("unix:") else self._address
         if self._credentials and (name := self._credentials.server_name):
             authority = f"[{name}]" if name.count(":") > 1 else name
@@ -288,7 +288,7 @@ class _Connection(asyncio.Protocol):
 
     @property
     def was_closed_after_handshake(self) -> bool:
-        """Whether the peer has agreed to gRPC over TLS, and has then closed without a word."""
+        """Whether the peer negotiated HTTP/2 over TLS, and then closed without sending any data."""
         was_closed = isinstance(self.cause, ConnectionResetError | BrokenPipeError)
         return was_closed and self._race.alpn == "h2" and self._race.winner is None
 
@@ -470,10 +470,12 @@ def _describe(error: OSError) -> str:
 
 
 class _Call:
-    """A call of any kind. It begins with its first `write`, or with the `read` that sends `request`.
+    """A unary or streaming gRPC call.
+
+    It begins with its first `write`, or with the `read` that sends `request`.
 
     Attributes:
-        was_sent: whether the peer may have acted on it.
+        was_sent: Whether the peer may have acted on the call.
     """
 
     def __init__(
@@ -569,7 +571,7 @@ class _Call:
             raise
 
     def _acknowledge(self) -> None:
-        """Lets the node send as much again as has arrived."""
+        """Returns the received bytes to the flow control window, so that the node can send more."""
         if self._unacknowledged_bytes and not self._connection.failure:
             self._connection.h2.acknowledge_received_data(self._unacknowledged_bytes, self.stream)
             self._connection.flush()

@@ -28,7 +28,10 @@ def renewal(key: str, at_ms: int) -> str:
 
 
 def keys_of(chain: Sequence[Fields]) -> tuple[str, ...]:
-    """Returns a certificate's key, the keys of its CAs, its renewals, and finally its issue."""
+    """Returns the identifiers by which a revocation can match a certificate.
+
+    They are its key, the keys of its CAs, its renewals, and finally a hash of its names with its start time.
+    """
     own = chain[0]
     return (*(each.key for each in chain), *own.renewals, f"{own.names}@{max(0, int(own.valid_from))}")
 

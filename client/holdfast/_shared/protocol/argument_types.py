@@ -21,7 +21,7 @@ SHOWN_MAX: Final = 32
 
 
 def invalid(field: str, message: str) -> HoldfastError:
-    """Returns the error for an argument, named `field`, that is outside its bounds."""
+    """Returns the INVALID error for an argument named `field`."""
     return error(Reason.INVALID, f"{field}: {message}", field=field)
 
 

@@ -32,12 +32,12 @@ _UNSAFE_FIELD: Final = "force"
 
 
 class Layout(NamedTuple):
-    """What the placement group has stored.
+    """The nodes and groups as the placement group has stored them.
 
     Attributes:
-        groups: the shards and the placement group.
-        planned: the groups that open plans are about to create.
-        now_ms: the time against which cordons expire.
+        groups: The shards and the placement group.
+        planned: The groups that open plans are about to create.
+        now_ms: The time against which cordons expire.
     """
 
     nodes: Sequence[pb.Node]
@@ -163,7 +163,10 @@ class _MajorityCheck:
         return warnings
 
     def enforce_exclusive(self, layout: Layout) -> list[str]:
-        """Refuses an exclusive request if the host is already under maintenance, and warns any other."""
+        """Checks whether the host is already cordoned or draining.
+
+        If so, it raises CONDITION_FAILED for an exclusive request, and otherwise returns a warning.
+        """
         held = layout.cordoned | {node.id for node in layout.nodes if node.draining}
         if not any(
             node.id in held and node.id in self.stopping and not node.replaced for node in layout.nodes

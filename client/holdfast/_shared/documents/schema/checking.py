@@ -201,7 +201,7 @@ async def check_new(text: str, pause: Pause) -> None:
 
 
 async def prepare(text: str, pause: Pause) -> None:
-    """Compiles a stored schema, so that `check` need not. Leaves its faults to `check`."""
+    """Compiles a stored schema ahead of `check`, which raises any error in the schema."""
     await _stored(text).finish(pause)
 
 
