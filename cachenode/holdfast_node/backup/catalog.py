@@ -67,7 +67,7 @@ async def formed_for(call: Call, context: NodeContext) -> None:
     """Waits until the cluster has formed, unless the caller is the local administrator.
 
     The exception applies once the node knows its incarnation. It lets the administrator back up a node that
-    has lost its permissions.
+    has lost its access table.
     """
     if not (context.incarnation and call.caller.name == LOCAL):
         await context.formed()

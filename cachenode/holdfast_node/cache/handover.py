@@ -46,7 +46,7 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     """Returns the keys in [start, end) of the group `source`, with their history."""
     part = Content(space.policy)
     part.revision, part.stamp_ms, part.level = space.revision, space.stamp_ms, space.level
-    # If the hand is outside the range, eviction starts with the first key.
+    # If the CLOCK hand is outside the range, eviction starts with the first key.
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.pages = space.pages.cut(start, end)
     part.tombstones = space.tombstones.cut(start, end)

@@ -128,7 +128,10 @@ class Mirror(NamedTuple):
         return self.incarnation, self.consumer_id
 
     def ends_watches(self, before: Mirror) -> bool:
-        """Returns whether the change from `before` gives the keys a new writer or new revisions."""
+        """Returns whether the change from `before` gives the keys a new writer or new revisions.
+
+        Watches cannot continue across such a change.
+        """
         return self.is_copy != before.is_copy or self.role == Role.SUPERSEDED != before.role
 
     def after_loss(self) -> Mirror:
@@ -283,7 +286,7 @@ def eviction_cause(policy: Policy, budget_bytes: int, bound: MemoryBound, held: 
 
 
 def wanted_policy(policy: Policy, bound: MemoryBound, sizes: Size) -> Policy:
-    """Returns the policy that a shard should have: its namespace's, capped and with this slice."""
+    """Returns the namespace's policy, capped by `bound` and with `sizes` as its share of the limits."""
     if bound.budget_bytes and bound.budget_bytes < policy.budget_bytes:
         policy = policy._replace(budget_bytes=bound.budget_bytes)
     if bound.history_bytes and bound.history_bytes < policy.history_bytes:

@@ -34,7 +34,7 @@ class Page(NamedTuple):
 
 
 ANY_NUMBER, SAME_NUMBER, NO_ROW = range(3)
-"""A premise: what the writes from `counted_at` on need to find in the database."""
+"""The values of `Marks.premise`: what a queued write assumes about its database row."""
 
 
 class QueuedChange(NamedTuple):
@@ -116,13 +116,13 @@ class OpResult(Struct, frozen=True, gc=False):
         value: The value of a Get, or the previous value with return_previous, or None if there is none.
         number: The sum of an Increment.
         ttl_ms: The remaining TTL that a Get found, or 0 if the key does not expire.
-        deleted: The number of keys that a Delete removed.
+        deleted: The number of keys that a Delete removed, or of changes that a Confirm handled.
         more: Whether a paged delete may have more keys to remove.
         page: The page of a Scan.
         txn: The outcome of a Txn.
         message: A human-readable explanation of `error`.
         field: The dotted path of the field at fault, for INVALID and for failed steps.
-        retry_after_ms: How long to wait before retrying after BUSY.
+        retry_after_ms: How long to wait before retrying, or 0 if the error suggests no delay.
         next: The start of the next page, if `more` is set and the start is known.
         changes: The page of a Take.
         many: The results of a GetMany or PutMany.

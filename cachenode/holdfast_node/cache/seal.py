@@ -90,13 +90,13 @@ class Abort(NamedTuple):
 
 
 class Unseal(NamedTuple):
-    """The content of an Unseal entry: lifts the seal of a plan, unless that seal decides."""
+    """The content of an Unseal entry, which reopens the shard unless the plan's seal is final."""
 
     plan: int
 
 
 SealCommand = Seal | Abort | Unseal
-"""What a log can decide about a plan."""
+"""The commands that seal a shard for a plan, or cancel the plan."""
 
 
 @dataclass(frozen=True, slots=True)

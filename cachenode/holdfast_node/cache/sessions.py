@@ -75,7 +75,7 @@ def not_kept(revision: int) -> OpResult:
 
 
 def is_below_mark(reason: int, message: str) -> bool:
-    """Returns whether a write was refused for being below the session's mark.
+    """Returns whether a write was refused because its client had acknowledged that sequence.
 
     Only the message shows this, in all releases.
     """
@@ -103,7 +103,7 @@ def _was_in_put_many(op: Op, check: int) -> bool:
 
 
 class Session:
-    """The records and the mark of one session."""
+    """One session's applied writes, and its mark: the sequence below which writes are refused."""
 
     __slots__ = ("applied", "mark", "session_id", "shared", "until", "values")
 

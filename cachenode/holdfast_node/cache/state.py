@@ -14,7 +14,7 @@ Invariants:
 - `apply` never raises, with one exception: UnknownEntryError for an entry of an unknown kind or version,
   which stops the replica.
 - Time is the entry's stamp. There is no clock and no randomness.
-- Every applied write takes one revision.
+- Every write that changes keys takes one revision.
 - A sealed state is frozen: until an Unseal nothing in it changes except `max_aborted_plan`, not even its
   time.
 
@@ -213,11 +213,11 @@ class State:
                 space.set_policy(entry.policy)
                 space.follow_role(before)
 
-    # ---- facts -----------------------------------------------------------------------------------------
+    # ---- status ----------------------------------------------------------------------------------------
 
     @property
     def revision(self) -> int:
-        """The number of applied changes."""
+        """The shard's current revision, which grows with each change."""
         return self._space.revision
 
     @property
@@ -411,7 +411,7 @@ class State:
     # ---- reads -----------------------------------------------------------------------------------------
 
     def read(self, op: Op, hide_expired_at: int = 0, now_ms: int = 0) -> OpResult:
-        """Serves a Get, Scan or Take from the current state.
+        """Serves a Get, GetMany, Scan or Take from the current state.
 
         Keys whose deadline is at or before `hide_expired_at` are hidden. TTLs count from `now_ms`, which is
         the group's time, or from the last stamp if that is 0.

@@ -20,7 +20,10 @@ from holdfast_node.requests.messages import invalid
 from holdfast_node.rpc.prefix.watch import Rewrite
 
 QUIET_S: Final = 1.0
-"""The shortest interval between responses without changes. Device contacts advance the point constantly."""
+"""The shortest interval between responses without changes.
+
+It is needed because every contact of a device advances the point.
+"""
 SLICE_BYTES: Final = 16 * limits.KIB
 """How many bytes of events are converted before other work gets to run."""
 RESPONSE_BYTES: Final = limits.MIB
@@ -70,7 +73,7 @@ class _Fleet:
         for events in batches:
             await _convert(events)
             for change in filter(None, events.rewritten):
-                if size >= RESPONSE_BYTES:  # with the earlier point, because the rest is still to come
+                if size >= RESPONSE_BYTES:  # This keeps the earlier point, because more changes follow.
                     yield self._response(changes)
                     changes, size = [], 0
                 changes.append(change)
@@ -84,7 +87,10 @@ class _Fleet:
 
 
 async def _convert(events: Events) -> None:
-    """Fills `rewritten`. Each call continues the work of the others, so any of them may be cancelled."""
+    """Converts each event to an encoded device change, and appends it to `events.rewritten`.
+
+    Concurrent calls continue each other's work, so any of them may be cancelled.
+    """
     examined = 0
     while len(events.rewritten) < len(events.encoded):
         data = events.encoded[len(events.rewritten)]

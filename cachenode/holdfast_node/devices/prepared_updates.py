@@ -55,7 +55,7 @@ class NodeUpdates:
         self.computed = 0
 
     def may_check(self, rules: str) -> bool:
-        """Returns whether there is time to check the current update against this schema."""
+        """Returns whether the load is low enough, and the schema fast enough, to check an update now."""
         return (
             len(self.under_way) < CHECKED_MAX and self.computed <= CHECKED_MAX and not schema.is_slow(rules)
         )

@@ -40,7 +40,10 @@ def lacking_field(request: Any) -> str:
 
 
 def accept(request: Any) -> None:
-    """Marks an automatic retry as if its caller had declared it. Raises INVALID if it is not safe."""
+    """Sets `waited_ms` on an automatic gRPC retry, so that it is handled like an explicit one.
+
+    Raises INVALID if the request is not safe to retry.
+    """
     if field := lacking_field(request):
         why = (
             "the gRPC client is retrying this write automatically, and an earlier attempt may have taken"

@@ -21,7 +21,7 @@ class Schemas:
         self._renewing: set[str] = set()
 
     def peek(self, namespace: str) -> str | None:
-        """Returns the cached schema, or None if the call must go to code that can read the schema.
+        """Returns the cached schema, or None if it is missing or must be read again.
 
         One caller gets None before the schema expires. Otherwise all calls would have to wait whenever it
         expires.

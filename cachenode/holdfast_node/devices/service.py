@@ -277,7 +277,7 @@ class DevicesService:
         return ClusterStore(self._shared, namespace, call, self.home(namespace))
 
     def home(self, namespace: str) -> Home:
-        """Returns the namespace's `Home`, which the seals of its documents must name."""
+        """Returns the namespace's `Home`: its identity, and how its documents are stored."""
         context, space = self._context, self._core.namespaces.get(namespace)
         seals = context.feature_level >= VERSIONS_LEVEL
         consumers = space.consumers if space and context.feature_level >= UNCACHED_ROWS_LEVEL else ()

@@ -1,6 +1,6 @@
 """Wakes the watch of a device when its key may have changed, on this node or another one.
 
-A signal carries no data. The watch reads the document again, so a signal too many does no harm, and one
+A signal carries no data. The watch reads the document again, so a spurious wake-up does no harm, and a signal
 that ends is simply replaced.
 """
 
@@ -26,9 +26,9 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBatch
 
 BEHIND_MS: Final = 3000
-"""The age above which a watch leaves another node, unless that node proves that it is fresher.
+"""The most that a remote replica may lag before its signals are ended and reopened.
 
-A node of release 0.4.0 would only go silent.
+The replica is probed for its lag, because a lagging node of release 0.4.0 would only go silent.
 """
 PROBE_S: Final = 5.0
 
@@ -51,7 +51,7 @@ class Signals:
         self._remotes: list[_Remote] = []
 
     def open(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
-        """Opens a signal for a key, which first fires once it is in place.
+        """Opens a signal for a key. It fires once the subscription has started, and after each change.
 
         Raises HoldfastError if no replica can provide it.
         """

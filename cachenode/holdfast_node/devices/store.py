@@ -39,14 +39,14 @@ from holdfast_node.requests.request import RequestSpec, for_gets
 from holdfast_node.shard.origin import Origin
 
 RUN_VALID_S, RUN_TIMEOUT_S, RUN_RETRY_S = 0.5, 1.0, 5.0
-"""The cache lifetime, timeout and retry delay for reading a bridge's run.
+"""The cache lifetime, timeout and retry delay for reading the MQTT bridge's run number.
 
 The bridge's key may be in another shard, whose failure must not hold up reads of documents.
 """
 CONFLICT_PAUSE_S: Final = 0.004
 LARGE_BYTES, LARGE_PAUSE_S = 4096, 0.001
 UNKNOWN_AGE_MS: Final = 2**32 - 1
-"""The age that is reported for a namespace that has a successor."""
+"""The age that is reported when it is unknown, because another cluster may now be the primary."""
 _LINEARIZABLE: Final = pb.Get(level=LEVEL_LINEARIZABLE)
 
 

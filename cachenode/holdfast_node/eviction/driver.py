@@ -232,7 +232,7 @@ class EvictionDriver:
         self._adopt_at = _NEVER
 
     def keep_evictor(self, now: float) -> None:
-        """Starts, replaces or ends the evictor, and lets it adopt keys."""
+        """Starts, replaces or ends the evictor, and feeds the shard's existing keys to its policy."""
         evictor, shard = self._evictor, self._shard
         if evictor is None and not shard.eviction_policy:
             return

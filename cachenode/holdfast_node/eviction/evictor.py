@@ -158,7 +158,7 @@ class Evictor:
         return Choice(victims, sizes, self._more_bytes - more_bytes, self._more_keys - more_keys)
 
     def settle(self, choice: Choice) -> None:
-        """Releases the choice of an entry that was applied or has failed.
+        """Stops counting an entry's writes and victims as in flight, once it is applied or has failed.
 
         Victims that still exist return to the policy.
         """

@@ -11,7 +11,7 @@ reads no clock, and gives the same victims for the same calls:
 
 Invariants:
 - A key is a victim at most once for each `add`, and never after `remove`.
-- While a policy has keys, repeated steps find a victim. No step takes time for the number of keys.
+- While a policy has keys, repeated steps find a victim. A step's cost does not grow with their number.
 
 evictor.py connects a policy to a shard.
 """
@@ -53,7 +53,7 @@ class Lru:
 
     @property
     def is_worn_out(self) -> bool:
-        """Whether the policy must be replaced, because its time will soon not fit a key's number."""
+        """Whether the policy must be replaced, because its access clock is about to overflow."""
         return self._now > _TIME_MAX
 
     def add(self, key: bytes, size: int) -> None:
@@ -99,7 +99,7 @@ class Lru:
         return None
 
     def _rank(self, number: int) -> int:
-        """Returns the rank for a key with this number.
+        """Returns a key's eviction rank, given the access time or count that is stored for it.
 
         The lowest rank is evicted first, and accesses may only raise a rank.
         """

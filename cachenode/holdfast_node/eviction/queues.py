@@ -9,7 +9,7 @@ Invariants:
   other chunks are left over, and are dropped when they come first or become too many.
 - Two keys with the same 32-bit hash count as one. Apart from that, no result depends on `hash()`, which is
   used because clients cannot make it collide.
-- No call takes time for the number of keys.
+- No call takes time in proportion to the number of keys.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Queues:
         self._untidy: list[_Chunk] = []
 
     def get(self, key: bytes) -> int | None:
-        """Returns the key's number, or None if the key is not known."""
+        """Returns the number that the policy has stored for the key, or None if the key is not known."""
         group, at = self._find(key)
         return None if at < 0 else self._number.unpack_from(group, at + _NUMBER_AT)[0]
 
@@ -206,7 +206,7 @@ class Queues:
             groups[each] = halves[bool(each & bit)]
 
     def _tidy(self) -> int:
-        """Drops the references that are left over in one chunk: they keep deleted keys in memory.
+        """Drops the stale copies of removed or moved keys from one chunk, to free their memory.
 
         Returns how many keys it has looked up.
         """

@@ -1,4 +1,4 @@
-"""Lets all calls for one key at this node share the work of writing its marker, or of waiting for it to go.
+"""Lets this node's calls for one key share the write of its loading marker, or the wait for it.
 
 Only the waiting is shared. Each call then reads the key again, with its own permissions.
 """
@@ -43,7 +43,10 @@ class Claims:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def mark(self, key: CachedKey, revision: int, ttl_ms: int) -> Success | None:
-        """Writes the marker. Returns None if another call was faster. Raises HoldfastError."""
+        """Writes the marker that claims the key for loading, or returns None if another call was faster.
+
+        Raises HoldfastError if the write fails.
+        """
         name = key.namespace, key.key
         if other := self._writes.get(name):
             await asyncio.wait([other])

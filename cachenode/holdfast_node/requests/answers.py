@@ -329,7 +329,7 @@ class Answers(Generic[R]):
         if self._is_for_client:
             self._context.traffic.namespaces.of(reply.batch.namespace).refused(reason, field, count)
 
-    # ---- room -----------------------------------------------------------------------
+    # ---- memory ---------------------------------------------------------------------
 
     def _defer(self, reply: Reply) -> None:
         """Defers the first reply's next result, which needs memory, so that other results can pass it."""

@@ -101,7 +101,7 @@ class Arrivals:
                 tenant.queue.end(chunk)
 
     def permitted(self, requests: list[Request]) -> list[Request]:
-        """Refuses the forbidden requests of a cohort. Returns the others."""
+        """Refuses the requests that their caller has no permission for, and returns the others."""
         context = self._context
         if context.authorizer.is_active and requests:
             namespace = requests[0].spec.namespace

@@ -62,7 +62,7 @@ class AttemptTimes:
             )
 
     def record_failure(self, request: Request, failure: HoldfastError) -> None:
-        """Lists a slow request that failed after no attempt or several.
+        """Adds a failed request to the slow operations if it was slow and had zero or several attempts.
 
         A single attempt is already listed.
         """

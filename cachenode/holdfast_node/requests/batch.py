@@ -117,7 +117,7 @@ class Settled(Struct, eq=False):
 
 
 Reply = Settled | Read
-"""Some operations of a batch that wait for nothing but their response."""
+"""Operations of a batch that are ready to be encoded into a response."""
 
 
 def time_spent(reply: Reply, now: float) -> slow.Parts:

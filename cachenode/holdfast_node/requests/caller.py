@@ -43,9 +43,10 @@ _BEFORE_RESTORE: Final = (
 
 
 class Credentials(NamedTuple):
-    """What a port knows about a caller. A header's field is None if the call lacks that header.
+    """What a port knows about a caller.
 
-    `node_secret`, `acting_for` and `evidence` are the headers of a forwarding node.
+    `node_secret`, `acting_for` and `evidence` are the headers of a forwarding node. A field keeps its default
+    if the call lacks its header.
 
     Attributes:
         authorization: The header with an API token.
@@ -207,7 +208,7 @@ class Caller:
 
     @property
     def is_cleared(self) -> bool:
-        """Whether a service has made its own checks."""
+        """Whether a service has authorized the caller itself, so that key permissions are not checked."""
         return self._is_cleared
 
     @property

@@ -9,7 +9,7 @@ Invariants:
   exists.
 - A read sees the writes on its key that precede it in its batch: it starts after they are applied.
 
-Callbacks on the node's loop thread, no asyncio. answers.py queues the replies.
+It runs in callbacks on the node's event loop, and awaits nothing. answers.py queues the replies.
 """
 
 from __future__ import annotations

@@ -203,7 +203,7 @@ class Gateway:
             self._advance(run)
 
     def _advance_soon(self, run: WriteRun[Request, RequestBatch]) -> None:
-        """Schedules the run's next writes.
+        """Schedules attempts for the next writes of one key, if any are ready.
 
         This is deferred so that all results of the current response count.
         """
@@ -211,7 +211,7 @@ class Gateway:
             self._context.stages.soon(COLLECT, partial(self._advance, run))
 
     def _advance(self, run: WriteRun[Request, RequestBatch]) -> None:
-        """Attempts the writes of a run whose turn has come."""
+        """Starts attempts for the next writes of one key, as far as their order allows."""
         while run.has_next:
             request = run.pop_next()
             if refusal := run.refusal_of(request):
@@ -458,7 +458,7 @@ class Gateway:
     def _hold(
         self, request: Request, batch: RequestBatch, result: pb.Result | OpResult
     ) -> HoldfastError | None:
-        """Counts the memory of a large result until its call ends, or returns BUSY if there is none.
+        """Counts a large result's memory until its call ends, or returns BUSY if memory is short.
 
         Only a read from another node can be refused, because it has not waited for memory here.
         """
@@ -493,7 +493,7 @@ class Gateway:
         return request.attempts
 
     def _failed(self, request: Request, batch: RequestBatch, failure: HoldfastError) -> None:
-        """Learns from a failed attempt, then retries the request or ends it."""
+        """Records a failed attempt and any redirect in it, and then retries the request or ends it."""
         request.batch, attempts = None, self._attempts_of(request)
         if (run := request.spec.run) is not None:
             run.mark_failed(request, failure)

@@ -3,7 +3,7 @@
 An argument `units` describes a hashed namespace, whose places are converted back to keys (holdfast/units.py).
 It is None for a namespace that is not hashed.
 
-Pure: no clock, network or files. Invariant: only HoldfastError is raised, for any input bytes.
+This module uses no clock, network or files. Whatever the input bytes, it raises only HoldfastError.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ class RequestSpec(Struct, eq=False):
 
 
 def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_item: bool = False) -> RequestSpec:
-    """Returns an `RequestSpec` that all gets with these options can share, because it has no key."""
+    """Returns a `RequestSpec` that all gets with these options can share, because it has no key."""
     options = get.SerializeToString()
     if len(options) + len(namespace) > _CACHED_BYTES_MAX:
         spec = _for_gets(namespace, options, is_item)
@@ -279,7 +279,7 @@ class RequestBatch(Batch):
         return live
 
     def is_behind(self) -> bool:
-        """Returns whether the cancellation of one of the batch's writes may be waiting in a socket."""
+        """Returns whether a write's connection has unread input from a pause, which may cancel it."""
         return self.has_writes and any(
             not request.is_over and request.call.is_behind for request in self.requests.values()
         )

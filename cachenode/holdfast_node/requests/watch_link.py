@@ -31,10 +31,10 @@ Serve = Callable[[Stream], Awaitable[None]]
 
 
 async def relay(forwarder: Forwarder, context: NodeContext, node: int, stream: Stream) -> None:
-    """Lets another node serve the stream, until that node cannot be reached.
+    """Relays a watch stream to another node, until the call ends or that node is unreachable.
 
-    This node calls for itself, and checks the permissions of its callers. So the stream pauses while the
-    other node has newer permissions.
+    This node calls under its own identity, and checks its callers' permissions itself. The stream therefore
+    pauses while the other node has newer permissions.
     """
     call = forwarder.channel(context.address_of(node)).stream(wire.WATCH, forwarder.metadata())
     relaying = asyncio.current_task()

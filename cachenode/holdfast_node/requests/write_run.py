@@ -42,7 +42,7 @@ B = TypeVar("B", bound=OpenBatch)
 
 
 class WriteRun(Generic[W, B]):
-    """The unfinished writes of a run.
+    """The unfinished writes of one key, which must take effect in order.
 
     Attributes:
         batch: The batch with the writes that are being attempted, or None if there are none.
@@ -108,7 +108,10 @@ class WriteRun(Generic[W, B]):
         self._decided = max(self._decided, self._positions[write])
 
     def accept_success(self, write: W, revision: int) -> bool:
-        """Returns whether the write's revision agrees with its position, and records it if so."""
+        """Returns False if a retried write's revision shows that it took effect out of order.
+
+        If the write had an unknown outcome and is in order, its revision is kept for later comparisons.
+        """
         if write not in self._in_doubt:
             return True
         position = self._positions[write]

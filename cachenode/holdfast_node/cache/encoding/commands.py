@@ -35,7 +35,7 @@ from holdfast_node.v1 import command_pb2 as stored
 BATCH, TOUCH_SAMPLES, EXPIRE, EVICT, SET_POLICY = 1, 2, 3, 4, 5
 SEAL, ABORT, UNSEAL = 6, 7, 8
 RAISE_LEVEL, RESTORE_KEYS = 9, 10
-# The version of a policy that has an epoch or a slice of its namespace's limits (feature level 4).
+# The version of a policy with an epoch, namespace limits, consumers or a mirror role (feature level 4).
 SLICED_VERSION = 2
 VERSION = 1
 # The version of a BATCH for a hashed namespace.
@@ -213,7 +213,7 @@ def encode_abort(stamp_ms: int, plan: int) -> bytes:
 
 
 def encode_unseal(stamp_ms: int, plan: int) -> bytes:
-    """Encodes an entry that lifts a non-deciding Seal."""
+    """Encodes an entry that reopens a shard whose Seal did not decide its plan."""
     return _CONTAINER.pack(UNSEAL, VERSION, stamp_ms) + stored.Unseal(plan=plan).SerializeToString()
 
 

@@ -70,7 +70,7 @@ _frequent: Final = _FrequentNumbers()
 
 
 def decode_plain(data: bytes, units: Units | None) -> Op | None:
-    """Returns a valid operation of a frequent kind, and None for anything else."""
+    """Decodes a valid operation of a frequent kind. Returns None for any other bytes."""
     if (head := _match_before_key(data)) is None:
         return _decode_device_get(data, units)
     encoded_sequence, key_size = head.groups()
@@ -123,7 +123,7 @@ def _decode_put(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | No
 
 
 def _decode_document_write(sequence: int, key: bytes, data: bytes, key_end: int) -> Op | None:
-    """Decodes the bytes after the key as a compare-and-set by Devices, or returns None."""
+    """Decodes the bytes after the key as a device document's compare-and-set, or returns None."""
     if (write := _match_before_document(data, key_end)) is None:
         return None
     not_after, write_size, revision, value_size = write.groups()

@@ -1,7 +1,7 @@
 """Writes a state into the chunks of a snapshot, and builds a state from them.
 
 An image keeps the pages and the sessions of one moment. Pages never change, and a session that is written
-later copies its records first. So freezing takes time for the number of pages, not of keys.
+later copies its records first. The cost of freezing therefore depends on the number of pages, not of keys.
 
 Invariants:
 - All chunks of an image describe the same moment.
@@ -77,7 +77,7 @@ class CorruptImageError(ValueError):
 
 
 class Image:
-    """A frozen view of a state. Read it once with `chunks` or `digest_steps`, then call `release`.
+    """A frozen view of a state. Read it once, and then call `release`.
 
     Each page is released as soon as it has been read, because the state may have replaced it.
     """
@@ -178,9 +178,9 @@ class Image:
         yield pb.Chunk(tail=tail).SerializeToString()
 
     def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
-        """Yields only the keys and their records, in key order.
+        """Yields only the keys and their records, in key order, in batches of about a chunk's size.
 
-        Use it instead of `chunks`, whose size limit it shares.
+        This consumes the image, so `chunks` cannot be called afterwards.
         """
         self._events = []
         for owner, records in self._pages_read(_KEYS_PER_CHUNK):
@@ -298,6 +298,11 @@ class Image:
         yield digest.hexdigest()
 
     def _head_digest(self) -> hashlib._Hash:
+        """Starts the digest with the state's metadata.
+
+        This hashes reprs, which contain the names of classes and their fields. Those must keep their names,
+        or replicas of different releases compute different digests for the same state.
+        """
         fields = (
             self.revision, self.stamp_ms, tuple(map(int, self.policy[:4])), self.hand, self.oldest_revision,
             self.sealed, self.max_aborted_plan, self.ancestors, self._closed, self.sift_entries,
@@ -375,7 +380,7 @@ def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterat
 
 
 def _event_chunks(line: int, chunks: list[Chunk], level: int) -> Iterator[pb.Chunk]:
-    """Yields the events of one line in chunks, and removes them from `chunks`.
+    """Yields the events of one line of the history as snapshot chunks, and empties `chunks`.
 
     A chunk may be empty if many consecutive events belong to other shards' keys.
     """

@@ -77,7 +77,7 @@ def _refusal_by_budget(space: Keyspace, written_bytes: int) -> OpResult | None:
 
 
 def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | None:
-    """Returns the refusal for a write that exceeds the shard's slice, or None if eviction can help.
+    """Returns the error for a write beyond the shard's share of a limit, or None if it can evict.
 
     The state knows only its own usage. With several shards, quotas/slices/holder.py adds the usage of the
     others.
@@ -99,7 +99,7 @@ def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | No
 
 
 def evict_entry(space: Keyspace, keys_max: int) -> None:
-    """Applies an evict entry: brings the keys nearer to the budget, in one revision."""
+    """Applies an evict entry, which evicts up to `keys_max` keys while the shard is over budget."""
     if not space.policy.eviction.evicts or not space.over_budget():
         return
     space.evicts_left = min(space.evicts_left, keys_max)

@@ -1,7 +1,8 @@
 """Finds the key that expires next.
 
-Each page knows its earliest mark, and this module keeps those marks in a heap. A mark that is no longer the
-earliest of its page is dropped when it reaches the top.
+A mark is a key's deadline followed by the key (record.py). Each page knows its earliest mark, and this module
+keeps those marks in a heap. A mark that is no longer the earliest of its page is dropped when it reaches the
+top.
 
 Invariant: the heap has the earliest mark of every page.
 """
@@ -35,7 +36,7 @@ class Deadlines:
         self.count = 0
 
     def add_mark(self, mark: bytes) -> None:
-        """Records the new earliest mark of a page."""
+        """Records a page's new earliest mark, which is a deadline followed by its key."""
         heappush(self._marks, mark)
         if len(self._marks) > 2 * len(self._pages) + _STALE_MAX:
             self._marks = [page.due for page in self._pages if page.due]

@@ -166,13 +166,13 @@ def author_of(change: Change) -> tuple[str, int]:
 
 
 class RemainingEvents(NamedTuple):
-    """The rest of a closed line, or of several, for a watch that resumes there.
+    """The events from before a merge that a resuming watch has not seen yet.
 
     Attributes:
-        group: the group that the points of these events name.
-        events: the later events of the line. Read them once, before the history changes.
-        revision: the last revision of the line.
-        then: the point (group, revision) at which the watch continues. Its events are newer than all these.
+        group: The group that the points of these events name.
+        events: The later events of one or more closed lines. Read them once, before the history changes.
+        revision: The last revision of those lines.
+        then: The point (group, revision) at which the watch continues. Its events are newer than all these.
     """
 
     group: int
@@ -182,7 +182,7 @@ class RemainingEvents(NamedTuple):
 
 
 class ClosedLine:
-    """A line that ended in a merge. It has the fields in snapshot.proto, plus its events and their size.
+    """The history of a shard that ended in a merge. snapshot.proto describes its fields.
 
     Attributes:
         inherited: Older events that have not been filtered yet. They are not included in the counts.
@@ -209,7 +209,7 @@ class ClosedLine:
 
 
 class History:
-    """The events after `oldest_revision`, and the closed lines that lead to them.
+    """A shard's events after `oldest_revision`, and the events of the shards merged into it.
 
     Attributes:
         inherited: Older events of the shard's own line that have not been filtered or counted yet.
@@ -257,7 +257,7 @@ class History:
             self.add(event if event[0] in (EXPIRED, EVICTED) else with_author(event, author))
 
     def add_closed(self, line: ClosedLine) -> None:
-        """Adds a closed line after the present ones."""
+        """Appends the history of a merged shard to `closed`, and counts its events."""
         self.closed.append(line)
         self.closed_events += len(line.events)
         self.byte_count += line.byte_count
@@ -344,7 +344,10 @@ class History:
         return left
 
     def _trim(self, line: ClosedLine | History, left: int, events_max: int, bytes_max: int) -> int:
-        """Trims one line. Returns how many events were dropped."""
+        """Drops a line's oldest revisions while a bound is exceeded, and returns the number of events.
+
+        It stops after about `left` events.
+        """
         events = line.events
         before = len(events)
         others = self.closed_events - before if line is not self else 0
@@ -418,7 +421,7 @@ class History:
         return self.oldest_revision <= max(revision, lines[-1].at)
 
     def free(self, count: int) -> int:
-        """Drops up to `count` events of a state that is no longer used.
+        """Drops about `count` events of a state that is no longer used.
 
         Returns the part of `count` that is left over.
         """

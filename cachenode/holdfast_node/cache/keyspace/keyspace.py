@@ -1,13 +1,14 @@
 """The keys of a shard and everything that changes with them: records, deadlines, history and counts.
 
 Operations (operations.py) and eviction (eviction.py) decide what to change, and `change` does it. Every
-change of a key passes through there, so the history is complete.
+write, expiry and eviction passes through there, so the history is complete.
 
 Invariants:
-- `revision` is the number of applied changes. Neither it nor `stamp_ms` ever decreases.
+- `revision` grows with each applied change. Neither it nor `stamp_ms` ever decreases.
 - Results depend on these fields and the keys, never on the order in which keys were written.
 
-Exactly-once is in sessions.py, entries are in state.py. content.py adds what queues and a mirror keep.
+sessions.py recognises retried writes, and state.py applies log entries. content.py adds the state of the
+change queues and the mirror.
 """
 
 from __future__ import annotations

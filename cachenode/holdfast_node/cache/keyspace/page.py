@@ -7,7 +7,7 @@ Its data has three columns, each with an item for each key, in the order in whic
     bodies   the key, and then its stored value
 
 The form is 0 for a value as it is, and the original size for a compressed one. With the bit OUTSIDE, the
-value is too large to be copied by each write of a neighbour, and `outside` has it behind its header.
+value is too large to be copied by each write of a neighbour, so `outside` stores it with its header.
 """
 
 from __future__ import annotations
@@ -242,7 +242,10 @@ def page_of(cells: Sequence[Cell], dictionary: Dictionary | None) -> Page:
 
 
 def _first_mark(data: bytes, count: int) -> bytes:
-    """Returns the earliest mark in a page's data. At least one key must have a deadline."""
+    """Returns the deadline and key that expire first in a page's data, encoded as a mark.
+
+    At least one key must have a deadline.
+    """
     deadlines, sizes = _deadlines[count](data, count), _body_sizes[count](data, count)
     earliest, index, marks = min(filter(None, deadlines)), -1, []
     for _ in range(deadlines.count(earliest)):

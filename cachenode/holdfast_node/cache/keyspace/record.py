@@ -43,7 +43,7 @@ def renumbered(record: bytes, revision: int) -> bytes:
 
 
 def mark_of(key: bytes, record: bytes) -> bytes:
-    """Returns the mark of a key with a deadline.
+    """Returns the key's mark, which is its deadline followed by the key.
 
     The deadline is reversed to big-endian, so that marks sort by it.
     """

@@ -107,9 +107,9 @@ def write(space: MirroredKeyspace, op: Op) -> OpResult:
 
 
 def record_removals(space: MirroredKeyspace, op: Op) -> None:
-    """Records if a write to a promoted mirror removes a key that no consumer stores.
+    """Sets `has_unstored_removals` if the write removes a key that no consumer stores.
 
-    A later job must know that it has missed a removal.
+    A job that starts later on the promoted mirror must know that it has missed a removal.
     """
     storing = [each for each in space.policy.consumers if each.stores]
     for step in (*op.txn.then, *op.txn.otherwise) if op.txn else (op,):
@@ -246,7 +246,7 @@ def _store(space: MirroredKeyspace, differences: list[_Difference]) -> OpResult 
 def _list(
     space: MirroredKeyspace, replaced: list[tuple[int, bytes, bytes]], result: pb.MirrorStepResult
 ) -> list[tuple[int, bytes, bytes]]:
-    """Adds the records to the result, by their places, until it is full. Returns the added records."""
+    """Lists the replaced records in the result until it is full, and returns those that fit."""
     bytes_left = limits.SCAN_BYTES_MAX
     for count, (kind, key, record) in enumerate(replaced):
         if bytes_left <= 0:

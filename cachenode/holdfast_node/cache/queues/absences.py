@@ -32,7 +32,7 @@ _UNKNOWN: Final = OpResult(
 
 
 def may_concern(space: QueuedKeyspace, op: Op) -> bool:
-    """Returns whether a single-key write may need this module's checks. The test is cheap."""
+    """Returns whether a single-key write may need the checks in `inserts`. The test is cheap."""
     if op.if_revision > 0:
         return not op.ends_with_revision and any(
             queue.marks.get(op.key) or queue.refused.get(op.key) for queue in space.storing(op.key)
@@ -41,7 +41,10 @@ def may_concern(space: QueuedKeyspace, op: Op) -> bool:
 
 
 def inserts(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[Count] | OpResult:
-    """Returns the marks that a write needs, or its refusal. `steps` are the steps it will execute."""
+    """Returns the marks that carry a write's conditions to the database, or the write's refusal.
+
+    `steps` are the steps that the write will execute.
+    """
     stored = [step for step in steps if _is_for_database(step) and space.storing(step.key)]
     if not stored:
         return []

@@ -160,7 +160,7 @@ class ChangeQueue:
         # again by then. This is not replicated: a replica that lacks it learns it from the next confirmation.
         self._passed: deque[tuple[KeyRange, int, dict[bytes, str]]] = deque(maxlen=_PASSED_PAGES_MAX)
 
-    # ---- facts ----
+    # ---- status ----
 
     @property
     def byte_count(self) -> int:
@@ -306,7 +306,10 @@ class ChangeQueue:
             self._replace_refused((key,), revision)
 
     def mark_count(self, key: bytes, start: int, revision: int, premise: int) -> None:
-        """Marks the key's queued write as the result of writes that began at this number and revision."""
+        """Marks the key's queued write as built on the number `start`, by writes since `revision`.
+
+        `premise` is what those writes assume about the database row.
+        """
         marks = Marks.of(self.marks.get(key))
         self._set_marks(key, marks._replace(counted_from=start, counted_at=revision, premise=premise))
 
@@ -423,7 +426,7 @@ class ChangeQueue:
         return ChangePage(changes, span, revision, True)
 
     def _has_lasting_marks(self, key: bytes) -> bool:
-        """Returns whether the key's change has marks that matter even in a copy."""
+        """Returns whether the key's change has marks other than `changed_at`, which a copy omits."""
         return any(Marks.of_change(self.change_of(key))._replace(changed_at=0))
 
     def take_refused(self, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
@@ -701,7 +704,7 @@ class QueuedKeyspace(Keyspace):
         self.record_dropped(before)
 
     def _recent_writes(self, consumer: Consumer) -> dict[bytes, int]:
-        """Returns the consumer's recently written keys and their revisions, unless its copy stores them."""
+        """Returns the revisions of recently written keys that the consumer's initial copy may not store."""
         revisions: dict[bytes, int] = {}
         for kind, key, revision, *_ in islice(reversed(self.history.events), EARLY_EVENTS_MAX):
             if kind == PUT and consumer.wants(key):
@@ -748,7 +751,7 @@ class QueuedKeyspace(Keyspace):
             self.lost.forget(filter(self.storing, keys))
 
     def queue_changes(self) -> None:
-        """Brings the queues up to date."""
+        """Adds this entry's changes that are not queued yet to every consumer's queue."""
         if len(self.history.events) != self._queued_events:
             changes = self.unqueued_changes()
             for queue in self.queues.values():

@@ -166,7 +166,10 @@ def _first_refusal(space: QueuedKeyspace, steps: tuple[Op, ...]) -> OpResult | N
 
 
 def _fill(space: QueuedKeyspace, op: Op) -> OpResult | None:
-    """Applies a cached write on a fast path, or returns None if its key has an unstored change."""
+    """Applies the write of a value loaded from the database, without queueing it to be stored.
+
+    Returns None and writes nothing if the key has a change that is not stored yet.
+    """
     space.queue_changes()
     for queue in space.queues.values():
         if queue.consumer.stores and (queue.records.get(op.key) or queue.refused.get(op.key)):

@@ -41,7 +41,7 @@ class Count(NamedTuple):
 
 
 def is_plain(space: QueuedKeyspace, key: bytes) -> bool:
-    """Returns whether the key can be incremented without this module's checks."""
+    """Returns whether the key can be incremented without comparing it with its database row."""
     record = space.live(key)
     for queue in space.storing(key):
         if (
@@ -94,7 +94,10 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
 
 
 def may_settle(space: QueuedKeyspace, key: bytes, counted_at: int) -> bool:
-    """Returns whether the key still lacks its row's number, so that the number is added only once."""
+    """Returns whether the count marked `counted_at` still waits for its database row's number.
+
+    This check ensures that the row's number is added only once.
+    """
     if space.queues:
         space.queue_changes()
     all_marks = (Marks.of_change(queue.change_of(key)) for queue in space.storing(key))

@@ -1,7 +1,8 @@
 """Remembers the keys whose last write may never reach a database, although no queue has it.
 
-A queue that is dropped takes its changes with it. A copy leaves the row of a key that has a deadline, and a
-touch can remove that deadline afterwards. Without this, Wait would find nothing against such a key.
+This happens in two ways. A queue that is dropped loses its changes. And the initial copy does not overwrite
+the row of a key that has a deadline, which a touch can remove afterwards. Without this record, Wait would
+report such a key as stored.
 """
 
 from __future__ import annotations
