@@ -168,7 +168,7 @@ class Authorizer:
             self._notify()
 
     def token_expiries(self) -> dict[str, float]:
-        """Returns the earliest expiry of long-lived tokens, for devices and for users.
+        """Returns the earliest expiry of long-lived tokens in Unix time, for devices and for users.
 
         Tokens that have just expired still count.
         """
@@ -192,14 +192,14 @@ class Authorizer:
 
     @property
     def awaits_leader(self) -> bool:
-        """Whether the node has noticed that its copy is in doubt.
+        """Whether the node has noticed that its copy of the access table may be out of date.
 
         A timer that is merely late does not count, so it does not make the node unready.
         """
         return self.trusted_until == -math.inf
 
     async def settled(self) -> None:
-        """Waits until the copy is no longer in doubt and the listeners have run.
+        """Waits until the local access table can be trusted again and the listeners have run.
 
         access_sync.py limits how long that can take.
         """
@@ -208,7 +208,7 @@ class Authorizer:
             await self._has_settled.wait()
 
     def trust_until(self, when: float) -> None:
-        """Trusts the copy until the given monotonic time, and wakes the callers of `settled`."""
+        """Trusts the local access table until the given monotonic time, and wakes callers of `settled`."""
         self.trusted_until = when
         self._has_settled.set()
 
@@ -231,7 +231,10 @@ class Authorizer:
     # ---- callers ----
 
     def identify(self, claim: Claim) -> Identity:
-        """Returns the identity behind a claim. While access control is off, everybody may do everything."""
+        """Returns the identity behind a claim.
+
+        While access control is off, every caller may do everything, unless its certificate is revoked.
+        """
         identity = self._identities.get(claim)
         if identity is None or not identity.since <= system.wall() < identity.until:
             if len(self._identities) >= CACHED_IDENTITIES_MAX:

@@ -37,9 +37,10 @@ class KeyPermissions(NamedTuple):
     write: tuple[bytes, ...] = ()
 
     def permit_all(self, ops: Iterable[object], skip: int) -> bool:
-        """Returns whether all operations are valid and permitted.
+        """Returns whether the caller may perform all the operations.
 
-        Gets and plain puts take a fast path. `skip` is the number of bytes that precede the key in a place.
+        An item that is not an `Op` counts as denied, unless the caller may read and write every key. Gets and
+        plain puts take a fast path. `skip` is the number of bytes that precede the key in a place.
         """
         read, write = self
         if b"" in read and b"" in write:

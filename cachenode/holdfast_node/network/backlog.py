@@ -4,7 +4,8 @@ The end of a backlog may cancel a request at its start, so the connection's requ
 whole backlog has been read. If it has filled the receive buffer, more of it waits in the sender's kernel, and
 it lasts until the socket falls silent.
 
-Input carries a *mark*, which pauses.py explains.
+Input carries a *mark*: the total seconds for which the node had paused before the input arrived (see
+pauses.py).
 """
 
 from __future__ import annotations
@@ -55,9 +56,10 @@ class Backlog:
         self._timer: asyncio.TimerHandle | None = None
 
     def begin(self, mark: float, buffered_bytes: int) -> None:
-        """Marks the input that is waiting after a pause.
+        """Starts a backlog with the input that is waiting after a pause of the node.
 
-        `buffered_bytes` counts the input that has been read but not yet handled.
+        `mark` is the node's total pause time before this pause. `buffered_bytes` counts the input that has
+        been read but not yet handled.
         """
         is_marked = self.is_unread or self._left_bytes or buffered_bytes
         self._left_bytes = buffered_bytes + operating_system.unread_bytes(self._socket)
@@ -73,7 +75,7 @@ class Backlog:
         self._check_later()
 
     def mark_next_input(self, mark: float) -> None:
-        """Gives the next input this mark, unless it belongs to the backlog."""
+        """Sets the pause mark (see pauses.py) for the next input, unless it belongs to the backlog."""
         if not (self.is_unread or self._left_bytes):
             self.mark = mark
 
@@ -122,7 +124,7 @@ class Backlog:
             self._timer = None
 
     def end(self) -> None:
-        """Releases the work that was held back."""
+        """Ends the backlog, and schedules the work that was held back."""
         self.is_unread = self._waits_for_silence = False
         for work in self._held:
             self._pacer.defer(work)

@@ -217,7 +217,10 @@ class NodeCertificates:
         return self._loaded.own
 
     def read(self, chain: Chain) -> Certificate:
-        """Returns the certificate of a completed handshake. Its connections share one object."""
+        """Returns the certificate of a completed handshake.
+
+        Connections that present the same certificate share one object.
+        """
         digest = hashlib.sha256(b"".join(chain.encoded[:1])).digest()
         fields = _fields_of(chain)
         if fields and chain.is_tls_1_2:

@@ -152,7 +152,7 @@ class Connection(asyncio.BufferedProtocol):
                 self.abort()
 
     def mark_waiting_input(self, mark: float) -> None:
-        """Marks all input that has arrived so far. The server calls this after a pause of the node."""
+        """Treats all waiting input as a backlog. The server calls this after a pause of the node."""
         if not (self._is_closed or self._has_eof):
             self.backlog.begin(mark, len(self._waiting))
 
@@ -196,7 +196,7 @@ class Connection(asyncio.BufferedProtocol):
         elif first.startswith(PREFACE_START):
             self.grpc = GrpcConnection(self, port)
             self.grpc.receive(first)
-        elif first[0] == 0 and port.direct and not self.credentials.holder.is_blocked:  # a short length
+        elif first[0] == 0 and port.direct and not self.credentials.holder.is_blocked:  # a length prefix
             self.direct = AcceptedDirect(self, self._transport, port)
             self.direct.receive(first)
         elif first[:3].isalpha() and port.serves_web:
@@ -257,9 +257,10 @@ class Connection(asyncio.BufferedProtocol):
             self._port.expiring_clients.record_renewed(name)
 
     def review(self, ended_proofs: Collection[bytes]) -> None:
-        """Aborts the connection if the client's identity has changed.
+        """Aborts the connection if the client's identity has changed or its node secret is no longer valid.
 
-        The client learns the cause on its next connection.
+        The client learns the cause on its next connection. A client that has just become a node stays
+        connected.
         """
         certificates, known = self._port.certificates, self.credentials
         if certificates is not None and known.certificate is not None:

@@ -157,7 +157,7 @@ class GrpcCall(Call, Divisible):
             owner.socket.backlog.hold(partial(self.start, data))
             return
         owner.port.methods.start(self.method, data, self)
-        if self.timeout_s is not None and not self.method.is_quick:  # quick methods enforce their own
+        if self.timeout_s is not None and not self.method.is_quick:  # quick methods time out by themselves
             left_s = self.began + min(self.timeout_s, 1e8) - owner.port.now()
             self._timer = asyncio.get_running_loop().call_later(left_s, self._expire)
 

@@ -46,7 +46,7 @@ _MAJORITY = MAJORITY_METADATA.encode()
 _PER_CALL_HEADERS: Final = frozenset((
     _NODE, _FORWARDED, _NAMESPACE, _MAJORITY, b"traceparent", b"grpc-encoding", b"grpc-previous-rpc-attempts",
 ))  # fmt: skip
-"""Headers that are never remembered.
+"""The headers whose presence keeps a call's headers from being cached.
 
 Add every header that `_apply_optional_headers` looks for, or it is ignored.
 """
@@ -332,7 +332,7 @@ class GrpcConnection:
         if silent_checks and not silent_checks % self.port.ping_after_checks:
             self.h2.ping()
             self.flush_soon()
-        is_full = self.socket.is_full  # a full socket is not read either
+        is_full = self.socket.is_full  # the node stops reading while output is blocked
         check = methodcaller("check", is_full=is_full, is_held_up=is_full or self.is_uploading)
         self.is_uploading = False
         in_steps(list(self.h2.streams.values()), check)

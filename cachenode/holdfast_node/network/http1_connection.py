@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 IDLE_CHECKS_MAX: Final = 22
 """The number of checks for which a connection may be idle between requests.
 
-They last longer than nginx's 60 s, so that the proxy closes first.
+Together they last longer than nginx's 60 s, so that the proxy closes first.
 """
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S = 7, 3
 """TCP keepalive settings. HTTP/1.1 has no ping, so the kernel must detect a client that has vanished."""
@@ -161,7 +161,7 @@ class Http1Connection:
             self._transport.resume_reading()
 
     def _read_one(self) -> bool:
-        """Handles a head, or a part of a body. Returns whether there was one."""
+        """Handles a request head or a part of a body, and returns whether one was available."""
         exchange = self._exchange
         if not self._reads or (exchange is not None and (exchange.is_complete or not exchange.has_capacity)):
             return False

@@ -97,7 +97,7 @@ class Http2:
         self.on_pong: Callable[[], None] | None = None
 
     def receive(self, data: bytes | memoryview) -> bool:
-        """Handles the events of these bytes. Returns whether there is output. Raises BrokenError."""
+        """Processes received bytes, and returns whether there is output to send. Raises BrokenError."""
         try:
             self._h2.receive_data(data)
         except ngh2.NGH2Error as error:  # the library sends nothing any more

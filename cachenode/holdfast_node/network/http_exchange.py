@@ -182,7 +182,7 @@ class HttpExchange:
 
     @property
     def awaits_response(self) -> bool:
-        """Whether the node is working on its one request, and has not begun to respond."""
+        """Whether the node is serving a non-streaming request, and has not begun to respond."""
         return self._is_served and not (self.takes_stream or self.has_head)
 
     @property

@@ -119,17 +119,17 @@ class Listener:
         return max(0, len(self._silent) - self._silent_max)
 
     def stop_listening(self) -> None:
-        """Refuses further connections. Those that the kernel has already opened are still served."""
+        """Stops listening. Connections that the kernel has already opened are still served."""
         while self._sockets:
             self._loop.remove_reader(self._sockets[-1].fileno())
-            with self._sockets.pop() as listening, contextlib.suppress(OSError):  # none is left
+            with self._sockets.pop() as listening, contextlib.suppress(OSError):  # no more are waiting
                 for _ in range(self._silent_max):
                     self._accepted(*listening.accept())
 
     def serve_waiting(self) -> None:
         """Immediately serves every connection that has sent data, even if it is not yet accepted."""
         for listening in self._sockets:
-            with contextlib.suppress(OSError):  # none is left
+            with contextlib.suppress(OSError):  # no more are waiting
                 for _ in range(socket.SOMAXCONN):
                     self._accepted(*listening.accept())
         for connection in list(filter(operating_system.unread_bytes, self._silent)):

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from holdfast_node import limits
 
 STALE_S: Final = 3.0
-"""A request that has been incomplete for this long gives way to newer ones."""
+"""A request that has been incomplete for this long may be evicted to make room for newer ones."""
 
 
 class Holder(Protocol):

@@ -74,7 +74,7 @@ class Pauses:
 
 
 class Marks:
-    """The marks of the bytes in a stream's buffer, oldest first."""
+    """Tracks how long the node had paused, in total, when each byte of a stream's buffer arrived."""
 
     __slots__ = ("_marks", "_sizes")
 

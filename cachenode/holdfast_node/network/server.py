@@ -49,11 +49,14 @@ RESERVED_FILES: Final = 2048
 DEVICE_SHARE: Final = 0.9
 """The share of connections that devices may use, so that a fleet leaves some for others."""
 SILENT_SHARE: Final = 0.5
-"""With this share of the connections in use, new silent ones replace old ones."""
+"""Once this share of the connection limit is in use, new silent connections replace old ones."""
 REQUESTS_S, HANDSHAKES_S, DEVICES_S = 0.005, 0.002, 0.002
 """The time that each of these kinds of input may take in one pass of the event loop."""
 REST_PASSES: Final = 6
-"""Handshakes and devices leave this many passes to others. A pass without work takes some microseconds."""
+"""The event loop passes that handshakes and devices skip after using up their time.
+
+A pass without work takes some microseconds.
+"""
 DRAIN_S: Final = 1.0
 """How long unary calls are still served at shutdown."""
 GRACE_S: Final = 0.5
@@ -68,7 +71,7 @@ _bind: Final = partial(bind, adds_ipv6=True)
 
 
 def check_free(address: str) -> None:
-    """Raises PortInUseError if another process listens there.
+    """Raises PortInUseError if the node cannot listen on the address.
 
     The port is opened last. This check reports a port in use before the data is loaded.
     """

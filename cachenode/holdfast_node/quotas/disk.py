@@ -40,7 +40,7 @@ def needed_bytes(keys_bytes: int, limit_bytes: int, wal: WalOptions) -> int:
 
 
 def ceiling(before_bytes: int, capacity_bytes: int, elapsed_s: float, *, has_failed: bool) -> int:
-    """Returns the key capacity by which a node bounds its shards, on other nodes too.
+    """Returns the disk space for keys that limits this node's shards, on all their replicas.
 
     The ceiling follows the capacity down slowly, or one large file on one follower would empty the caches
     everywhere. It stays unchanged if other files have taken most of the disk and the node has dropped out as

@@ -23,13 +23,13 @@ LIMIT_HALF_LIFE_S: Final = 600.0
 HIGH_SHARE: Final = 0.85
 """The share of the limit beyond which the process's usage reduces the memory for keys."""
 RESUME_SHARE: Final = 0.98
-"""A full node stays full down to this share of the level at which it became full."""
+"""A full node accepts growth again once its keys fall below this share of the threshold."""
 BUFFER_SHARE: Final = 1 / 16
 """The share of the limit for all histories, and again for all logs."""
 CRITICAL_SHARE: Final = HIGH_SHARE + BUFFER_SHARE
 """The share of the limit beyond which backups and digests end if they pin many old pages."""
 PINNED_SHARE: Final = BUFFER_SHARE / 4
-"""The share of the limit at which pinned pages count as many."""
+"""The share of the limit that backups and digests must pin to be ended at CRITICAL_SHARE."""
 COPIES_BYTES_MAX: Final = 512 * MIB
 """The most memory reserved for page copies: two shards of the size at which they are split."""
 OVERWRITES_SHARE: Final = 15 / 16
@@ -57,10 +57,11 @@ def capacity(limit_bytes: int) -> int:
 
 
 def least_limit(before_bytes: int, keys_bytes: int, elapsed_s: float) -> int:
-    """Returns how far other processes may push down a limit that was recently `before_bytes`.
+    """Returns the lowest value to which memory pressure from other processes may reduce the node's limit.
 
-    The limit falls immediately to what the keys need, and slowly from there. Otherwise a short peak on the
-    host of one follower would empty the caches on all nodes.
+    `before_bytes` is the limit of `elapsed_s` seconds ago. The limit falls immediately to what the keys need,
+    and slowly from there. Otherwise a short peak on the host of one follower would empty the caches on all
+    nodes.
     """
     ceiling = keys_bytes / KEPT_SHARE + min(COPIES_BYTES_MAX, keys_bytes / 2)
     needed = min(2 * ceiling + PROGRAM_BYTES, (ceiling + REST_BYTES) * 5 / 4)  # the inverse of `capacity`

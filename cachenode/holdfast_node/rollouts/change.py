@@ -20,7 +20,7 @@ from holdfast_node.rollouts import layers
 from holdfast_node.rollouts.verdicts import undo_soak_ms
 
 SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
-"""JSON of this length has neither too many fields nor too many bytes."""
+"""JSON up to this length cannot exceed a document's limits on fields and bytes."""
 
 
 class Draft(NamedTuple):
@@ -171,12 +171,13 @@ class Change:
                 document.record_unsent()
 
     def lift(self, document: Document, mark: Mark, present: Json, step: int) -> Json:
-        """Withdraws the mark, and returns the remaining desired values for the caller to store."""
+        """Withdraws the rollout, and returns the remaining desired values for the caller to store."""
         held = layers.held_paths(document, mark)
         desired, later = self.restored(document, mark, present)
         reported, kept = document.values("reported"), []
         has_it = not mark.withdrawn and (mark.unchanged or mark.HasField("fetched_ms"))
-        # Or it may still run a value that was taken back while this one covered it.
+        # The device may also still run another rollout's value, which was taken back while this rollout
+        # covered it.
         has_other = not mark.withdrawn and any(
             each.restored_ms and self.shared_path(marks.paths_of(each, Holder.LATER_ROLLOUT))
             for each in document.record.marks[:]

@@ -20,7 +20,7 @@ from holdfast_node.rollouts.fleet import documents
 from holdfast_node.rollouts.records import Record
 
 FIRST_HOMES: Final = (0, 1)
-"""The homes of namespaces that are older than any rollout.
+"""The `Namespace.home` values of namespaces that are older than any rollout.
 
 They date from before feature level 4, or from the start of the cluster.
 """
@@ -33,7 +33,7 @@ async def belongs(record: Record, store: Store, home: int) -> bool:
     """
     job, mark = record.job, mark_id(record.job.id)
     if job.home is None and (home in FIRST_HOMES or not job.settings["total"]):
-        return True  # without a device at its start, nothing could prove it
+        return True  # it began without devices, so none could serve as proof
     async with aclosing(documents(store, record.plan)) as scan:
         async for _, document in scan:
             if document is None:

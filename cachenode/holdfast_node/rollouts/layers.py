@@ -80,7 +80,10 @@ def without(document: Document, mark: Mark, present: Json, fallbacks: dict[Path,
 
 
 def merge_defaults(document: Document, leaving: list[Mark]) -> None:
-    """Prepares these marks, oldest first, to be taken back together, so that none uncovers another."""
+    """Prepares the standing rollouts in `leaving`, oldest first, to be taken back together.
+
+    Afterwards, taking one back does not restore the default of another.
+    """
     for mark in leaving:
         for heir in marks.hand_up(mark, _later(document, mark)):
             if heir in leaving and mark.HasField("fetched_ms"):  # the device runs one of the two defaults

@@ -30,7 +30,7 @@ def rank_of(document: Document, began_ms: int) -> int:
 
 
 def cuts_of(ranks: Counter[int], canary: int) -> list[int]:
-    """Returns the ranks that cover as many devices as the canary, twice as many, four times and so on."""
+    """Returns the rank thresholds that cover `canary` devices, twice as many, four times and so on."""
     cuts, seen = list[int](), 0
     for rank in sorted(ranks):
         seen += ranks[rank]

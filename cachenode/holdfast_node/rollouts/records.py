@@ -104,7 +104,7 @@ class Record:
     def set_devices(self, counts: Counter[str], by_rank: Counter[int]) -> None:
         """Stores the device counts and the canary size in a new record.
 
-        `by_rank` counts the devices whose answers would prove something.
+        `by_rank` counts the devices that are waiting for the change, by rank.
         """
         canary = plans.canary_size(self.plan, total := counts.total())
         cuts = ranks.cuts_of(by_rank, canary)
@@ -176,7 +176,7 @@ def _outline(entry: Entry) -> Record | None:
 
 
 def _completed(record: Record) -> pb.Rollout | None:
-    """Decodes the plan of an outline and returns the rollout's message, or None if it is damaged."""
+    """Decodes the plan into the record, and returns the rollout's message, or None if it is damaged."""
     with suppress(*_DAMAGED, HoldfastError):
         json_format.ParseDict(record.job.settings["plan"], record.plan, ignore_unknown_fields=True)
         plans.complete(record.plan)
@@ -281,9 +281,9 @@ class Records:
             return await self._txn(compares, steps + [{"key": key, "delete": {}} for key in others])
 
     async def trim(self, capacity_bytes: int) -> None:
-        """Deletes the rollouts that ended first, until the other ended ones fit.
+        """Deletes the oldest ended rollouts until the remaining ended ones fit in `capacity_bytes`.
 
-        The latest always stays, and so does one whose abort no operator has answered.
+        The latest always stays, and so does an aborted rollout that no operator has acted on yet.
         """
         outlines = filter(None, map(_outline, await self._entries(DEFINITIONS, STATES, STATUSES)))
         ended = [each.entry for each in outlines if each.state in ENDS and not abort_reason(each.entry)]
@@ -292,7 +292,7 @@ class Records:
         await remove_jobs(self._jobs, ended[max(1, sum(size <= capacity_bytes for size in sizes)) :])
 
     async def change(self, record: Record, goal: str, *, is_paused: bool) -> bool:
-        """Changes the record, and stores it unless another change came first."""
+        """Stores a new goal and paused flag. Returns False if the job has changed since it was read."""
         old, key = record.entry, self._key(DEFINITIONS, record.job.name)
         put = _put(key, old.changed(settings=old.job.settings | {"goal": goal}, paused=is_paused))
         record.entry = entry_of(old.job.path, old.revision, put["put"]["value"], None, None)

@@ -102,8 +102,9 @@ class Judge:
         )
 
     def _by_rule(self, objection: str, soak_ms: int) -> Judgment:
-        """Applies the rule that a rollout and its undo share.
+        """Judges whether a device has confirmed its values in time and stayed healthy for the soak time.
 
+        A rollout and its undo share this rule. `objection` says why the values are unconfirmed, or is empty.
         SUCCEEDED counts as good and FAILED as bad. PENDING is unknown, and so is TRYING, which time will
         decide.
         """

@@ -1,13 +1,13 @@
 """Converts the requests and events of streams between protobuf and the node's own types.
 
 Requests are validated in two layers. `decode_operation` (cache/encoding) checks a single operation, for
-streams and unary calls alike. This module checks what surrounds it: ranges given as text, frames, watches.
+streams and unary calls alike. This module checks what surrounds it: ranges given as text, frames and watches.
 
 Clients use keys; the node works on places, which differ from keys in hashed namespaces (holdfast/units.py).
-The decoder converts keys to places, and this module converts places back in events. An
-argument `units` describes the hashed namespace; it is None for a namespace that is not hashed.
+The decoder converts keys to places, and this module converts places back in events. An argument `units`
+describes the hashed namespace; it is None for a namespace that is not hashed.
 
-Pure: no clock, network or files. Invariant: only HoldfastError is raised, for any input bytes.
+These functions are pure, and raise only HoldfastError, whatever the input bytes are.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Converts errors of unary calls to gRPC status codes and trailing metadata, and back.
+"""Converts errors to gRPC status codes and trailing metadata.
 
 A generic gRPC client may retry UNAVAILABLE by itself. So a write with an unknown outcome never ends with that
 status; it could take effect twice. The full error is in the trailing metadata: as google.rpc.Status for any

@@ -43,7 +43,7 @@ def _may_write(method: Method) -> bool:
 
 
 class Handlers:
-    """The methods of one port."""
+    """Dispatches the calls of one port to their handlers."""
 
     def __init__(
         self,
@@ -126,7 +126,7 @@ class Handlers:
         call.on_end(export)
 
     def _check_formed(self) -> bool:
-        self._is_formed = self._context.is_formed  # it stays so
+        self._is_formed = self._context.is_formed  # once true, it stays true
         return self._is_formed
 
     def _spawn(self, work: Coroutine[Any, Any, None], call: Call) -> None:

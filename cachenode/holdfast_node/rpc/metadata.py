@@ -71,7 +71,7 @@ def _fill(name: str, request: Any, namespace: str) -> str:
     part = request.key if name.startswith("Cache/") and hasattr(request, "key") else request
     if not hasattr(part, "namespace"):
         return ""
-    if not isinstance(part.namespace, str):  # its settings
+    if not isinstance(part.namespace, str):  # a message with the namespace's settings
         return str(part.namespace.name)
     if not getattr(request, "all_namespaces", False):
         part.namespace = part.namespace or namespace

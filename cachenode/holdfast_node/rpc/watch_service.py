@@ -46,7 +46,7 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
 from holdfast_node.shard.watcher import ReplayBudget, WatchBatch, Watcher
 
-# Unsent responses. Above this limit, no further requests of the client are read.
+# The number of unsent responses above which no further requests of the client are read.
 ANSWERS_WAITING_MAX = 1000
 # Target size of a message. The last batch in it may exceed the target.
 MESSAGE_BYTES = 256 * limits.KIB
@@ -101,7 +101,7 @@ class WatchService:
 
 
 class _Published:
-    """The batches of this pass of the event loop, so that watches with equal ones share their events."""
+    """Deduplicates event batches within one pass of the event loop, so that watches share them."""
 
     def __init__(self, outboxes: Outboxes) -> None:
         self._outboxes = outboxes
@@ -161,7 +161,7 @@ class _Unsent(NamedTuple):
 
 
 class WatchStream:
-    """Serves one stream; `run` ends with it."""
+    """Serves one stream of watches. `run` returns when the stream ends."""
 
     def __init__(
         self, context: NodeContext, caller: Caller, stream: Stream, published: _Published, *, counts: bool
@@ -179,7 +179,7 @@ class WatchStream:
         self._published = published
         self._queue: deque[_Unsent] = deque()
         self._outbox = Outbox(context.outboxes, stream, self._drop_events)
-        self._is_sending = False  # batches that have left the queue
+        self._is_sending = False  # popped batches are still being written
         self._packed = False
         self._told_version = 0  # the access table version last sent to a relaying node
         self._replay_capacity = ReplayBudget(limits.STREAM_REPLAY_BYTES_MAX)
@@ -419,7 +419,10 @@ class WatchStream:
         self._cancel(behind.__contains__, why)
 
     def _cancel(self, is_chosen: Callable[[_Watch], bool], why: HoldfastError) -> None:
-        """Ends some watches at their last points, and frees their unsent batches."""
+        """Cancels the watches that `is_chosen` selects, and frees their unsent batches.
+
+        Each cancellation carries the last point that was sent, so that the client can resume.
+        """
         for watch in list(filter(is_chosen, self._watches.values())):
             self._forget(watch)
             self._context.traffic.failed(why.reason)

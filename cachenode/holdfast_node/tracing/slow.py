@@ -1,6 +1,6 @@
-"""The latest slow operations of a node, each with the parts of its time. They have no keys and no values.
+"""Keeps a node's latest slow operations with a breakdown of their time, but no keys or values.
 
-On an overloaded node every operation is slow. So `admits` decides before a breakdown is computed.
+On an overloaded node every operation is slow, so `admits` decides before a breakdown is computed.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def within(parts: Parts, began: float, ended: float) -> Parts:
 
 def kind_of(ops: Sequence[Op]) -> str:
     """Returns the name of the operations' kind, or "read" or "write" if their kinds differ."""
-    names = {KIND_NAMES[op.kind] or "unknown" for op in ops}  # it was refused without being decoded
+    names = {KIND_NAMES[op.kind] or "unknown" for op in ops}  # unknown: refused before decoding
     return names.pop() if len(names) == 1 else "read" if ops[0].level else "write"
 
 

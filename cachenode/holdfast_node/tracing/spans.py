@@ -86,7 +86,7 @@ class Tracer:
         self.export = export
         self.has_ratio = sampler.ratio > 0
         self._is_parent_based = sampler.is_parent_based
-        self._bound = round(sampler.ratio * 2**64)  # of the lower half of a trace id
+        self._bound = round(sampler.ratio * 2**64)  # compared with the lower half of a trace id
         self._now = now
         self._paid_until = 0.0
 
@@ -130,7 +130,10 @@ class Tracer:
         return True
 
     def end(self, span: Span, timed: Timed) -> None:
-        """Exports the span of an operation, and its parts as children. `answer` is the rest of the span."""
+        """Exports the span of an operation, with a child span for each part that took long enough.
+
+        The part `answer` gets no child, and is the remainder of the span.
+        """
         start = span.began
         for name, part_end in timed.parts:
             end = max(start, part_end)

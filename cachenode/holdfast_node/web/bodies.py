@@ -26,8 +26,8 @@ from holdfast_node.web.exchange import Exchange
 
 SMALL_BYTES: Final = 64 * limits.KIB
 SMALL_VALUES: Final = 500
-MEMBERS_MAX: Final = 256  # of a gzip body; each takes a copy of the rest
-_MEMBER: Final = b"\x1f\x8b\x08"  # how each begins
+MEMBERS_MAX: Final = 256  # per gzip body; each member copies the remaining bytes
+_MEMBER: Final = b"\x1f\x8b\x08"  # the first bytes of a gzip member
 _CUT_OFF: Final = "the compressed body is cut off, or has bytes after its end"
 _THREAD: Final = ThreadPoolExecutor(1, "bodies")  # it starts with its first work
 

@@ -1,4 +1,4 @@
-"""Serves the methods by the Connect protocol, and streams of responses also as lines of JSON.
+"""Serves gRPC methods over the Connect protocol, and response streams also as JSON lines.
 
 Responses are never compressed, as in gRPC: that would cost the event loop more than making them.
 
@@ -108,7 +108,7 @@ def _classes(path: str) -> tuple[Any, Any]:
 
 
 class _Conversation(Divisible):
-    """One call in one content type. It is the `Call.stream`."""
+    """Decodes the requests and encodes the responses of one Connect call, as its `Call.stream`."""
 
     def __init__(self, methods: Methods, method: Method, exchange: Exchange, kind: str) -> None:
         self._methods = methods

@@ -66,7 +66,7 @@ class Site:
         return self._api.streams(request)
 
     def serve(self, exchange: Exchange) -> None:
-        """Starts to answer. An exception is a defect: the port logs it, and answers 500."""
+        """Starts serving the request. An exception is a defect, which the port logs and answers with 500."""
         request = exchange.request
         if not self.is_on:  # access control was turned off while the body arrived
             exchange.refuse(*forbidden(OFF))

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from holdfast_node.placement.policies.shares import divide
 
 UNASSIGNED_MAX = 8
-"""Once this fraction (1/n) of the limit belongs to no shard, it is spread over all."""
+"""Once this fraction (1/n) of the limit belongs to no shard, it is spread over the shards."""
 
 
 class Claim(NamedTuple):
@@ -67,7 +67,10 @@ class Grant(NamedTuple):
 
 
 def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int, Grant]:
-    """Returns the orders that are due, by group. `evicts` says whether the namespace evicts."""
+    """Returns the new slices that should be ordered now, by group.
+
+    `evicts` says whether the namespace evicts.
+    """
     unassigned = limit - sum(claim.held for claim in claims.values())
     ready = [group for group, claim in claims.items() if claim.leads and claim.promised is None]
     if unassigned >= 0 and not any(claim.wanted for claim in claims.values()):

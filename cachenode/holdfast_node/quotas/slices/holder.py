@@ -113,9 +113,9 @@ class SliceHolder:
         self._wait, self._has_given_up = None, False
 
     def follow(self, limit: Size) -> None:
-        """Adopts the limits and confirms the orders that have taken effect.
+        """Adopts the limits and confirms the slice orders that have taken effect.
 
-        A leader calls this in its turn.
+        The shard calls this in each of its turns while it leads.
         """
         self.want_limit(limit)
         for unit in self.units:
@@ -228,7 +228,7 @@ class SliceHolder:
         return (self._shard.group.term << 32) + self._claims[unit].followed
 
     def handle_order(self, order: SliceOrder) -> None:
-        """Follows an order, if this replica leads."""
+        """Starts to adopt the slice that the placement leader has ordered, if this replica leads."""
         shard, unit = self._shard, order.unit
         if unit not in self.units or not shard.group.is_leader:
             return

@@ -48,7 +48,7 @@ class SliceLedger:
     def __init__(self, send: Callable[[int, SliceOrder], None]) -> None:
         self._send = send
         self._promises: dict[tuple[int, int], _Promise] = {}  # by group and unit
-        self._ordered: set[tuple[int, int]] = set()  # in this leadership
+        self._ordered: set[tuple[int, int]] = set()  # ordered at least once by this leader
         self._led_since: float | None = None
         self._divide_at = 0.0
 
@@ -91,7 +91,10 @@ class SliceLedger:
                     self._order(known[group, unit], grant, used - claims[group].used, now)
 
     def _has_voided_old_orders(self, shards: list[_NodeReport], now: float) -> bool:
-        """Sends a first order to each leader that has had none, and returns whether all have followed it."""
+        """Cancels the orders of earlier placement leaders, and returns whether that is complete.
+
+        Each shard leader gets a first order that keeps its slice and only advances its ticket.
+        """
         led = {(each.report.group, each.report.unit): each for each in shards if each.report.leads}
         for key, each in led.items():
             if key not in self._ordered:

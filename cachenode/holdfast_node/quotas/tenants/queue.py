@@ -43,12 +43,12 @@ CALL_COST: Final = 4
 IN_PROGRESS_COST: Final = 8 * CHUNK_COST
 GIVING_WAY_COST: Final = 2 * CHUNK_COST
 GIVING_WAY_COST_PER_S: Final = 40_000
-"""The cost that a queue may have in progress, and may start per second, while it gives way.
+"""The cost that a queue may have in progress, and start per second, while it yields to light traffic.
 
 Both include CALL_COST.
 """
 READ_SHARE: Final = 0.25
-"""The cost of a read relative to a write, when a queue paces itself to give way.
+"""The cost of a read relative to a write, when a queue slows down for other namespaces.
 
 A read needs no sync and no work from the followers.
 """
@@ -68,12 +68,12 @@ NOTICE_S: Final = 0.2
 WAIT_SHARE: Final = 0.5
 SLEEP_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.05
-"""The longest pause that a queue makes after a large operation while it gives way."""
+"""The longest pause after a large operation, while a queue slows down for other namespaces."""
 WAITING_COST_MAX: Final = 16_384
 """The queued cost beyond which a stream that has a waiting frame is no longer read."""
 REST_FACTOR: Final = 25
 REST_S_MAX: Final = 2.0
-"""After a refusal, a caller rests REST_FACTOR times as long as it took, up to this limit."""
+"""A refused caller is delayed REST_FACTOR times as long as the refusal took, up to this limit."""
 _BEYOND_SHARE: Final = error(
     Reason.BUSY,
     "the request could not start within half of its timeout: either the timeout is too short, or the"
@@ -130,7 +130,7 @@ class Work(ABC):
 
     @abstractmethod
     def upkeep(self) -> Upkeep | None:
-        """Returns the kind of upkeep that the next operation is, or None if it is not upkeep."""
+        """Returns whether the next operation is a delete or a lease renewal, or None if it is neither."""
 
     @abstractmethod
     def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:
@@ -142,7 +142,7 @@ class Work(ABC):
 
     @abstractmethod
     def refuse(self, exc: HoldfastError) -> int:
-        """Refuses the operations up to the next `Upkeep`, and returns the cost of doing so."""
+        """Refuses the operations up to the next delete or renewal, and returns the cost of doing so."""
 
 
 class LightTraffic:
@@ -266,7 +266,7 @@ class Queue:
             return self.rates.refusal(exhausted, now)
         operations, reads, written_bytes, _ = _measure([work.unary])
         at = self.rates.retry_at(operations, written_bytes, reads, now, work.deadline - LIMIT_WAIT_S / 2)
-        return self.rates.refusal(exhausted, now, at - max(now, self._rest_until))  # it rests first
+        return self.rates.refusal(exhausted, now, at - max(now, self._rest_until))  # minus the delay
 
     def end(self, chunk: Chunk) -> None:
         """Records that a chunk has been answered, or that its caller has gone. Call this once per chunk."""
@@ -301,7 +301,7 @@ class Queue:
             self._timer = loop.call_soon(self._run)
 
     def _run(self) -> None:
-        """Starts or refuses about one chunk."""
+        """Starts or refuses waiting operations, up to the budget for one pass of the event loop."""
         waiting, now = self._waiting, self._now()
         budget = CHUNK_COST if self._is_shared else limits.FRAME_OPERATIONS_MAX
         self._is_running, self._waits_for_capacity = True, False
@@ -402,7 +402,7 @@ class Queue:
 
 
 def _measure(ops: Sequence[Op]) -> tuple[int, int, int, int]:
-    """Counts the operations as a rate limit does, the reads, the bytes written and the keys touched."""
+    """Returns the number of rate-limited operations, reads, bytes written and keys touched."""
     operations = reads = written_bytes = further_keys = 0
     for op in ops:
         count = 1

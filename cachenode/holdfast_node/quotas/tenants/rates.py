@@ -21,7 +21,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast_node.limits import KIB
 
 BURST_S: Final = 0.3
-"""An unused slice is saved up for this long."""
+"""A bucket saves up unused tokens for this many seconds."""
 CHUNK_S: Final = 0.05
 """A chunk of work should use about this many seconds of a slice."""
 RATE_MIN: Final = 0.001
@@ -146,7 +146,7 @@ class Rates:
         return next((bucket for bucket in self.buckets if bucket.balance(now) < 0), None)
 
     def bucket_for(self, kind: Upkeep | None, now: float) -> Bucket | None:
-        """Returns a bucket with a token for upkeep that would otherwise wait or be refused, or None."""
+        """Returns a bucket that lets a delete or renewal pass despite throttling, or None if none does."""
         if kind is None:
             return None
         if self.operations is not None and self.operations.balance(now) >= 0:

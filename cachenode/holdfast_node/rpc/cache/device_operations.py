@@ -81,4 +81,4 @@ class DeviceOperations(Protocol):
         """
 
     def updater(self, frame: Batch) -> Updater:
-        """Returns an updater for the frame's updates, on the same terms as `reader`."""
+        """Returns an updater for the frame's updates. It is valid only until other work of the node runs."""

@@ -68,10 +68,10 @@ class DeviceRouter:
         self._destinations = destinations
         self._relayed_keys: set[bytes] = set()
         self._held: dict[bytes, list[Op]] = {}
-        self._released: list[bytes] = []  # keys of `_held` that wait for nothing
+        self._released: list[bytes] = []  # keys of `_held` that are ready to be routed
 
     def route(self, data: Sequence[bytes], ops: Sequence[Op | DecodeError]) -> None:
-        """Starts or holds operations that the frame has counted.
+        """Executes, relays or holds back each operation. The frame must already have counted them.
 
         Operations on plain keys pass straight through.
         """

@@ -38,7 +38,7 @@ from holdfast_node.rpc.cache.key_order import KeyOrder
 from holdfast_node.v1 import frame_pb2 as private
 
 COLUMNS_CHUNKS_MAX: Final = 4
-"""A GetMany or PutMany is divided if it is larger than this many chunks of a low rate limit."""
+"""A GetMany or PutMany is divided if it is this many times larger than a rate-limited chunk."""
 
 
 class Owner(Stream, Protocol):
@@ -201,7 +201,7 @@ class Frame(Batch):
         ]
 
     def mark_sent(self, operations: int) -> None:
-        """Counts results that have been sent, and ends the chunks that this number completes."""
+        """Records that this many results have been sent, and ends the chunks that are now answered."""
         self.left -= operations
         if not self.left:
             self._devices = None  # it refers to this frame
@@ -218,7 +218,7 @@ class Frame(Batch):
     # ---- in the queue of its tenant: see `Source` ----
 
     def enqueue(self, queue: Queue, operations: Sequence[bytes], *, may_go_first: bool) -> None:
-        """Leaves it to the queue to start the operations. See `Queue.enter`."""
+        """Adds the operations to the tenant's queue, which starts them. See `Queue.enter`."""
         self.queue, self.earlier, self._failed = queue, {}, _FailedWrites()
         self.pays_for_bytes = queue.rates.bytes is not None
         self.waiting = QueuedBatch(self, operations, self.size_bytes, self.began, self.deadline)
@@ -272,7 +272,8 @@ class Frame(Batch):
         refused = refusable(data, ops)
         for op in refused:
             self._failed.add(op, refusal)
-        # Decoded operations are too large to wait for a slow client. Their reply counts columns as one.
+        # Keep only the sequences, because decoded operations are too large to hold for a slow client. The
+        # reply counts a GetMany or PutMany as one refusal, so its other keys are counted here.
         self.refuse_sequences([op.sequence for op in refused], refusal)
         if self.queue is self.tenant.queue:
             self._owner.context.count_refusal(

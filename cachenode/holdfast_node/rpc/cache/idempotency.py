@@ -1,7 +1,8 @@
 """Turns an idempotency key into the request id of a write.
 
-The user decides the session, so no user can get another's answer. The idempotency key and the key that is
-written decide the sequence. So the record is always in the shard of that key, however shards are cut.
+The session is derived from the caller's identity, so no user can get another's response. The sequence is
+derived from the idempotency key and the key that is written. The record of the write is therefore always in
+the shard of that key, however shards are split.
 
 See docs/internals/state-machine.md#idempotency-keys.
 """
@@ -28,7 +29,10 @@ _hasher = partial(blake2b, digest_size=8)
 
 
 def with_idempotency_key(request: RequestSpec, call: Call, context: NodeContext) -> RequestSpec:
-    """Puts the write under the call's idempotency key, and shortens the deadline. Raises HoldfastError."""
+    """Derives the write's request id from the call's idempotency key, and shortens the deadline.
+
+    Raises HoldfastError if the write already has a request id, or if the feature level is too low.
+    """
     if request.session:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
     if context.feature_level < IDEMPOTENCY_LEVEL:

@@ -1,12 +1,13 @@
-"""Decides when each operation of a stream may start, so that those of one key take effect in their order.
+"""Decides when each operation of a stream may start, so that operations on a key stay in order.
 
-Consecutive reads of a key share a turn. So do consecutive puts, or increments, that have no condition: the
-gateway keeps those in order (requests/write_run.py). Any other write has a turn of its own.
-A turn begins when the earlier turns of its keys have ended. A range counts as all keys.
+A *turn* is a group of operations that may run together. Consecutive reads of a key share a turn. So do
+consecutive puts, or increments, that have no condition: the gateway keeps those in order
+(requests/write_run.py). Any other write has a turn of its own. A turn begins when the earlier turns of its
+keys have ended. A range counts as all keys.
 
 Invariant: every turn begins once, after all earlier turns that have one of its keys have ended.
 
-Pure: no clock, network or callbacks.
+This module is pure: it uses no clock, network or callbacks.
 """
 
 from __future__ import annotations

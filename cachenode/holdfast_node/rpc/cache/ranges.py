@@ -40,7 +40,7 @@ Finished = Callable[[Success | HoldfastError, list[Origin]], None]
 
 
 class _Walk:
-    """One call, as a series of operations."""
+    """Runs a call on a range as a series of operations, one shard at a time."""
 
     def __init__(
         self, context: NodeContext, gateway: Gateway, request: RequestSpec, call: Call, done: Finished
@@ -61,7 +61,7 @@ class _Walk:
 
 
 class ScanWalk(_Walk):
-    """Reads pages until one has a key."""
+    """Scans past empty pages until one has a key, the range ends, or a limit is reached."""
 
     _empty: Success | None = None
 
@@ -91,7 +91,10 @@ class DeleteWalk(_Walk):
     is_uncounted = False
 
     def start(self) -> None:
-        """Raises HoldfastError if the range as a whole is refused."""
+        """Validates the range and starts deleting in its first shard.
+
+        Raises HoldfastError if the range as a whole is refused.
+        """
         namespace, operation = self._request.namespace, self._request.operation
         keys = operation.delete.range
         self._is_hashed = self._context.routing.hashed_by(namespace) is not None
@@ -122,7 +125,7 @@ class DeleteWalk(_Walk):
         self._part = part = self._left.intersect(shard) if shard else self._left
         operation = pb.Operation()
         operation.CopyFrom(self._request.operation)
-        if part != self._whole and not part.is_empty():  # else its bytes stay, as earlier releases send them
+        if part != self._whole and not part.is_empty():  # otherwise keep the bytes of older releases
             keys = operation.delete.range
             if self._is_hashed:
                 keys.places.start, keys.places.end = part

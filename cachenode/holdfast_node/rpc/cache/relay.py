@@ -79,9 +79,9 @@ KEYS_AN_OPERATION: Final = 8
 PARSED_BYTES_MAX: Final = limits.KIB
 """The size above which a waiting operation is not kept in parsed form."""
 AT_DEVICES_MAX: Final = 2 * admission.SLOW_MAX
-"""The most device operations that a stream without a session has at Devices at once.
+"""The most device operations that a stream without a session runs at once.
 
-Further operations wait here, because the queue of Devices would shed them.
+Further operations wait in the relay, because the queue of the Devices service would shed them.
 """
 _READS: Final = (Access.READ, Access.READ_RANGE)
 
@@ -179,7 +179,7 @@ class Relay:
         self._add_result = add_result
         self._frames: deque[_RelayedFrame] = deque()  # frames with unread operations
         self._may_start: deque[Operation] = deque()
-        self._order = KeyOrder(self._may_start)  # of the frames without a session
+        self._order = KeyOrder(self._may_start)  # shared by frames without a session
         self._own_writes = OwnWrites()
         self._unsent: dict[Operation, None] = {}
         self._sending: list[Operation] = []
@@ -188,13 +188,13 @@ class Relay:
         self._at_devices: set[Operation] = set()
         self._before_devices: deque[Operation] = deque()
         self._capacity_freed_at = -math.inf  # when the client's reading, or Devices, last freed capacity
-        self._expected_bytes = 0  # of the reads that have started again
+        self._expected_bytes = 0  # the expected result size of restarted reads
 
     @property
     def is_full(self) -> bool:
         """Whether the stream must wait before reading its next frame.
 
-        A response always follows the end of this state.
+        A response is always sent after this becomes False, so the stream can wait for that.
         """
         return self._is_backed_up or self._order.size >= ORDERED_KEYS_MAX
 
@@ -291,7 +291,7 @@ class Relay:
         self._relays.waiting.add(operation)
 
     def expire(self, operation: Operation) -> None:
-        """Fails a waiting operation at its deadline, unless progress ahead of it has moved that."""
+        """Fails a waiting operation at its deadline, unless earlier operations' progress extends it."""
         self._restart_timeout(operation)
         if operation.deadline > self._context.now():
             self._relays.waiting.add(operation)
@@ -520,7 +520,7 @@ class Relay:
                 self._step_soon()
 
     def _pass_on_slot(self, ended: Operation) -> None:
-        """Lets the next waiting operation go to Devices."""
+        """Gives the concurrency slot of a finished device operation to the next waiting one."""
         self._at_devices.remove(ended)
         while self._before_devices:
             if not (following := self._before_devices.popleft()).result:

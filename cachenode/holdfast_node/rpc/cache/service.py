@@ -72,7 +72,7 @@ class CacheService:
     # ---- the stream -----------------------------------------------------------------
 
     def attach_devices(self, devices: DeviceOperations) -> None:
-        """Sets what carries out the device operations of streams."""
+        """Sets the service that carries out the device operations of streams."""
         self._relays.devices = devices
 
     async def stream(self, _: None, call: Call, *, is_direct: bool = False) -> None:
@@ -91,7 +91,7 @@ class CacheService:
             traffic.direct_streams -= is_direct
 
     def follow_consumers(self, stored: tuple[tuple[str, bytes], ...]) -> None:
-        """Updates `NodeContext.stored` and notifies the streams.
+        """Records which prefixes consumers store, and notifies the streams of a change.
 
         Also call this when the feature level may have risen.
         """
@@ -236,9 +236,10 @@ class CacheService:
 
 
 def _failure_of(outcomes: list[many.ItemOutcome]) -> HoldfastError | None:
-    """Returns the error of a call in which no item has an answer, or else None.
+    """Returns an error for the whole call if every item has failed, or else None.
 
-    The item with the most doubtful outcome provides the error.
+    A failed condition counts as a result, not as a failure. The item with the least certain outcome provides
+    the error.
     """
     failures = [
         item

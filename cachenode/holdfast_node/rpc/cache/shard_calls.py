@@ -1,4 +1,4 @@
-"""Asks a shard on behalf of a service that has checked the caller's permissions itself."""
+"""Sends requests to a shard for a service that has checked the caller's permissions itself."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import RequestSpec, Success
 
 PAUSE_S: Final = 0.025
-"""The minimum pause before retrying a request to something that was not ready."""
+"""The pause between attempts while a shard is busy or not ready, unless it asks for longer."""
 
 
 async def request_with_retries(

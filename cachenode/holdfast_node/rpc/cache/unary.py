@@ -1,10 +1,10 @@
 """Turns unary requests into the operations that streams carry. Text fields become bytes here.
 
-Keys and values can be given as text, in separate fields beside the ones in bytes. The node that receives
-the call converts both into the same Operation. So text never reaches a log or another node, and older
-nodes, which do not know the text fields, can still take part.
+Keys and values can be given as text, in separate fields beside the ones in bytes. The node that receives the
+call converts both into the same Operation. So text never reaches a log or another node, and older nodes,
+which do not know the text fields, can still take part.
 
-Pure: no clock, network, files. Raises nothing but HoldfastError.
+These functions are pure, and raise only HoldfastError.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from holdfast_node.requests.request import RequestSpec, for_gets
 from holdfast_node.rpc import convert
 
 _GET_BYTES_MIN = 5
-_OPTIONS_BYTES_MAX = 16  # of the fields after the key of a GetRequest, if there is no token among them
+_OPTIONS_BYTES_MAX = 16  # the size of a GetRequest's fields after the key, without a token
 _ONE_BYTE_END = 128  # a smaller size takes one byte
 # Tags: GetRequest.key and Key.namespace; Key.key; Key.key_text.
 _FIRST_TAG, _KEY_TAG, _KEY_TEXT_TAG = 0x0A, 0x12, 0x1A
@@ -90,7 +90,7 @@ def check_request_id(
 
 
 def fill_value(part: Any, request: Any, field: str) -> None:
-    """Takes the value from `value_text`, if that is given."""
+    """Copies the request's `value_text`, if it is set, into `part.value`."""
     if request.HasField("value_text"):
         if part.value:
             raise messages.invalid("value_text", f"excludes {field}.value")

@@ -57,7 +57,7 @@ _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
 
 def _level_of(key: str, row: bytes) -> int:
     if key.startswith(TOKEN) and ((token := pb.ApiToken.FromString(row)).device or token.signs):
-        return DEVICE_CREDENTIALS_LEVEL  # an older node would give it all permissions of its user
+        return DEVICE_CREDENTIALS_LEVEL  # an older node would grant all of the user's permissions
     if key.startswith(REVOKED) and pb.Revocation.FromString(row).HasField("earlier_than"):
         return EARLIER_CERTIFICATES_LEVEL
     if key.startswith(ROLE) and any(each.permission == CONSUME for each in pb.Role.FromString(row).rights):

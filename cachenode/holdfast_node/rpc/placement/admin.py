@@ -181,7 +181,7 @@ class PlacementAdmin:
 
         Otherwise two empty nodes could each count on the node that the other one replaces.
         """
-        is_reached = await self._is_reached(leading.state, request)  # a silent address must not hold the turn
+        is_reached = await self._is_reached(leading.state, request)  # outside the lock, as it may be slow
         if not request.keeps_majorities:
             return await self._join(leading, request, is_reached=is_reached)
         async with self._replacing:
@@ -191,7 +191,7 @@ class PlacementAdmin:
             return await self._join(leading, request, is_reached=is_reached)
 
     async def _is_reached(self, state: PlacementState, request: pb.JoinClusterRequest) -> bool:
-        """Returns whether a node that would replace another one answers at that node's address."""
+        """Returns whether a joining node is reachable at the address of the member it would replace."""
         there = _replaced_by(state, request)
         if there is None or not request.confirms_address or self._is_running(there):
             return False

@@ -30,7 +30,7 @@ BACKGROUND_REST_FACTOR = 9
 INDEX_WAIT_S = 1.0
 """How long a replica waits for the requested index before it uses the one that it has applied."""
 POLL_S = 1.0
-"""A client of release 0.1 that retries its request within this time is waiting for digests."""
+"""A client of release 0.1 that repeats its request within this time is polling for digests."""
 POLLED_LAG_MAX = 1000
 """The most log entries by which a polled digest may be behind its replica.
 
@@ -107,7 +107,7 @@ def _freeze(shard: Shard, index: int, deadline: float) -> asyncio.Future[Frozen 
 
 
 def _drop(freeze: asyncio.Future[Frozen | None]) -> None:
-    """Releases the image of a freeze that is not used, now or when it is taken."""
+    """Releases a frozen state that is no longer needed, now or as soon as it is ready."""
     if not freeze.cancel() and not freeze.cancelled():
         frozen = freeze.result()
         if frozen is not None:

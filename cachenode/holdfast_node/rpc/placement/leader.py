@@ -55,7 +55,7 @@ _NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRol
 ELECTION_S = 2.0
 """How long a call waits for the placement group to elect a leader."""
 CHECK_EVERY_S = 1.5
-"""While a call that may be retried on another node has no answer, its node's health is checked this often."""
+"""The interval between health checks of a node that has not yet answered a retryable call."""
 
 
 class Leading(NamedTuple):
@@ -183,7 +183,7 @@ class LeaderCalls:
                 raise self.not_leading() from None
         except HoldfastError as exc:
             if call.is_forwarded or not is_transient(exc.reason):
-                raise  # the first node asks another member
+                raise  # so that the forwarding node asks another member
         return None
 
     async def _act(self, act: LeaderAction, message: Any, call: Call) -> Any:

@@ -1,4 +1,4 @@
-"""A node as the answering node sees it: by their connection, without the placement group."""
+"""One node's view of another, based on their connection rather than on the placement group."""
 
 from __future__ import annotations
 

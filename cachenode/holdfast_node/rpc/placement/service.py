@@ -37,7 +37,7 @@ from holdfast_node.run_in_slices import collect_in_slices
 from holdfast_node.shard.shard import Shard, ShardStats
 
 HOT_KEYS_MAX = 1000
-STATUS_HOT_KEYS_MAX = 20  # of each namespace
+STATUS_HOT_KEYS_MAX = 20  # per namespace
 TRANSFER_MS_DEFAULT = 5000
 TRANSFER_ANSWER_S = 1.0
 

@@ -55,22 +55,28 @@ COLLECT_S: Final = 0.02
 PROBE_IDS_A_SECOND: Final = 1_000_000
 """The resolution of probe ids, each of which encodes the time of its probe."""
 SILENT_S: Final = 5.0
-"""A part leaves a replica that has neither sent an event nor proved itself current for this long."""
+"""A feed switches replicas if one has sent neither events nor a proof of freshness for this long."""
 MAJORITY_S: Final = 1.0
-"""How long a part looks for a current snapshot. One more proof must fit into the timeout of POLICY."""
+"""How long a feed insists on a snapshot that a majority has confirmed as current.
+
+One more proof must fit into the timeout of POLICY.
+"""
 GIVE_UP_S: Final = 15.0
 """The feed ends if a part gets nothing for this long. Another node may have better connections."""
 POLICY: Final = replace(retry.PERSISTENT, no_quorum_timeout_ms=4000.0)
 RESPONSE_BYTES: Final = 128 * limits.KIB
-"""While this much waits for the readers, no replica is read. The last batch in it may exceed the size."""
+"""The size of undelivered events at which a feed stops reading from its replicas.
+
+The last batch may exceed it.
+"""
 REST_S: Final = 5e-6
-"""How long a feed rests for each reader that got events.
+"""How long a feed sleeps for each reader that got events.
 
 Meanwhile the readers send them, and the next events accumulate.
 """
 
 ServeAt = Callable[[int, Stream], Awaitable[None]]
-"""Lets the node with this id serve a stream."""
+"""A function that serves a watch stream on the node with the given id."""
 
 
 class Topic(NamedTuple):
@@ -198,7 +204,7 @@ class Feed:
         self._index: WatchIndex[KeyRange] = WatchIndex()
         self._parts: list[_Part] = []
         self._links: dict[int, WatchLink] = {}  # by node
-        self._responses: list[pb.WatchResponse] = []  # whose events the readers have yet to get
+        self._responses: list[pb.WatchResponse] = []  # received, but not yet delivered
         self._size_bytes = 0
         self._body = b""  # the cached body of the point at `cursors`
         self._is_held = False
@@ -221,7 +227,7 @@ class Feed:
         self.await_progress(reader)
 
     def await_progress(self, reader: Reader) -> None:
-        """Adds the reader to `waiting`."""
+        """Registers the reader to have its `review` called whenever the feed may have advanced."""
         if not self.waiting:
             self._wake.set()
         self.waiting[reader] = None
@@ -333,7 +339,7 @@ class Feed:
     # ---- parts ----
 
     def _start_watches(self) -> None:
-        """Starts the watches that are due. Cuts a part first if it lies in several shards."""
+        """Starts the watches that are due, first splitting any part that spans several shards."""
         now = self._now()
         for at, part in enumerate(self._parts):  # it also visits the parts that are inserted
             if part.link is not None or part.retry_at > now:
@@ -418,7 +424,7 @@ class Feed:
         return message
 
     def _join_parts(self) -> None:
-        """Joins neighbours that have reached the same position after a merge, so that points stay small."""
+        """Combines adjacent parts that are at the same position after a merge, to keep points small."""
         joined = self._parts[:1]
         for right in self._parts[1:]:
             left = joined[-1]
@@ -458,7 +464,7 @@ class Feed:
         return self._probed_at + (min(quick_s, PROBE_S) if is_awaited else PROBE_S)
 
     def _probe(self) -> None:
-        """Leaves the replicas that are frozen or cut off, and asks the others for a new proof."""
+        """Cancels the watches on silent or unreachable replicas, and probes the others for freshness."""
         now = self._probed_at = self._now()
         for part in self._parts:
             # A snapshot answers no probe, and may search long for the next key of the prefix.
@@ -474,7 +480,10 @@ class Feed:
                 self._links.pop(node).close()
 
     def _handle_failures(self) -> None:
-        """Plans the next watch of each part that has lost its own, or a new snapshot of it."""
+        """Schedules a retry or a new snapshot for each part whose watch has failed.
+
+        Raises HoldfastError if the feed cannot continue.
+        """
         for at, part in enumerate(self._parts):
             failure, part.failure = part.failure, None
             if failure is None:

@@ -159,7 +159,7 @@ class Feeds:
         in_steps(list(self._slots[-1]), call)
 
     def wake(self, waiter: asyncio.Future[None]) -> None:
-        """Completes the future in a later pass."""
+        """Completes the future in a later pass of the event loop."""
         if not self._waking:
             asyncio.get_running_loop().call_soon(self._wake_some)
         self._waking.append(waiter)

@@ -3,7 +3,7 @@
 A point divides the places of a prefix into parts, and has a position for each. It names places as well as
 groups, because after a split or merge the groups alone would not tell which keys a position is about.
 
-Pure. Invariant: only HoldfastError is raised, for any input bytes.
+These functions are pure, and raise only HoldfastError, whatever the input bytes are.
 """
 
 from __future__ import annotations

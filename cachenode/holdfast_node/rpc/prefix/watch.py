@@ -47,7 +47,7 @@ Rewrite = Callable[[bytes, Sequence[Events]], AsyncIterator[bytes]]
 """A function that yields the messages to send instead of a response with this point and events."""
 
 PROOF_STEP_S: Final = 0.02
-"""A proof that has advanced by less is not worth a response."""
+"""The minimum advance in a watch's proven time that is worth a response."""
 _START_OVER: Final = pb.WatchPrefixResponse(start_over=True).SerializeToString()
 _CAUGHT_UP: Final = pb.WatchPrefixResponse(caught_up=True).SerializeToString()
 
@@ -115,14 +115,14 @@ class PrefixWatch:
         # For each range and group of that feed, a revision after which this prefix had no event.
         self._quiet: dict[tuple[KeyRange, int], int] = {}
         self._closed: list[tuple[bytes, Sequence[Events]]] = []  # responses, as for Outbox.send
-        self._events: list[Events] = []  # of the open response
-        self._fields = b""  # of the open response, encoded, without events and point
-        self._proof = b""  # of the open response, encoded
-        self._seen = NOTHING_SEEN  # what its `caught_up` rests on
+        self._events: list[Events] = []  # the events of the response being built
+        self._fields = b""  # its encoded fields, except the events and the point
+        self._proof = b""  # its encoded `proven_ms` field
+        self._seen = NOTHING_SEEN  # the replica states that its `caught_up` is based on
         self._size_bytes = 0
         self._is_due = False  # the open response must be sent
         self._point, self._point_of = b"", list[Cursor]()  # the cached point field, and its source
-        self._end: Exception | None = None  # follows the closed responses
+        self._end: Exception | None = None  # raised once `_closed` has been sent
         self._waiter: asyncio.Future[None] | None = None
         self._outbox = Outbox(context.outboxes, call.stream, self._give_up, limits.WATCHER_QUEUE_BYTES_MAX)
 
@@ -187,7 +187,7 @@ class PrefixWatch:
         self._began, self._has_caught_up = self._context.now(), False
 
     def _begin(self) -> None:
-        """Starts from now or with a snapshot. Drops what was not sent. Raises HoldfastError."""
+        """Starts the watch from now or with a snapshot, dropping unsent events. Raises HoldfastError."""
         self._drop()
         self._choose_topic()
         self._start(is_partial=self._request.partial_snapshots)
@@ -217,7 +217,7 @@ class PrefixWatch:
         self._catch_up(parts)
 
     def _catch_up(self, parts: Parts) -> None:
-        """Continues on a feed of its own, unless a shared one is at this point."""
+        """Continues the watch from `parts` on a private feed, unless a shared feed is at that point."""
         own = self._feed = self._feeds.own(self._topic, parts)
         own.or_snapshot, own.is_partial, self._is_own = self._request.or_snapshot, self._is_partial, True
         own.add(self)
