@@ -125,7 +125,8 @@ class DeleteWalk(_Walk):
         self._part = part = self._left.intersect(shard) if shard else self._left
         operation = pb.Operation()
         operation.CopyFrom(self._request.operation)
-        if part != self._whole and not part.is_empty():  # otherwise keep the bytes of older releases
+        # An undivided delete keeps its encoding, so that it matches what earlier releases send.
+        if part != self._whole and not part.is_empty():
             keys = operation.delete.range
             if self._is_hashed:
                 keys.places.start, keys.places.end = part
