@@ -1,8 +1,8 @@
 """Checks a record: runs every checker that applies to it and returns one result per checker.
 
 The workload decides which checkers apply (`WORKLOADS`). Every record is also checked by `availability`
-(enough happened, and the cluster recovered) and `completion` (the run finished, and the cluster is healthy
-again). `replicas` and `labels` run if the record has notes for them.
+(enough happened, and the cluster recovered). The header's settings enable `completion`, `calls` and `leases`.
+`replicas` and `labels` run if the record has notes for them.
 
 A checker that raises an exception yields UNKNOWN with the error: a broken checker never counts as a pass.
 """

@@ -9,7 +9,8 @@ SCENARIO=time`.
 
 Each part gets a share of the requested time. If the time is short, faults that do not fit into the plan are
 left out, and the command line names them. Faults come less often where nodes are down for seconds or restart.
-Nemeses that need a spare node are left out if the cluster has none, those that need proxies on hosts.
+Nemeses that need a spare node are left out if the cluster has none. Nemeses that need proxies are left out
+with `--hosts`.
 """
 
 from __future__ import annotations

@@ -227,7 +227,7 @@ class Config:
         if not value:
             is_name = key.endswith("_file") or re.fullmatch(
                 "[A-Z_][A-Z0-9_]*", source
-            )  # and not the secret itself
+            )  # so the value is a name, and not the secret itself
             shown = source if is_name else "the variable that it names"
             raise ConfigError(f"{key}: {shown} is {'not set' if value is None else 'empty'}")
         return value

@@ -1,4 +1,4 @@
-"""Holds one job: takes its lease, runs it again after each failure, and publishes its status.
+"""Holds one job: takes its lease, retries it after failures, and publishes its status.
 
 Invariants:
 - Status and state are written only in transactions that compare the lease.
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 LEASE_MS: Final = 5000
 TICK_S: Final = 0.1
-"""How soon a lost lease or a new phase is noticed."""
+"""The interval at which a holder checks for a lost lease or a new phase."""
 PUBLISH_S: Final = 1.0
 """The interval between writes of a status whose phase has not changed."""
 SILENT_S: Final = 5.0
@@ -155,7 +155,7 @@ class Holder:
             client, (LEASES + path).encode(), claim.revision, LEASE_MS, sent_ms, origin=binding.origin
         )
         status = decoded(claim.results[1].value, Status)
-        has_ended = Entry(self.job, self.revision, status).phase != "waiting"  # since this worker looked
+        has_ended = Entry(self.job, self.revision, status).phase != "waiting"  # it ended since the last poll
         if has_ended or not self._lease.is_held:  # the response may have taken longer than the lease
             await self._release()
             return False

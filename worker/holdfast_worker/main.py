@@ -25,7 +25,7 @@ async def run_until_signal(worker: WorkerProcess, http: tuple[str, int] | None) 
     If `http` is None, the default address is used when it is free. Raises ConfigError or HoldfastError if the
     worker cannot start.
     """
-    logging.getLogger("holdfast").setLevel(logging.WARNING)  # each attempt of a job connects
+    logging.getLogger("holdfast").setLevel(logging.WARNING)  # or every attempt would log its connection
     host, port = http or DEFAULT_HTTP
     async with contextlib.AsyncExitStack() as stack:
         try:

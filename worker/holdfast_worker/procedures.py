@@ -40,7 +40,7 @@ class RequestError(ProcedureError):
 
 
 class ObstacleError(ProcedureError):
-    """Something in a cluster is in the way. Nothing was changed."""
+    """The state of a cluster prevents the procedure. Nothing was changed."""
 
 
 class UnfinishedError(ProcedureError):
@@ -146,7 +146,7 @@ class Tracker:
         if (entry := await self.jobs.get(job.namespace, job.name)) is None:
             raise ProcedureError(f"job {job.path} was deleted in the meantime")
         if entry.phase == "stopped":
-            yield entry._replace(holder="")  # its call has ended
+            yield entry._replace(holder="")  # a stopped job no longer runs
         elif entry.job.paused:
             yield await self.pause(entry.job, wait_s)
         else:

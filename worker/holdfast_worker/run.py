@@ -78,13 +78,13 @@ class Run:
     async def save(self, state: dict[str, Any]) -> None:
         """Replaces the saved state, JSON of at most 512 KiB, if this worker still holds the job.
 
-        It is a write to the cluster, so save steps and not each page. Let its exceptions pass.
+        Each call writes to the cluster, so avoid needless saves. Callers must let its exceptions propagate.
         """
         await self.store(state)
         self.state = state
 
     def check_held(self) -> None:
-        """Raises RetryError if another worker may have begun. It costs no request."""
+        """Raises RetryError if the job's lease may have expired. The check is local, and sends no request."""
         if not self.is_held():
             raise RetryError("this worker no longer holds the job")
 

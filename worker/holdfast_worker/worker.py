@@ -100,7 +100,7 @@ class WorkerProcess:
             await asyncio.sleep(POLL_S)
 
     async def _serve(self, jobs: Jobs) -> None:
-        """Polls for jobs with one client. Raises HoldfastError if a new client may do better."""
+        """Polls for jobs with one client, and raises HoldfastError when it is time to reconnect."""
         answered_at, announce_at = time.monotonic(), 0.0
         try:
             while True:

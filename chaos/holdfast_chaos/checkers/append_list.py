@@ -48,7 +48,7 @@ def check(operations: Iterable[Operation]) -> CheckResult:
 
 
 class _List:
-    """One list, with all operations on it."""
+    """The operations on one append-only list, and the checks of their order."""
 
     def __init__(self, key: str, operations: Sequence[Operation]) -> None:
         self.key = key

@@ -132,7 +132,7 @@ class _Acknowledged:
 
 
 class _Sweep:
-    """One pass through a record, in the order of time."""
+    """Checks the session guarantees in one chronological pass through a record."""
 
     def __init__(self, operations: tuple[Operation, ...], slack_ms: float, *, evicting: bool) -> None:
         self._removals = _Removals(operations, evicting=evicting)

@@ -2,7 +2,7 @@
 
 LINEARIZABLE reads and touches show whether a key exists (weaker reads may be old). Rules:
 - *early*: a key exists until its time to live has passed since its write was sent;
-- *late*: it is missed by a call that begins LATE_MS after that time, counted from the write's answer. No
+- *late*: it is gone for a call that begins LATE_MS after that time, counted from the write's answer. No
   fault excuses this: a cluster that cannot decide must not answer;
 - *remaining*: the remaining time in an answer is not more than what was given.
 

@@ -6,7 +6,7 @@ Each note has the watch's name in `value["watch"]`, except the last three:
 - `watch-mark`: a progress mark with its revision; `{"start": key, "end": key}`: the keys that it covers, all
   keys if they are missing;
 - `watch-lost`: the connection was lost; `watch-resume`: `{"points": [...]}`: the caller resumed the watch
-  there;
+  at these points;
 - `watch-caught-up`: `{"points": [point]}`: the end of a snapshot;
 - `change`: a change from a shard's log: key, group, revision; `{"kind": text, "value": text}`;
 - `changes-gone`: `{"text": text}`: the log no longer has all changes, so watches cannot be checked;

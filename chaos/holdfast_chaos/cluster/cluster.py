@@ -107,7 +107,7 @@ class Cluster:
     # ---- lifecycle ----
 
     async def start(self, *, init: bool = False) -> None:
-        """Opens the proxies and starts all nodes that are not running; returns when all nodes are ready."""
+        """Opens the proxies, starts the nodes that are not running, and waits until all are ready."""
         for proxy in self.proxies.values():
             await proxy.open()
         for node in self.nodes.values():

@@ -100,7 +100,7 @@ class Connection:
             self.over()
 
     def over(self) -> None:
-        """Drops the connection."""
+        """Cancels the dial, discards queued data, and removes the connection from its proxy."""
         self._task.cancel()
         self.there.close()
         self.back.close()

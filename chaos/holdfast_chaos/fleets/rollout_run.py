@@ -158,7 +158,7 @@ class _Steps:
             await self._after_undo("good", fleet, seen)
 
     async def _read_back(self, seen: Seen, latest: str) -> None:
-        """Asks the nodes what the watch cannot show: whether the writes have lasted, and their time."""
+        """Records how many documents hold the good value, and when the device `latest` was written."""
         devices = self._client.devices
         seen.stored = (
             await patiently(partial(devices.count, "good-", where=f"desired/{FIELD}={GOOD}"))

@@ -207,7 +207,7 @@ class _Seed:
             soak=plan.soak_s, deadline=deadline_s, max_failures="0%",
             heard_again=plan.heard_again,
         )  # fmt: skip
-        for _ in range(20):  # its whole canary may be away
+        for _ in range(20):  # all canary devices may be offline
             if all(each.truth.got_at is None for each in self.simulators):
                 await self._follow((), 0)
                 await asyncio.sleep(POLL_S)

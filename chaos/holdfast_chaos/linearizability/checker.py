@@ -13,9 +13,9 @@ of the search, so generators limit them per key (`plan/key_rotation.py`).
 What it cannot see: weaker reads (`values.py` and `guarantees.py` check them), and keys whose search exceeds
 its budget. These are UNKNOWN.
 
-A violation is reported by a small part of the record that shows it: the shortest beginning that has no
-explanation; of that, the shortest end that has none whatever the key held before; and of that, only the reads
-that matter. Each step only weakens what is demanded, so the rest is a violation by itself.
+A violation is reported by a small part of the record that shows it: the checker takes the shortest prefix
+that is not linearizable, then its shortest suffix that fails from any initial state, and then drops the reads
+that do not matter. Each step only weakens the constraints, so what remains is a violation by itself.
 
 Source: Herlihy & Wing 1990 (locality); docs/clients/testing.md#what-is-judged.
 """

@@ -30,7 +30,7 @@ They take about ten seconds, and up to a few hundred MB for the cache.
 """
 
 _TIME_CHECK_STEPS: Final = 1024
-"""Steps between two checks of the time limit."""
+"""The number of search steps between two checks of the timeout."""
 
 
 class Call(NamedTuple):
@@ -111,7 +111,7 @@ class _Orders:
 
 
 class _Search:
-    """One search. The ends that are still due form a doubly linked list, so that picks can be undone."""
+    """The state of one search. Unpicked calls form a doubly linked list, so that picks can be undone."""
 
     def __init__(self, calls: Sequence[Call], step: Step, budget: Budget) -> None:
         self._calls = calls

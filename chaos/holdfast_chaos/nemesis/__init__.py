@@ -9,6 +9,7 @@ damage.py             changed bytes on a stopped node's disk, or a lost disk
 freeze.py             stops all nodes at one moment, to compare what they reported with their disks
 admin_actions.py      leader transfers, splits, merges, moves and drains as faults
 interrupted_moves.py  moves during which a node ends or is cut off
-returning_leader.py   a paused leader that leads again, and then hands on
+returning_leader.py   a paused leader that leads again, and then hands its shard over
 late_messages.py      messages that arrive after they have become obsolete
+maintenance/          upgrades, new certificates and new addresses
 """

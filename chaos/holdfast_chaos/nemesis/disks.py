@@ -99,7 +99,7 @@ async def slow_disks(fault: FaultContext) -> None:
         for node in nodes:
             await _command_if_running(node, "slow", seconds=fault.rng.uniform(0.02, 0.2))
         while not fault.proofs and fault.should_continue:
-            await asyncio.sleep(POLL_S)  # a node restarted by another fault has a new count, and is fast
+            await asyncio.sleep(POLL_S)  # a restart by another fault resets a node's count and delay
             slow_ones = [
                 node.number
                 for node, was in zip(nodes, before, strict=True)

@@ -35,7 +35,10 @@ async def restarted_after(nodes: Sequence[NodeProcess]) -> AsyncIterator[None]:
 
 
 async def wait_ready(node: NodeProcess) -> None:
-    """Waits until a node is ready, unless another fault ended it and restarts it. Raises NodeEndedError."""
+    """Waits until a node is ready, or returns early if another fault has killed or stopped it.
+
+    Raises NodeEndedError if the node exited for any other reason.
+    """
     try:
         await node.ready()
     except NodeEndedError:

@@ -53,7 +53,7 @@ class DiskFaults:
 
     Attributes:
         slow_s: The extra time that each sync takes. If it is infinite, syncs hang until it changes.
-        errors: For each operation, the errno with which its next call fails.
+        errors: For each operation, the errno with which its calls fail, until one on the WAL has failed.
         is_full: Whether creating a file fails for lack of space.
         point: The armed failpoint, if any.
         stall_s: How long the process stalls at the failpoint, or 0 to make it exit there.

@@ -108,7 +108,7 @@ class UnsyncedFile:
         inode = self._inode
         written, inode.pending = inode.pending, []
         self._disk.persist(inode, written)
-        if inode.lost:  # reads must see this data above the lost data
+        if inode.lost:  # this newer data must override the lost data in reads
             inode.lost += written
 
     def close(self) -> None:

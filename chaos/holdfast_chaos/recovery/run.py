@@ -1,4 +1,4 @@
-"""One seed: a cluster under load loses a majority, and an operator recovers it with the command line.
+"""Runs one seed, in which a loaded cluster loses a majority and an operator recovers it.
 
     load and plans -> a survivor lags -> the failure -> a survivor restarts -> plan -> apply, and again
     -> every range serves -> a lost node returns -> the clients settle

@@ -214,7 +214,7 @@ class Users:
     # ---- locks and devices ----
 
     async def _lock(self, name: str) -> None:
-        """Takes a lock for a moment, and tries its fence and an earlier one."""
+        """Holds a lock briefly, and attempts fenced writes with this lease and a random one of this lock."""
         async with Lock(self._client, name, ttl=CALL_S).hold(wait=0) as lease:
             self._seen.grants.append(Token(name, lease.token, now_ms()))
             self._fences[name].append(lease)
@@ -222,7 +222,7 @@ class Users:
                 await self._try_fence(name, each)
 
     async def _hold(self, name: str) -> None:
-        """Holds a lock until it is lost, and keeps trying its fence even after that."""
+        """Holds a lock until it is lost, and keeps attempting fenced writes even after that."""
         grant = None
         with suppress(*_FAILED):
             async with Lock(self._client, name, ttl=600).hold() as lease:

@@ -31,7 +31,7 @@ HOSTS: Final = (1, 2)
 
 
 class Distance:
-    """The network between the regions."""
+    """The delayed network link between the two regions, which can be cut."""
 
     def __init__(self, network: HostNetwork, delay_s: float) -> None:
         self.network = network

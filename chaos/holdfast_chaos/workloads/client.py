@@ -4,8 +4,8 @@ A client has several concurrent tasks, and each is a separate process in the rec
 that they send at the same moment share a frame. All tasks use one session, which orders only operations that
 do not overlap.
 
-Invariants: each hand has at most one operation in flight. An invoke is in the file before its request is
-sent. After an unknown outcome the process is retired, and the hand continues as a new process in the same
+Invariants: each task has at most one operation in flight. An invoke is in the file before its request is
+sent. After an unknown outcome the process is retired, and the task continues as a new process in the same
 session. A client that crashes leaves its operations open, and returns as a new session with the token of the
 old one.
 """

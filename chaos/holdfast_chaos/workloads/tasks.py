@@ -1,4 +1,4 @@
-"""The clock and the tasks of runs that keep no record: recoveries, write-behind, regions."""
+"""Clock and task helpers for the runs that keep no record, such as recovery and write-behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One seed: callers write while workers, nodes and the database are killed and paused, and shards change.
+"""Runs one seed of write-behind under shard changes and faults of workers, nodes and the database.
 
 Each of the three has one fault at a time, so faults overlap, but the cluster keeps a majority. The next fault
 of each waits until rows are stored again, so that it hits a job that works.
@@ -147,8 +147,8 @@ class _Run:
     async def _inject_faults(self) -> None:
         """Injects faults into the workers, the database and the nodes concurrently.
 
-        The slower lanes get fewer faults, but with six faults in total, each gets at least one kill and one
-        pause.
+        Worker and database faults are slower, so there are fewer of them. With at least six faults in total,
+        each of the three gets a kill and a pause.
         """
         faults = self._options.faults
         of_workers, of_database = max(faults // 4, min(2, faults // 3)), faults // 3

@@ -27,7 +27,7 @@ class Stored(NamedTuple):
 
 
 class Clusters:
-    """This cluster, and the sources that a command needs. Each is connected once."""
+    """Provides this cluster and the source clusters that a command needs, connecting to each once."""
 
     def __init__(self, tracker: Tracker, connect: Callable[[str], Coroutine[Any, Any, Client]]) -> None:
         """Checks this cluster's feature level, and prepares to connect to sources on demand.

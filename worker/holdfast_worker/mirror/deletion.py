@@ -1,6 +1,6 @@
 """Ends a mirror, from either side, and reports what each side does now. See procedures.py.
 
-Invariant: a source is left refusing writes only for a successor that accepts them, or with a warning.
+Invariant: if the source still refuses writes afterwards, a successor accepts them or a warning is printed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Runs a mirror's job, which follows the source and, after a promotion, fences the old primary.
 
-Invariant: it follows only the consumer that `holdfast mirror create` made. A source that has lost its past
-stops the job, and the mirror keeps its keys until an operator decides which side is right.
+Invariant: it follows only the consumer that `holdfast mirror create` made. If the source has lost changes,
+the job stops, and the mirror keeps its keys until an operator decides which side is right.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from holdfast_worker.run import RetryError, Run, StoppedError
 
 CHECK_S: Final = 0.5
 CHECK_BEATS: Final = 3
-"""The heartbeats between two checks.
+"""The number of heartbeats between two checks of the source and the mirror.
 
 Like a heartbeat, a check costs a log entry in each shard of the mirror.
 """
@@ -280,7 +280,7 @@ async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> s
     if theirs is None:
         return f"the old primary has no namespace {source.namespace}, or grants no permission on it"
     role = theirs.mirror.role
-    # A cluster that was built again may have drawn another home for the namespace of the same owner.
+    # A rebuilt cluster may give the same owner's namespace a different `home`.
     is_other = settings.source_home not in (None, theirs.home) and source.incarnation == settings.incarnation
     if is_other and not role and not consumer_in(theirs, settings):
         return (

@@ -33,7 +33,7 @@ BEAT_S: Final = (0.15, 1.0)
 PAUSE_MS_MAX: Final = 1000.0
 BEATS_KEPT: Final = 4096
 SWEEP_REST: Final = 9
-"""The pause after a sweep, as a multiple of its duration.
+"""The pause after `Pages._sweep`, as a multiple of the time that it took.
 
 A full mirror therefore spends at most a tenth of its time on sweeps.
 """
@@ -114,7 +114,8 @@ class Pages:
 
     async def _run(self, handle: Callable[[ChangePage], Any], **options: Any) -> None:
         self._set_clock((await self._mirror.status()).clock_ms)
-        # A Take that waits would add its wait to the age of reads. The mirror itself refuses older pages.
+        # A long-polling Take would add its wait to the age of reads. No lease is needed, because the mirror
+        # itself ignores older pages.
         await self._source.client.changes.follow(
             self._consumer, handle, empty=True, parallel=RANGES_MAX, wait_s=0.01, lease_s=None, **options
         )
@@ -145,7 +146,7 @@ class Pages:
             self.problems.pop(page.start, None)
 
     async def _sweep(self) -> None:
-        """Applies every queued page that fits.
+        """Applies every queued page for which the mirror has space.
 
         Deletions that would free space may be queued behind a page that does not fit.
         """

@@ -224,7 +224,7 @@ async def _make_mirror(clusters: Clusters, pair: _Pair, options: MirrorOptions, 
         await _create_namespace(clusters, pair)
     elif overwrites:
         await _fence_and_save(clusters, pair, pair.ours, save)
-    if not pair.is_following:  # what an earlier consumer has confirmed may not be here
+    if not pair.is_following:  # changes confirmed by an earlier consumer may be missing here
         earlier = pair.stored and consumer_in(pair.theirs, pair.stored.settings)
         for each in pair.theirs.consumers:
             if each.name == pair.consumer or each == earlier:

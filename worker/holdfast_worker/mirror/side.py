@@ -85,7 +85,7 @@ class Side:
 
     @property
     def peer(self) -> str:
-        """How the other side names this cluster."""
+        """The cluster id and addresses by which the other side refers to this cluster."""
         addresses = ",".join(cluster_of(self.client).addresses)
         return f"{self.cluster_id} at {addresses}".encode()[:PEER_BYTES_MAX].decode(errors="ignore")
 

@@ -116,9 +116,10 @@ class Actions:
     async def _get(self, address: Address, _request: Request) -> str:
         await self._contacts.record(
             address.thing, address.device
-        )  # first, so that the contact does not count as a response to the fetch
+        )  # before the fetch, so that this contact does not count as a response to it
         document = await self._existing(address, fetch=True)
-        if document.heard_ms < now_ms() - 2 * HEARD_EVERY_MS:  # it was a copy
+        # An old contact time means that the document was a copy, which `record` skips.
+        if document.heard_ms < now_ms() - 2 * HEARD_EVERY_MS:
             await self._contacts.record(address.thing, address.device)
         return shadows.snapshot(shadows.view_of_message(document), patches.loads(document.delta))
 

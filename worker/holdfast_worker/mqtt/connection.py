@@ -347,7 +347,7 @@ def _context_of(broker: Broker) -> ssl.SSLContext | None:
     context = ssl.create_default_context(cafile=broker.tls.ca)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # from Python 3.13; it refuses the CA of mosquitto-tls(7)
     if broker.tls.cert:
-        context.load_cert_chain(broker.tls.cert, broker.tls.key, password="")  # never a prompt
+        context.load_cert_chain(broker.tls.cert, broker.tls.key, password="")  # never prompt
     return context
 
 

@@ -1,6 +1,7 @@
 """Tells a sign of life from a last will, which a broker publishes like any other report of the device.
 
-While a rollout listens for a device, a report that may be a will is stored without a contact.
+While a rollout waits to hear from a device, a report that may be a will is stored, but does not count as a
+contact (a sign of life).
 
 Invariant: when such a report is proved to be the device's own, the contact gets the time of the report. The
 proof may itself be a will.
@@ -25,8 +26,8 @@ from holdfast_worker.mqtt.records import Records
 def may_be_will(document: Document, report: Json) -> bool:
     """Returns whether a report may be a last will that would mislead a rollout.
 
-    That is so if a rollout is listening, and the report names neither its fields nor one that an undo waits
-    for.
+    This is the case if a rollout is waiting to hear from the device, and the report contains none of the
+    fields that a rollout or an undo is waiting for.
     """
     awaited_paths, is_listening = [], False
     for mark in document.record.marks[:]:
@@ -91,7 +92,7 @@ class Contacts:
             await self.confirm(thing)
 
     async def confirm(self, thing: str) -> None:
-        """Records the contact for a doubted report, now that the thing is known to have outlived it."""
+        """Records the thing's suspected last will, if any, as a contact, because the thing is still alive."""
         if report := self._doubted.pop(thing, None):
             await self.record(thing, *report)
 

@@ -46,7 +46,7 @@ class Deletions:
         await self._start(device, partial(self._check, device, version, announce))
 
     async def continue_version(self, device: str, resend: Callable[[str], Awaitable[object]]) -> None:
-        """If the document follows a lost one, starts to raise its version, and then calls `resend`."""
+        """If the document replaces a lost one, raises its version in the background, then calls `resend`."""
         if device in self._lost_versions:
             await self._start(device, partial(self._raise_version, device, resend))
 

@@ -1,4 +1,4 @@
-"""Knows which devices are off, and so must not be sent a rollout's change yet, and when to try again.
+"""Tracks which devices are offline, and holds a rollout's change back until they return.
 
 A broker also takes a message for a device that is off, if that has a persistent session, and MQTT does not
 report which clients are connected. Mosquitto's log does.
@@ -61,7 +61,7 @@ class _Line(NamedTuple):
 
 
 class Fetches:
-    """What the broker's log says about each thing, and the changes that wait for it."""
+    """Tracks which things are connected, by the broker's log, and queues the changes to send to them."""
 
     def __init__(self, settings: Settings, presence: Presence) -> None:
         self._settings, self._presence = settings, presence
@@ -69,7 +69,7 @@ class Fetches:
         self._held: OrderedDict[str, set[str]] = OrderedDict()  # by thing
         # devices whose last message reached nobody
         self._unsubscribed: OrderedDict[str, None] = OrderedDict()
-        self._due: OrderedDict[str, bool] = OrderedDict()  # by device: whether it is only a greeting
+        self._due: OrderedDict[str, bool] = OrderedDict()  # the `is_greeting` flag of each device
         self._has_work = asyncio.Event()
         self._before_log = _Line(
             Event.KIND_CAME, monotonic()
@@ -166,7 +166,10 @@ class Fetches:
         keep(self._held, thing, self._held.get(thing, set()) | {device})
 
     def release(self, thing: str, but: str = "") -> None:
-        """Offers the thing's held changes, except for the device `but`, whose own request covers it."""
+        """Queues the thing's held-back changes for sending.
+
+        The device `but` is skipped, because its own request already covers its change.
+        """
         for device in self._held.pop(thing, ()):
             if device == but:
                 self.hold(device)
@@ -176,7 +179,8 @@ class Fetches:
     def offer(self, device: str, *, is_greeting: bool = False) -> None:
         """Queues a device for `Notices.resend`.
 
-        With `is_greeting`, the device may have no change to fetch.
+        `is_greeting` means that the device has merely connected or sent a request, and may have no change to
+        fetch.
         """
         self._presence.follow(device)
         if not is_greeting or len(self._due) < CLIENTS_KEPT:
@@ -188,7 +192,7 @@ class Fetches:
         self.offer(thing, is_greeting=True)
 
     async def run(self, resend: Callable[..., Awaitable[object]]) -> None:
-        """Calls `Notices.resend` for each offer. It never returns."""
+        """Calls `resend` for each device that `offer` has queued, until it is cancelled."""
 
         async def attempt(device: str, is_greeting: bool) -> None:
             try:

@@ -335,7 +335,11 @@ class Notices:
         return response.document if response.HasField("document") and is_latest else None
 
     async def _fetch(self, document: pb.DeviceDocument, **cause: bool) -> pb.DeviceDocument | None:
-        """Starts the device's deadline, unless a message could not reach it now. Returns what to send."""
+        """Marks a rollout's change as fetched, which starts the device's deadline.
+
+        Returns the document to send, or None if there is nothing to send now. If a message could not reach
+        the device, the change is held back and not marked.
+        """
         device, fetches = document.device, self._fetches
         self._offers[device] = has_ended = asyncio.Event()
         try:
@@ -360,7 +364,7 @@ class Notices:
                 del self._offers[device]
 
     async def until_offered(self, device: str) -> None:
-        """Waits until an offer to this device has finished.
+        """Waits for any running attempt to send this device a rollout's change.
 
         Some firmware clears `desired` after each delta, even an empty one, and must not clear it too early.
         """

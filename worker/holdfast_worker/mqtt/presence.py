@@ -1,8 +1,8 @@
 """Records in the documents whether devices are connected, and why their last request was rejected.
 
 Invariants:
-- Only a change is written, and the writes of each device and of all have a limited rate. Events are
-  sent beyond the rate of their device, but a node writes them only while a rollout judges it.
+- Only changes are written, and writes are rate-limited per device and overall. Connection events are exempt
+  from the per-device limit, but a node stores them only while a rollout judges the device.
 - The notes about connections count only while this run renews BRIDGE_KEY. If it cannot write a device's
   departure in time, it begins a new run, which makes them all unknown.
 """
@@ -165,7 +165,7 @@ class Presence:
     # ---- writing ----
 
     async def keep(self) -> None:
-        """Stores what has changed, until it is cancelled."""
+        """Writes changed connection states to the documents and renews BRIDGE_KEY, until it is cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._keep_key())

@@ -3,7 +3,7 @@
 The SDK packs concurrent operations on keys into one message, whereas each call of `Devices` is a request of
 its own and costs several times as much.
 
-Invariant: it writes only documents that have the seal of their home. All others are left to a node.
+Invariant: only documents for which `is_sealed` holds are written here. A node writes new and copied ones.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Records:
 
 
 def is_sealed(document: Document) -> bool:
-    """Returns whether the document exists and is not a copy."""
+    """Returns whether the document exists and was written in place, rather than copied from elsewhere."""
     return document.key_revision > 0 and not document.has_leapt
 
 

@@ -182,7 +182,7 @@ class Requests:
     def _rejection(
         self, message: Message, address: Address, rejection: Rejected, token: str | None = None
     ) -> tuple[str, bytes]:
-        if rejection.body["code"] != NOT_FOUND:  # which each new device gets
+        if rejection.body["code"] != NOT_FOUND:  # every new device gets a 404, so it is not counted
             self._rejected, self._last_rejected = self._rejected + 1, (address, rejection)
             self._presence.record_request(address.device, f"{rejection.body['code']} {rejection.cause}")
         token = shadows.guess_token(message.payload) if token is None else token

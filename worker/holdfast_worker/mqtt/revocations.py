@@ -3,9 +3,9 @@
 Invariants:
 - The bridge runs only while a node confirms the list. Nodes answer from their own copy of the permissions, so
   an outage of the placement group does not stop it.
-- A node with an older copy never lets a thing in again.
+- A node with an older copy can never undo a revocation.
 
-The bridge sees no certificate. The broker refuses single ones, by the list of `holdfast certs crl`.
+The bridge sees no certificate. The broker refuses revoked certificates, using `holdfast certs crl`.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ DEFAULT_PREFIX: Final = "$aws/things"
 PREFIX_BYTES_MAX: Final = 256
 ACTIONS: Final = ("get", "update", "delete", "sync")
 NOBODY: Final = "%"
-"""A topic level that is not the spelling of any device."""
+"""A topic level that no device name encodes to, which the bridge uses to test its subscription."""
 
 # These characters have a meaning in topics, or may make a broker close the connection.
 _NONCHARACTERS: Final = "".join(chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF))

@@ -1,1 +1,1 @@
-"""The kind of job `rollout`. See docs/internals/rollouts.md."""
+"""The job that rolls a change out to devices in stages. See docs/internals/rollouts.md."""

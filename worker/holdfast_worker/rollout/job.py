@@ -51,7 +51,7 @@ async def work(run: Run) -> None:
     try:
         await Rollout(run, admin_of(run.client)).work()
     except ConditionFailedError as error:
-        if error.field != "home":  # it began in another namespace of this name
+        if error.field != "home":  # "home" means that the rollout began in an earlier namespace of this name
             raise
         raise StoppedError(error.message) from None
 
@@ -91,7 +91,7 @@ class Rollout:
     async def _spread(self) -> None:
         """Runs the stages, until the last one has passed or too many devices have failed.
 
-        It begins with a count, which finds what a restore has made the state forget.
+        It counts the devices first, because a restore may have rolled the saved state back.
         """
         state = self._state
         while not state.ended and not state.reason:

@@ -1,8 +1,8 @@
 """The saved state of a rollout, and the decision after each count of its devices.
 
 Invariants:
-- `given` never falls and never exceeds `limit`: a device that had the change keeps its place for good.
-- `limit` is the canary, or at most twice the growth for each device that has answered.
+- `given` never falls and never exceeds `limit`: a device that had the change counts towards it for good.
+- `limit` is the canary's size, or at most 2 * growth * the number of devices that have answered.
 - No stage grows, and the last does not end, while a device that has fetched the change is not judged.
 """
 

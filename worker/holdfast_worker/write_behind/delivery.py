@@ -45,13 +45,19 @@ FULL_ROWS: Final = 1000
 IDLE_S: Final = 1.0
 """The idle time after which the job writes its notes once more, and then leaves the database alone."""
 SWEEP_S: Final = 30.0
-"""The longest pause after a search for marks that can go. A search may have been slow due to an outage."""
+"""The longest pause between two searches for obsolete marks.
+
+The cap is needed because an outage may have made the last search slow.
+"""
 MARKS_MAX, SWEEP_REST = 100, 10
 """From MARKS_MAX marks on, the job searches sooner: it pauses only SWEEP_REST times as long as the search."""
 PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
-"""Between these limits, the pause after a pass is twice as long as the pass."""
+"""The bounds of the pause after a pass over the put-off rows, which is twice the pass's duration."""
 DUE_MAX: Final = 16
-"""The most removals in a page that is stored in its true order, which costs transactions for each."""
+"""The most removals that a page may have to be stored in revision order.
+
+Each such removal needs transactions of its own.
+"""
 SHARD_READ_S: Final = 1.0
 """The timeout of the read that finds a page's shard.
 
@@ -140,7 +146,10 @@ class Delivery:
                 await asyncio.sleep(began + GAP_S - time.monotonic())
 
     async def _due_removals(self, page: ChangePage) -> list[Change]:
-        """Returns the page's removals, oldest first, if its revisions show all that must come before them."""
+        """Returns the page's removals, oldest first, if the page can be stored in revision order.
+
+        That requires the page to contain every write that must precede them. Otherwise the list is empty.
+        """
         neighbours = self._table.neighbours
         if not neighbours.is_in_cycle or page.is_copy or page.places != EVERYWHERE:
             return []
@@ -236,7 +245,10 @@ class Delivery:
     # ---- keys that differ from their rows ----
 
     def _outdated(self, changes: Sequence[Change], reasons: Refusals) -> list[tuple[Change, str]]:
-        """Returns the changes whose rows differ, each with the column. A refused write names none."""
+        """Returns the changes that differ from their rows, each with the name of a differing column.
+
+        Refused changes are included, with an empty name.
+        """
         differing = self._table.differences
         for change in changes if self.differences else ():
             self.differences.pop(change.key, None)
@@ -248,7 +260,10 @@ class Delivery:
         return stored + [(each, "") for each in _refused(changes, reasons)]
 
     async def _invalidate(self, outdated: Sequence[tuple[Change, str]]) -> None:
-        """Deletes the keys with a time to live, whose readers must already cope with a miss. Others stay."""
+        """Deletes the outdated keys that have a time to live and can be reloaded from their rows.
+
+        Readers of such keys must already cope with a miss. The other keys stay cached.
+        """
 
         async def stays(change: Change) -> bool:
             if not (change.value is not None and change.ttl_ms and self._table.holds_whole(change.value)):
@@ -270,7 +285,7 @@ class Delivery:
     # ---- rows that are set aside ----
 
     async def sweep_marks(self) -> None:
-        """Forgets the marks that no page can have again. It runs until it is cancelled."""
+        """Periodically drops the marks of changes that have left the queue, until it is cancelled."""
         while True:
             began = time.monotonic()
             with suppress_outages():

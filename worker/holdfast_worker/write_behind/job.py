@@ -33,7 +33,7 @@ from holdfast_worker.write_behind.table import Table
 DOUBT_S: Final = 10.0
 """How long a job waits for its first round and scan before it reports that it is running anyway.
 
-The claim is no proof, because it succeeds despite locks.
+A successful claim does not prove that the job works, because it succeeds even if rows are locked.
 """
 REPORT_S: Final = 0.5
 

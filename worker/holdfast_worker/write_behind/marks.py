@@ -1,4 +1,4 @@
-"""Remembers which marks of changes are applied, for as long as a page may still have them.
+"""Remembers which removals, inserts and increments are applied, while the queue may redeliver them.
 
 Applied twice, a removal would delete the new row, and a counter would be refused for its own first value.
 A later write also inherits a removal or an increment that was refused, which must then not be applied.
@@ -42,7 +42,7 @@ def marks_of(changes: Iterable[Change]) -> set[Mark]:
 
 
 class Sweep:
-    """Finds the marks that no page will have again.
+    """Finds the marks that can be forgotten because their changes have left the queue.
 
     A change moves between the queue and the refused ones. So a mark is gone only if it is missing in a scan
     of the refused changes, then in a round, and then in another scan.

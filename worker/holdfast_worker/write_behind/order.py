@@ -2,7 +2,7 @@
 
 Invariants:
 - A row is refused for its order only when no earlier change can be stored any more, in any job that it needs.
-- No verdict waits for that of another job, only for its tries. So jobs that need each other come to an end.
+- A job waits only for another job's attempts, never for its final decisions, so jobs cannot deadlock.
 - A row that was written before the removal of its parent is not stored under a new parent of that key.
 
 See docs/internals/write-behind.md.
@@ -25,7 +25,7 @@ from holdfast_worker.write_behind.database.links import Name
 LOST_MS: Final = 60_000
 """The time after which a row that no page contains is assumed to have been taken out of the queue."""
 PASSES_MAX: Final = 4096
-"""The age of the oldest pass that a job reports."""
+"""The maximum age of a pass in `Tries.passes`, counted in passes."""
 OUTLIVED: Final = "its parent may have been removed after this write, so write the key again: "
 """The prefix of the reason for a refused row that not even an operator can retry."""
 RETRIED: Final = f"{NOT_YET}it is tried again on request"

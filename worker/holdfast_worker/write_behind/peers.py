@@ -20,7 +20,10 @@ from holdfast_worker.write_behind.settings import KIND
 
 
 class Peers:
-    """Tells `neighbours` what it finds about the jobs of a destination. Methods raise HoldfastError."""
+    """Looks up the other jobs of a destination, and updates `neighbours` with the results.
+
+    Calls to the cluster may raise HoldfastError.
+    """
 
     def __init__(self, client: Client, destination: str, neighbours: Neighbours) -> None:
         self._client, self._destination, self._neighbours = client, destination, neighbours

@@ -2,8 +2,8 @@
 
 Invariants:
 - The row changes only by a claim, or from the writer and position that this object has last committed.
-- The table keeps its five columns, as a worker may have no right to alter it. `Notes` follow the writer's id
-  in its column. So the claim of a worker of 0.3.0, which would not keep them true, erases them.
+- The table keeps its five columns, as a worker may have no privilege to alter it. `Notes` are appended to
+  the id in the `writer` column. A 0.3.0 worker, which would not update them, erases them with its claim.
 
 See docs/internals/write-behind.md.
 """
@@ -114,7 +114,8 @@ def positions_in(connection: sql.Connection, schema: str) -> dict[str, Position]
 class PositionRow:
     """The position row of one table.
 
-    Methods with a connection run in its transaction, and raise Unusable.
+    Methods with a connection run in its transaction. Writes raise Unusable if another worker or a restore has
+    changed the row.
 
     Attributes:
         notes: The notes that the next transaction writes. Any thread may replace them.
@@ -195,7 +196,10 @@ def _position_of(row: sql.Row[tuple[object, ...]]) -> Position:
 
 @functools.lru_cache
 def _table_in(schema: str) -> sql.Table:
-    """SQLAlchemy compiles its statements again for each new object."""
+    """Returns the definition of the POSITIONS table in a schema.
+
+    It is cached because SQLAlchemy recompiles its statements for each new table object.
+    """
     return sql.Table(
         POSITIONS,
         sql.MetaData(),

@@ -1,4 +1,4 @@
-"""How far a table has come in each range of keys, in revisions. See docs/internals/write-behind.md."""
+"""Tracks which revisions a table has received in each key range. See docs/internals/write-behind.md."""
 
 from __future__ import annotations
 

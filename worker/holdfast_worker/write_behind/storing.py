@@ -40,7 +40,7 @@ _TAGS: Final = b"holdfast/tag/"  # the prefix of the tag keys of `Cached`
 
 
 class Storing:
-    """Turns changes into transactions, for one caller at a time. Methods raise Unusable.
+    """Turns changes into transactions, for one caller at a time. Database failures raise Unusable.
 
     Attributes:
         copy: The treatment of copied keys, with the values of `Settings.copy`.
@@ -251,7 +251,7 @@ class Storing:
 
     def _disconnect(self, ended: asyncio.Future[Any]) -> None:
         if not ended.cancelled():  # or its thread may still use the connection
-            ended.exception()  # the next claim finds out what it has done
+            ended.exception()  # the next claim discovers the call's outcome
             self.table.close()
 
 

@@ -1,10 +1,10 @@
-"""A job's table and its position row, over one connection. Every method blocks.
+"""Writes a job's table and its position row over one blocking connection.
 
 Invariants:
 - Rows change only in a transaction that also advances the position row, from the value that this object has
   claimed or written. So a claim fences all earlier ones, also a commit whose answer was lost.
 - Rows are converted for the columns that the table has in that transaction.
-- A row that is refused leaves no trace, also none of a trigger.
+- A row that is refused leaves no trace, not even the effects of a trigger.
 - After Unusable the object is not used again.
 """
 
@@ -43,8 +43,9 @@ _LOCKED: Final = Refusal("another transaction keeps the row locked, or one that 
 class Table:
     """Writes a job's table and its position row over one blocking connection.
 
-    The constructor does not connect, and all methods raise Unusable. `is_new` means that the job has never
-    run, so it is refused for what a running job only reports.
+    The constructor does not connect. Methods that run SQL raise Unusable if the database or the table cannot
+    be used. `is_new` means that the job has never run, in which case a sequence that the worker may not
+    advance is an error rather than a warning.
 
     Attributes:
         differences: The keys whose stored rows differ from their values, each with a column. The caller

@@ -1,4 +1,4 @@
-"""Makes a job the writer of its table, and keeps the position's notes true.
+"""Makes a job the only writer of its table, and keeps the `Notes` in its position row current.
 
 See docs/internals/write-behind.md.
 
@@ -49,7 +49,10 @@ def undecided(run: Run, why: str) -> StoppedError:
 
 
 class Claim:
-    """The hold that one call of `work` has on its table. Call `make` first."""
+    """Claims a table for one attempt of a job, and tracks which changes the table has received.
+
+    Call `make` before any other method.
+    """
 
     def __init__(self, run: Run, settings: Settings, consumer: Consumer, storing: Storing) -> None:
         self._run, self._settings, self._consumer, self._storing = run, settings, consumer, storing
@@ -254,7 +257,7 @@ class Claim:
         await comparison.compare_keys(
             lambda done: run.report(doing=f"comparing with {self._label}", done=done)
         )
-        if not state.is_clear:  # or it would find the keys that it has deleted
+        if not state.is_clear:  # a second search would find the keys that the first comparison deleted
             await comparison.find_removals()
         if not (comparison.unclear or comparison.alike):
             state.newer = len(comparison.newer)

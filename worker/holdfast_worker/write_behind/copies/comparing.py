@@ -1,4 +1,6 @@
-"""Compares the keys of a job with the rows of a table that has a past. See docs/internals/write-behind.md.
+"""Compares a job's keys with the rows of a table that was written before.
+
+See docs/internals/write-behind.md.
 
 Invariant: nothing is stored during a comparison, and no deletion begins while a key is unclear.
 """
@@ -44,7 +46,7 @@ Verdict = Literal["store", "delete", "leave"]
 
 
 async def pages_of(client: Client, consumer: str | Consumer, *, refused: bool) -> AsyncIterator[ChangePage]:
-    """Reads the queue once, and confirms nothing."""
+    """Yields all pages of the queue, or of its set-aside changes, without confirming them."""
     start = b""
     while True:
         yield (page := await client.changes.take(consumer, start=start, refused=refused, limit=STEP_KEYS))

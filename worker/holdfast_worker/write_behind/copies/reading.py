@@ -1,4 +1,4 @@
-"""Reads a table for a comparison with its keys. Every function blocks, and raises Unusable."""
+"""Reads a table for a comparison with its keys. The functions block, and may raise Unusable."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ class Rejected(Exception):
 
 
 class Traits(NamedTuple):
-    """The behaviour of a table beyond holding rows.
+    """The properties of a table, such as triggers and policies, that affect how it can be written.
 
     Attributes:
         width: The number of its columns.

@@ -2,7 +2,7 @@
 
 Invariants:
 - A statement touches a row only if the stored key has the same bytes.
-- An existing row meets nothing that is meant for new ones: no default, sequence or trigger of INSERT.
+- Writing an existing row never applies a default, draws from a sequence or fires an INSERT trigger.
 - A statement names no column whose field the value lacks.
 - Where triggers, rules or policies may interfere, counts prove nothing, and the rows are read back.
 """

@@ -167,7 +167,7 @@ def _orm_kind(column: Column, definition: str, has_django: bool) -> str:
 
     SQLite compares these values as text, so an ORM finds only its own spelling.
     """
-    if column.type.lower() == "char(32)":  # also SQLAlchemy's
+    if column.type.lower() == "char(32)":  # Django and SQLAlchemy both store UUIDs this way
         return "hex uuid"
     if f'(JSON_VALID("{column.name}") OR "{column.name}" IS NULL)' in definition:
         return "django json"

@@ -57,7 +57,7 @@ class Default(NamedTuple):
 
 
 class Inexact(list[Any]):
-    """The cells of a value from which its stored row may differ.
+    """A row's cells, for a value that has missing, defaulted or rounded fields.
 
     Attributes:
         missing: The paths of the fields that the value lacks, by cell index. No statement names their
@@ -262,7 +262,7 @@ class Rows:
         return None if content is None else convert(content, column, mapping)
 
     def _record_risk(self, name: str, column: Column) -> None:
-        """Reports a risk that only a value can show, and that most jobs never meet."""
+        """Adds a warning to `unsafe`, once, for a risk that shows in a value rather than in the schema."""
         if (risk := _risk(name, column)) not in self.unsafe:
             self.unsafe.append(risk)
 
