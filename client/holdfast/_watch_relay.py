@@ -41,7 +41,7 @@ REVIEW_S: Final = 2.0  # how often to check whether the replicas are reachable a
 
 
 class RelayListener(Protocol):
-    """The owner of the subscriptions."""
+    """The callbacks through which a relay takes over a watch and hands it back."""
 
     def on_relay_start(self, parts: list[WatchPart]) -> None:
         """Hands these parts over to the relay."""
@@ -67,7 +67,10 @@ def prefix_of(keys: KeyRange) -> bytes:
 
 
 class WatchRelay:
-    """One attempt to serve a watch. It starts immediately, and ends with `on_relay_end` or `cancel`."""
+    """One attempt to serve a watch through `WatchPrefix`.
+
+    It starts immediately, and ends with `on_relay_end` or `cancel`.
+    """
 
     def __init__(self, session: Session, watch: Watch, listener: RelayListener) -> None:
         self.has_taken_over = False

@@ -1,4 +1,6 @@
-"""Subscribes the parts of watches at nodes, over one stream (Watch.Watch) to each node.
+"""Subscribes to the changes of watches, over one stream (`Watch.Watch`) to each node.
+
+A watch consists of parts, each of which covers a range within one shard. `watch.py` has the public interface.
 
 Invariants:
 
@@ -6,15 +8,14 @@ Invariants:
 - When a subscription ends, another one starts, preferably at another replica, unless the failure is
   permanent.
 - If the part's shard was split, merged or moved, the part continues immediately at the groups that serve its
-  keys now. It is cut into several parts if necessary.
-- A part takes a snapshot that may be stale only after replicas have refused it a current one for MAJORITY_S.
-- A watch that has a shard without a replica within reach is served as a whole by `_watch_relay.py`.
-- The session has the token of an event before the watch has the event.
+  keys now. It is split into several parts if necessary.
+- A part accepts a possibly stale snapshot only after replicas have refused a current one for `MAJORITY_S`.
+- If one of a watch's shards has no reachable replica, `_watch_relay.py` serves the whole watch.
+- The session records an event's token before the event is passed to the watch.
 
-`watch.py` has the side that the program sees.
-
-Only the program's client and watches keep a `WatchSubscriptions` alive, and it alone shows that the session
-is in use. If the program drops them without closing them, their background work ends with a ResourceWarning.
+Only the program's client and watches keep a `WatchSubscriptions` alive, so its lifetime shows whether the
+session is in use. If the program drops them without closing them, their background work ends with a
+ResourceWarning.
 """
 
 from __future__ import annotations
@@ -131,7 +132,7 @@ class WatchSubscriptions:
         return parts
 
     def _subscribe(self, part: WatchPart) -> None:
-        """Subscribes the part at a replica of its shard. Cuts it first if the shard no longer covers it."""
+        """Subscribes the part at a replica, first splitting it if it now spans several shards."""
         watch = part.held()
         if watch is None or watch.over or part.paused or part not in watch.parts:
             return
@@ -455,7 +456,10 @@ class WatchStream:
             self._requests.put_nowait(wire.watch_cancel(number))
 
     def ask_for_proofs(self, now_ms: float, timeout_ms: float) -> list[WatchPart]:
-        """Sends a probe. Returns the parts that have had no proof here for too long."""
+        """Asks the node to prove that its replicas are up to date.
+
+        Returns the parts that have had no such proof on this stream for `timeout_ms`.
+        """
         if not (self.can_prove and self._parts and self._requests.empty()):
             return []
         self._requests.put_nowait(wire.watch_probe(int(now_ms)))
@@ -467,7 +471,10 @@ class WatchStream:
         ]
 
     def end_if_token_changed(self) -> bool:
-        """Ends the stream if there is a newer API token. Its parts are then subscribed with that one."""
+        """Ends the stream if there is a newer API token, and returns whether there is one.
+
+        The stream's parts are then subscribed again with the new token.
+        """
         has_changed = self._session.channels.has_newer_token(self.address, wire.WATCH)
         if has_changed and self._rpc is not None:
             self._rpc.cancel()

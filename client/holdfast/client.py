@@ -704,7 +704,7 @@ class Client:
         ```python
         async with client.watch(prefix="device/") as changes:
             async for change in changes:
-                print(change.kind, change.key, change.value)
+                print(change.kind.name, change.key, change.value)
         ```
 
         The watch survives node failures and shard splits and moves without missing or repeating a change.

@@ -159,7 +159,7 @@ class FakeBackend:
 
     @contextmanager
     def calling(self, method: str) -> Iterator[None]:
-        """Raises the failure of `fail_next` before or after the block, and informs watches."""
+        """Wraps a call, raising any error from `fail_next` before or after it and notifying watches."""
         if self.closed:
             raise error(Reason.STOPPED, "the client is closed")
         waiting = self.injections[method]
@@ -250,7 +250,7 @@ class FakeWatches:
         self.waiting: list[asyncio.Future[None]] = []  # device watches and consumers awaiting a change
 
     def start(self, watch: Watch) -> None:
-        """Starts at the caller's point, with a snapshot, or with the next change."""
+        """Starts a watch at the caller's point, or else with a snapshot or at the next change."""
         point = watch.given_point(watch.keys, GROUP)
         part = WatchPart(watch, watch.keys, point)
         watch.parts.append(part)

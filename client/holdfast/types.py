@@ -218,7 +218,7 @@ class DeleteResult(NamedTuple):
     """The result of a delete. It is truthy if the key existed.
 
     Attributes:
-        revision: The revision of the delete, or 0 if the key did not exist.
+        revision: The revision of the delete, or 0 if it changed nothing.
         deleted: 1 if the key existed, and 0 otherwise.
         previous: The deleted value, or None if it was not requested or the key did not exist.
     """

@@ -61,8 +61,10 @@ __all__ = [
 BUFFER_EVENTS_MAX: Final = 8192
 
 _awaited: Final[set[Watch]] = set()
-"""Watches that a task waits for. The event loop does not keep such a task alive if only the watch refers to
-it, so both are kept alive here until an item arrives.
+"""The watches that a task is waiting for.
+
+The event loop does not keep such a task alive if only the watch refers to it, so this set keeps both alive
+until an item arrives.
 """
 
 
@@ -204,7 +206,7 @@ class Watch:
         return tuple(part.seen for part in self.parts if part.seen is not None)
 
     def given(self, keys: KeyRange, group: int) -> list[tuple[KeyRange, WatchPoint | None]]:
-        """Splits the keys of a shard into ranges that start at different points of the caller.
+        """Splits a shard's keys into ranges, each paired with the `from_` point at which it resumes.
 
         After a merge the caller has several points for one shard, each for its own keys.
         """
@@ -219,10 +221,10 @@ class Watch:
         return chunks
 
     def given_point(self, keys: KeyRange, group: int) -> WatchPoint | None:
-        """Returns the caller's latest point that covers these keys, whatever group it names.
+        """Returns the latest `from_` point that covers these keys, or None if no point applies.
 
-        A point without keys counts for its own group, otherwise for a later one. If no point covers the keys,
-        the earliest point of this group is used.
+        A point without a range covers all keys of its own group. If no point covers the keys, the latest
+        point without a range is used, or else the earliest point of this group.
         """
         bare = [p for p in self._given if not p.start and not p.end]
         covering = [p for p in self._given if p not in bare and KeyRange(p.start, p.end).covers(keys)]

@@ -1,10 +1,10 @@
-"""Makes the first attempt of a call in the caller's own thread, on a blocking socket of the direct path.
+"""Makes the first attempt of a call in the caller's own thread, on a blocking socket.
 
 A call through the event loop's thread wakes each of the two threads once, which takes as long as a node needs
-for a read. So a caller that is alone sends its frame and reads the answer itself. The call belongs to the
-session like any other, and after anything but a success the session continues it.
+for a read. A lone caller therefore sends its frame on the direct path and reads the response itself. The call
+belongs to the session like any other, and the session continues it unless the first attempt succeeds.
 
-The loop itself never runs in the caller's thread: Ctrl-C could end any of its tasks there.
+The loop itself never runs in the caller's thread, because Ctrl-C could end any of its tasks there.
 """
 
 from __future__ import annotations
@@ -58,7 +58,10 @@ class _BlockingConnection:
         return message
 
     def is_quiet(self, now: float) -> bool:
-        """Returns whether the node has neither sent data nor disconnected since its last response."""
+        """Returns whether the node has neither sent data nor disconnected since its last response.
+
+        Within `IDLE_S` of that response, it returns True without checking the socket.
+        """
         if now - self._liveness.heard_at < IDLE_S:
             return True
         self.socket.setblocking(False)
@@ -70,7 +73,7 @@ class _BlockingConnection:
         return False
 
     def exchange(self, frame: bytes, call: Call) -> tuple[Any, bool]:
-        """Sends a frame, and returns its `Answers` and whether the node has said goodbye.
+        """Sends a frame, and returns its `Answers` and whether the node is closing the connection.
 
         While waiting, it applies the same liveness checks as a stream.
         """

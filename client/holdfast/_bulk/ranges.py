@@ -129,7 +129,7 @@ async def delete_atomically(backend: Backend, namespace: str, keys: KeyRange, ti
         try:
             result, _ = await progress.submit(part, progress.encode_delete(part, paged=False), WRITE)
         except RefusedError as refused:
-            # CROSS_SHARD without shards does not refuse the range: the client's map was outdated.
+            # If CROSS_SHARD lists no shards, the range may be fine, and the client's map was outdated.
             if refused.reason is not Reason.CROSS_SHARD or refused.shards:
                 raise
             await progress.wait_for_new_map(refused)

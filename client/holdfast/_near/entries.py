@@ -1,6 +1,6 @@
-"""The values of a near cache, bounded in bytes, and the rule by which one may be served.
+"""The entries of a near cache, and the check that an entry is fresh enough to be served.
 
-`hit` may be called in any thread; everything else belongs to the event loop. Times are `elapsed_ms`.
+`hit` may be called in any thread; everything else belongs to the event loop. Times come from `elapsed_ms`.
 """
 
 from __future__ import annotations

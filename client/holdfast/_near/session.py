@@ -58,7 +58,10 @@ class _Load(NamedTuple):
 
 
 class _InvalidationWatch(Watch):
-    """A watch without a reader: it reports each key immediately, before any later proof."""
+    """A watch that invalidates each changed key immediately instead of buffering its event.
+
+    The key is therefore gone before a later response can prove the watch to be up to date.
+    """
 
     shows_events = False
 
@@ -110,7 +113,7 @@ class NearSession(Session):
         self.forget(_ALL)
 
     def forget(self, key: bytes) -> None:
-        """Removes the key's entry, and prevents a read in flight from being cached."""
+        """Removes the key's entry, or all entries for `_ALL`, and keeps reads in flight out of the cache."""
         if key == _ALL:
             self.entries.clear()
             self._loads.clear()

@@ -34,7 +34,7 @@ _inherited: Final[set[asyncio.AbstractEventLoop]] = set()
 
 
 class OwnerProcess:
-    """The process that created a client or a part of one. Create it together with its owner."""
+    """Records the process that creates a client or a part of one, to detect its use after a fork."""
 
     __slots__ = ("forks",)
 

@@ -71,7 +71,7 @@ def keep_loop_private() -> None:
 
 
 def _exchange(loop: Any, task: Any) -> tuple[Any, Any]:
-    """Sets the running loop and task of the system's thread, and returns the earlier ones."""
+    """Sets the running loop and task of the OS thread, and returns the previous ones."""
     earlier_loop, earlier_task = asyncio._get_running_loop(), None
     swap = vars(asyncio.tasks)["_swap_current_task"] if sys.version_info >= (3, 14) else None
     if swap and earlier_loop is not None:  # before 3.14 the running task is kept for each loop

@@ -61,7 +61,7 @@ class HomeLoop:
     def finish_before_close(
         self, task: asyncio.Future[Any], otherwise: str, only_if: Callable[[], bool] = lambda: True
     ) -> None:
-        """Makes `close_when_finished` wait for the task.
+        """Makes `close_when_finished` wait for the task, provided that `only_if()` is true by then.
 
         `otherwise` is a log message that says what is lost if the task does not finish.
         """
@@ -73,7 +73,7 @@ class HomeLoop:
 
     @property
     def has_unfinished(self) -> bool:
-        """Whether a task registered with `finish_before_close` is still running."""
+        """Whether `close_when_finished` would have to wait for a task."""
         return bool(self._to_finish())
 
     async def finish(self, timeout_s: float) -> None:

@@ -1,6 +1,7 @@
-"""The default of `connect(wait=...)`: True, except in a function that returns the client for a pattern.
+"""Holds the default of `connect(wait=...)`.
 
-A cache calls that function in the middle of a request, which must not wait for a cluster that is down.
+The default is True, except inside a function that supplies the client to a pattern such as `@cached`. A cache
+calls that function in the middle of a request, which must not wait for a cluster that is down.
 """
 
 from __future__ import annotations

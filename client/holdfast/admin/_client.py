@@ -47,8 +47,8 @@ class AdminClient:
     Methods raise the errors of `holdfast.errors`. A change is never sent again once it may have been applied:
     after an UnknownOutcomeError, check the state before you retry. A shard is named by its `Shard.group`.
 
-    The client follows a cluster that replaces its own, but a change or a wait that was meant for the old
-    cluster fails with ConditionFailedError.
+    If a new cluster replaces the one that the client connected to, the client switches to it. A change or a
+    wait that was meant for the old cluster then fails with ConditionFailedError.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -427,8 +427,8 @@ class AdminClient:
         query_s = min(left_s, connection.timeout_s)
         try:
             if method.changes(request):
-                # A change goes to one node only. A query finds one that still answers, however long ago the
-                # last call was: a frozen node or a forgotten connection would leave the outcome unknown.
+                # A change is sent to one node only, so first find a responsive node with a query. A frozen
+                # node or a dead idle connection would leave the outcome of the change unknown.
                 await self._learn(connection, await connection.get_map(pb.GetMapRequest(), timeout_s=query_s))
                 # The change gets the full timeout, because cutting it short leaves its outcome unknown.
                 return await connection.call(method, request)
@@ -449,9 +449,10 @@ class AdminClient:
             connection.endpoints = list(dict.fromkeys([*connection.endpoints, *nodes.values()]))
 
     async def _wait_for_nodes(self, cluster: Connection, name: str, *, exists: bool) -> None:
-        """Waits until the nodes know that a namespace was created or deleted, since clients may use any.
+        """Waits until the live nodes know that a namespace was created or deleted.
 
-        The change is already stored, so it is not an error if a node fails, does not respond or lags behind.
+        Clients may use any node next. The change is already stored, so it is not an error if a node fails,
+        does not respond or lags behind.
         """
 
         async def has_it(node: Connection) -> bool:

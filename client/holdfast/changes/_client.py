@@ -387,7 +387,7 @@ class ChangeQueues:
         fields = {"from": places.start, **(_receipt(*handled) if handled else {})}
         request = pb.ChangesTakeRequest(until=places.end, wait_ms=round(1000 * wait_s), **fields)
         request.MergeFrom(common)
-        # An attempt gets 0.4 of the timeout, and a node waits for half of that at most.
+        # One attempt gets 40% of the timeout, and a node waits for at most half of an attempt.
         limit_s = max(self._slow_timeout(None), 5 * wait_s) if timeout_s is None else timeout_s
         asked_at = elapsed_ms() / 1000
         return page_of(await self._call(request, limit_s, places.start), places.start, asked_at)

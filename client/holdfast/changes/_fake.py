@@ -67,7 +67,7 @@ class _Queue:
 
 
 class FakeChanges:
-    """`_client.Service` over a `FakeBackend`, which runs its operations through `apply`."""
+    """Implements `_client.Service` for a `FakeBackend`, which runs its operations through `apply`."""
 
     incarnation = 1
 
@@ -120,7 +120,7 @@ class FakeChanges:
         return result
 
     def _counts(self, steps: Any, at: int) -> Iterator[tuple[_Queue, bytes, int | None, int]]:
-        """Makes a key's first increment continue from its queued write.
+        """Starts a key's first increment from its stored value, or else from its queued value.
 
         Yields the queue, key, `counted_from` and `counted_at` for each change that must be marked.
         """
@@ -154,7 +154,7 @@ class FakeChanges:
                 is_write = kind is EventKind.PUT and key not in cached
                 if not key.startswith(queue.consumer.prefix) or (queue.consumer.stores and not is_write):
                     continue
-                # Until it is taken, `ttl_ms` holds the deadline.
+                # While the change is queued, `ttl_ms` holds the expiry time.
                 change, before = Change(kind, key, value, revision, deadline_ms), queue.changes.get(key)
                 if kind is EventKind.TOUCHED:
                     change = change._replace(kind=EventKind.PUT, value=previous)

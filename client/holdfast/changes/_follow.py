@@ -1,12 +1,13 @@
-"""The loop of a consumer: goes round the ranges of a namespace in parallel, until it is cancelled.
+"""The loop of a consumer, which reads the changes of a namespace in several ranges in parallel.
 
-Invariants:
-- The ranges are disjoint and cover all places. Each has one task, which hands out one page at a time. So the
-  changes of a key are handled in their order.
-- A page is confirmed only after it was handled, and before its range is taken again.
+A round is one pass through a range. Invariants:
+
+- The ranges are disjoint and cover all places. Each has one task, which handles one page at a time, so the
+  changes to a key are handled in order.
+- A page is confirmed only after it was handled, and before its range is read again.
 - The lease of a page is renewed from its arrival until it is confirmed.
-- During a copy, a round may give parts of its range to further tasks. It ends when they have.
-- Ranges only follow the shard map to share the work. Nodes serve any range, so an outdated map does no harm.
+- During a copy, a round may hand parts of its range to additional tasks, and then waits for them to finish.
+- Ranges follow the shard map only to share the work. Nodes serve any range, so an outdated map does no harm.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ class Follower:
         return parts
 
     async def _round(self, places: KeyRange, handled: Handled | None) -> tuple[Handled | None, int]:
-        """Handles one round of a range.
+        """Handles all pages in one pass through a range.
 
         Returns the last page, which the next Take confirms, and the time up to which all changes are handled.
         """

@@ -1,7 +1,7 @@
-"""Maintains the leases of one `follow` call: one on the first place, and one on each unconfirmed page.
+"""Maintains the leases of one `follow` call.
 
-Every `follow` starts by leasing the first place, so a second reader waits there. Safety depends only on the
-page leases.
+A reader first leases the place before all keys (the "first place"), so that a second reader waits there. It
+also holds a lease on each unconfirmed page. Safety depends only on the page leases.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Reader:
         self._has_first = False
 
     async def acquire(self, timeout_s: float, others: Callable[[], Sequence[bytes]] = list) -> None:
-        """Acquires the lease on the first place, waiting for a dead reader's lease to expire if necessary.
+        """Leases the place before all keys, waiting for a dead reader's lease to expire if necessary.
 
         Raises BusyError while another reader is alive. `others` returns the starts of the other shards. If
         one of them responds but the first shard does not, this returns early and `keep` acquires the lease
@@ -83,7 +83,7 @@ class Reader:
             await self._take(CALL_S_MIN, release=True)
 
     async def keep(self, page: ChangePage | None = None) -> None:
-        """Renews the lease of the page, or of the first place, until it is cancelled or the lease is lost."""
+        """Renews the page's lease, or else the lease from `acquire`, until cancelled or the lease is lost."""
         due_s = (page.asked_at if page else elapsed_ms() / 1000) + self._lease_s / 4
         while True:
             await asyncio.sleep(due_s - elapsed_ms() / 1000)

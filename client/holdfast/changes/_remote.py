@@ -21,7 +21,7 @@ UPGRADE_PROPAGATION_S: Final = 1.0
 
 
 class RemoteChanges:
-    """`_client.Service` over a session."""
+    """Implements `_client.Service` by calling the cluster through a session."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

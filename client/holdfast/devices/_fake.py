@@ -23,7 +23,7 @@ _NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", 
 
 
 class FakeDevices:
-    """`_client.Service` and `store.Store` over a `FakeBackend`."""
+    """Implements `_client.Service` and `store.Store` on the keys of a `FakeBackend`."""
 
     has_queues = has_connections = has_trials = has_tombstones = has_rows = True
     searches_at_shards = found_tombstone = False

@@ -70,7 +70,8 @@ class FleetWatch:
         self._responses, self._timeout_s = responses, timeout_s
         self._changes: deque[pb.FleetChange] = deque()
         self._has_started = False
-        # A node's point covers whole responses. So the changes that were returned after it are marked.
+        # A node's point advances only by whole responses, so `point` appends a hash of each change that was
+        # returned after it.
         self._point, *marks = since.split(".")
         self._returned = set(marks)
         self._next_point, self._covered = self._point, set[str]()  # the latest point, and what it adds

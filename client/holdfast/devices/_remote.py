@@ -41,7 +41,7 @@ log = logging.getLogger("holdfast.devices")
 
 MAP_SHARE: Final = 0.002
 SAME_FAILURES_MAX: Final = 2
-"""The attempts that a refused watch makes. The second may succeed with a new API token or another node."""
+"""How often a refused watch is tried. A second try may have a new API token or another node."""
 _FIELDS: Final[dict[type, str]] = {
     pb.DevicesGetRequest: "get_device",
     pb.DevicesUpdateRequest: "update_device",
@@ -60,7 +60,7 @@ def _fits_stream(request: Any) -> bool:
 
 
 def _kind_of(request: Any) -> bytes:
-    """Encodes Operation.kind, without the namespace, which the frame has."""
+    """Encodes a request as `Operation.kind`, omitting the namespace because the frame carries it."""
     field = _FIELDS[type(request)]
     message = wire.OperationMessage(**{field: request})
     getattr(message, field).ClearField("namespace")
@@ -68,7 +68,10 @@ def _kind_of(request: Any) -> bytes:
 
 
 def _level_of(request: Any) -> int:
-    """Returns `Call.level`. A fetch may have to write, so it goes to the leader."""
+    """Returns the request's read level, or `WRITE`.
+
+    A get with `fetch` is always linearizable, because it may have to write at the leader.
+    """
     if not isinstance(request, pb.DevicesGetRequest):
         return WRITE
     return LINEARIZABLE if request.fetch else request.level or LINEARIZABLE
@@ -79,7 +82,7 @@ def _left_s(deadline: float) -> float:
 
 
 class RemoteDevices:
-    """`_client.Service` over a session."""
+    """Implements `_client.Service` by calling the cluster through a session."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -175,7 +178,7 @@ class RemoteDevices:
             return await self._get(request, _left_s(deadline))
         self._add_to_seen(request, response)
         if seen.claims and response.token:
-            # Only the leader answers a token that it has not reached, and it does so by a linearizable read.
+            # If the token is ahead of the shard, only the leader responds, and it uses a linearizable read.
             was_false = sent is not None and not seen.token.covers(sent)
             if was_false or request.level <= request.LEVEL_LINEARIZABLE:
                 for entry in wire.token_from_bytes(response.token).overlapping(*span):

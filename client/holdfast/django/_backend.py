@@ -89,7 +89,7 @@ class Alias:
         return self.copies if key.startswith(COPY) else self.sessions
 
     def caller(self, *, blocks: bool) -> Caller:
-        """Returns this process's caller for threads if `blocks` is set, or else for tasks."""
+        """Returns this process's `Caller` for blocking methods if `blocks` is set, or else for async ones."""
         result = self._callers.get((fork_guard.count(), blocks))
         if result is None:
             result = caller_of(self.client, blocks=blocks)
@@ -445,7 +445,11 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     async def _searches(
         self, caller: Caller, pattern: str, version: Version
     ) -> tuple[bytes, list[tuple[Operations, bytes, Matches]]]:
-        """Returns the head of the keys and, for each store that may have matches, a prefix and a test."""
+        """Plans the scans for a glob pattern.
+
+        Returns the text that the key function puts in front of a key, and a tuple for each store that may
+        have matches: its operations, the prefix to scan, and a function that matches keys.
+        """
         head = await self._making_keys(caller, [pattern], lambda: self._key_head(pattern, version))
         alias, glob = await self._alias_for(caller), _encoded(pattern)
         start = globs.start_of(glob)
@@ -484,6 +488,9 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         thread_local: bool = True,
     ) -> Lock:
         """Returns a distributed lock with the interface of redis-py's lock.
+
+        Locks need a namespace that never evicts, which is `locks` unless LOCK_NAMESPACE names another. Create
+        it once with `holdfast namespace create locks --noevict`.
 
         ```python
         with cache.lock("nightly-report"):

@@ -106,7 +106,7 @@ def open_transactions() -> list[Transaction]:
 
 
 class Transactions:
-    """Finds the changes of the current caller in one store."""
+    """Tracks the changes to one store that each open database transaction has buffered."""
 
     def __init__(self, store: Store, *, follows: bool) -> None:
         self._store, self._follows = store, follows

@@ -89,7 +89,10 @@ class Load:
         return self._loaded(value, dumps(value, self.key))
 
     async def _awaited(self, function: Callable[[], Any]) -> Loaded:
-        """Loads and pickles the value, avoiding the request's thread, which may be waiting for this load."""
+        """Loads and pickles the value for an async call.
+
+        Plain data is pickled outside the request's thread, which may be waiting for this load.
+        """
         value = await called(function)
         if is_plain_data(value):
             return await self._pickled_apart(value)
@@ -135,7 +138,7 @@ class _Pickled(NamedTuple):
 
 
 class _Codec(Codec):
-    """Leaves values pickled, because `decode` cannot switch to Django's thread. Each call has its own."""
+    """A codec for one call, which leaves values pickled because `decode` cannot use Django's thread."""
 
     def __init__(self) -> None:
         self._unreadable: set[bytes] = set()
@@ -146,7 +149,10 @@ class _Codec(Codec):
         return _Pickled(data)
 
     async def unpickle(self, caller: Caller, fetched: Fetched[Any]) -> Fetched[Any] | None:
-        """Returns None if the value cannot be read. `decode` then rejects it, so it counts as missing."""
+        """Unpickles a fetched value, or returns None if it is unreadable.
+
+        `decode` rejects unreadable data from then on, so that it counts as missing.
+        """
         if not isinstance(fetched.value, _Pickled):
             return fetched
         if (value := await unpickled(caller, fetched.value.data)) is MISSING:
@@ -199,7 +205,7 @@ class Loading:
     async def fetch(self, caller: Caller, load: Load) -> Fetched[Any]:
         """Returns the cached value or loads it.
 
-        One caller in all processes loads; a concurrent delete wins.
+        Callers in all processes share one load. If the key is deleted meanwhile, the result is not cached.
         """
         while True:
             fetched = await self._reader.fetch(caller, Lookup(load.key), load.loader)

@@ -1,4 +1,4 @@
-"""`cache.lock`: the interface of redis-py's lock, on the claims of `holdfast.patterns`."""
+"""Implements `cache.lock`, which has the interface of redis-py's lock, with `holdfast.patterns`."""
 
 from __future__ import annotations
 
@@ -188,7 +188,11 @@ class Lock:
         return Hold(self._client, self._permits(name), self._default_wait_s, may_block=True)
 
     def __call__(self, function: F) -> F:
-        """Decorates a function. Each call makes the name anew, because calls come from different requests."""
+        """Decorates a function to run under the lock.
+
+        A name that depends on application code is computed for each call, because calls come from different
+        requests.
+        """
         make_name = self._given_name
         if not callable(make_name):
             return self._hold_of(make_name)(function)

@@ -161,7 +161,7 @@ class Operations:
         return await unpickled(caller, data_of(reading), value)
 
     async def keep(self, caller: Caller, key: bytes, value: Any, ttl_ms: int | None) -> None:
-        """Lets the transaction read back a value that may be outdated or uncommitted. Nobody else gets it."""
+        """Buffers a value that only the caller's transaction can read, as it may be stale or uncommitted."""
         data = (await dumped(caller, {key: value}))[key]
         before = self.transactions.find(key)
         mark = None if before is None or before.mark is None else 0
@@ -171,7 +171,10 @@ class Operations:
     # ---- deleting ----
 
     async def delete(self, caller: Caller, keys: Collection[bytes], *, may_raise: bool = True) -> int:
-        """Deletes keys now, and again when the caller's transactions commit. Returns how many existed."""
+        """Deletes keys and returns how many existed.
+
+        Unless FOLLOW_TRANSACTIONS is False, the delete is repeated when the caller's transactions commit.
+        """
         if not keys:
             return 0
         held = {key: change.current is not None for key in keys if (change := self.transactions.find(key))}
@@ -238,7 +241,7 @@ class Operations:
         return await self._incr_in_caller(caller, key, delta)
 
     async def _incr_in_caller(self, caller: Caller, key: bytes, delta: Any) -> Any:
-        """Adds what the cluster cannot add, such as a float, a Decimal, or a number beyond 64 bits."""
+        """Increments with a compare-and-set loop, for floats, Decimals and numbers beyond 64 bits."""
         store, cluster = self.store, caller.cluster
         while (seen := await caller.run(store.read_for_update(cluster, key))) is not None:
             if (value := await unpickled(caller, seen.value)) is MISSING:

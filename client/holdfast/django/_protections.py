@@ -1,7 +1,7 @@
 """The default handling of database transactions, which buffers no writes.
 
-1. A delete is repeated after the commit, because others may have cached the old row meanwhile.
-2. A rollback removes what a function of `get_or_set` has loaded after a write.
+A delete is repeated after the commit, because others may have cached the old row meanwhile. A rollback
+removes the values that `get_or_set` loaded after the transaction's first database write.
 """
 
 from __future__ import annotations

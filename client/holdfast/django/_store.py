@@ -42,7 +42,7 @@ class Store:
     def __init__(self, prefix: bytes, options: Options, bound_ms: int | None = None) -> None:
         self.prefix, self.bound_ms, self.limit_s = prefix, bound_ms, options.limit_s
         self.confirms = options.confirm_deletes == "all"
-        # The longest time to live of a mark, which a key may have instead of a value.
+        # The longest time to live of a marker, which a key may hold instead of a value.
         self.mark_ms = PLACEHOLDER_MS if options.follow_transactions else CLAIM_MS
 
     async def read(self, caller: Caller, key: bytes) -> Reading | None:
@@ -100,7 +100,7 @@ class Store:
             is_abandoned = True
 
     async def incr(self, cluster: Cluster, key: bytes, delta: int) -> Any:
-        """Returns the new value, MISSING if there is none, or None if the cluster has not answered.
+        """Adds `delta`, and returns the sum, `MISSING` for a missing key, or None without a response.
 
         Returns NOT_AN_INT64, and changes nothing, if the value or the sum is not a 64-bit integer.
         """
@@ -143,7 +143,10 @@ class Store:
     # ---- a `set` in two steps ----
 
     async def reserve(self, cluster: Cluster, key: bytes) -> int:
-        """Returns a revision that any write or delete of the key changes, or 0 without a response."""
+        """Returns the key's revision for a later `publish`, or 0 if the cluster did not respond.
+
+        A missing key gets a placeholder first, so that a delete also changes the revision.
+        """
 
         async def reserve() -> int:
             marked = await put_if(cluster.client, key, LOADING, PLACEHOLDER_MS, lambda seen: not seen)
@@ -152,7 +155,10 @@ class Store:
         return await cluster.attempt(key, reserve, self.limit_s, wait_policy=self.wait_policy) or 0
 
     async def publish(self, cluster: Cluster, key: bytes, mark: int, data: bytes, ttl_ms: int | None) -> None:
-        """Stores a reserved value. If the key has changed, it is deleted, since either value may be newer."""
+        """Stores a value if the key still has the revision `mark`, which `reserve` returned.
+
+        Otherwise it deletes the key, because either value may be the newer one.
+        """
         put = partial(caching(cluster.client).compare_and_set, key, mark, data, ttl_ms=ttl_ms)
         try:
             await cluster.write(self.prefix, key, put, self.limit_s, wait_policy=self.wait_policy)
@@ -199,7 +205,7 @@ class Store:
 
 
 async def together(calls: Iterable[Callable[[], Coroutine[Any, Any, T]]]) -> list[T]:
-    """Runs the calls so that they share requests."""
+    """Runs the calls concurrently, `AT_ONCE` at a time, and returns their results in order."""
     waiting = list(calls)
     if len(waiting) == 1:
         return [await waiting[0]()]

@@ -1,10 +1,10 @@
 """The stored form of keys, values and timeouts.
 
 A 64-bit int is decimal text, which the cluster can increment. Everything else is a pickle, compressed if it
-would be too large otherwise. Values that begin with RESERVED are marks, and count as missing.
-With STALE_FOR, what `get_or_set` has loaded follows after REFRESHED.
+would be too large otherwise. Values that begin with `RESERVED` are markers, and count as missing. With
+STALE_FOR, expiring values that `get_or_set` has loaded get the prefix `REFRESHED`.
 
-Pickling and unpickling run the application's code, so async methods do both in Django's thread.
+Pickling and unpickling can run the application's code, in which case async methods use Django's thread.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ async def unpickled(caller: Caller, data: bytes | None, default: Any = MISSING) 
 
 
 async def all_unpickled(caller: Caller, stored: Mapping[bytes, bytes | None]) -> dict[bytes, Any]:
-    """Does what `unpickled` does for many values, with at most one switch of threads."""
+    """Unpickles many values, switching to Django's thread at most once."""
 
     def load() -> dict[bytes, Any]:
         return {key: loads(data) for key, data in stored.items()}

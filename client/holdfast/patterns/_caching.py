@@ -16,9 +16,10 @@ from holdfast.client import Client
 
 
 def caching(client: Client) -> Client:
-    """Returns a client for one write (put, compare-and-set, increment or txn) that must skip the database.
+    """Returns a client for one write that write-behind must not copy to the database.
 
-    Such a write fails with `retry.is_unstored` while the key has a change that is not in the database yet.
+    The write can be a put, compare-and-set, increment or txn. It fails with `retry.is_unstored` while the key
+    has a change that is not in the database yet.
     """
     backend = client._backend
     if backend.stored_prefixes(client.namespace) == () and not backend.may_lack_news:

@@ -464,7 +464,7 @@ def _checked(ttl: Ttl) -> Ttl:
 
 
 async def _all_or_none(work: Callable[[], Awaitable[None]], times: float) -> None:
-    """Runs the work in several tasks. None of them outlasts the call."""
+    """Runs `work` `times` times concurrently, and cancels the remaining runs if one fails."""
     if times <= 1:
         await work()
         return

@@ -169,10 +169,10 @@ class Reader:
     # ---- misses ----
 
     def _turn(self, tickets: list[Ticket], loader: Loader) -> Turn:
-        """Creates a load attempt for these tickets.
+        """Creates the `Turn` in which the caller loads these missing keys or waits for them.
 
-        A caller that already holds a slot or a database connection needs no slot, because waiting for one
-        could deadlock.
+        A caller that is inside another load or a database transaction is exempt from the concurrency limit,
+        because waiting for a slot could deadlock.
         """
         enclosing = enclosing_keys(self._settings.prefix)
         is_recursive = any(ticket.wanted.key in keys for keys in enclosing for ticket in tickets)
@@ -186,7 +186,10 @@ class Reader:
     async def _load_or_wait(
         self, caller: Caller, turn: Turn, loader: Loader, began_ms: float, wait_s: float
     ) -> FetchedByKey:
-        """Loads its own tickets before it waits for the others, so two batches never wait for each other."""
+        """Loads the keys that nobody else is loading, waits for the rest, and returns the values it got.
+
+        Loading comes first, so that two batches never wait for each other.
+        """
         loads = self.loads_of(caller.cluster)
         try:
             await caller.run(loads.claim(turn))
@@ -272,7 +275,7 @@ class Reader:
 
 
 def _shared_value(ticket: Ticket, loader: Loader, began_ms: float, settings: Settings) -> dict[bytes, Any]:
-    """Returns the value of the load that a ticket waited for, if it is valid for this caller.
+    """Returns `{key: value}` from another caller's load, or `{}` if this caller cannot use it.
 
     If that load failed with an error that applies to all callers, the error is raised.
     """

@@ -137,9 +137,12 @@ class Writer:
     async def _write_here(
         self, caller: Caller, source: Source, key: bytes, store: partial[Any], step: Callable[[], None]
     ) -> None:
-        """Takes a slot, calls `store` and invalidates the key. Calls `step` before and after `store`."""
+        """Calls `store` within the concurrency limit, and then invalidates the key.
+
+        It calls `step` before and after `store`.
+        """
         prefix, slots, holder = self._settings.prefix, source.slots, object()
-        with transactions.view() as view:  # as for a load
+        with transactions.view() as view:  # a caller inside a load or transaction needs no slot
             needs_slot = not (enclosing_keys(prefix) or view.has_written or view.since_ms < math.inf)
         scope, is_called = Scope(prefix, frozenset([key])), False
         try:
@@ -227,7 +230,7 @@ async def _cached(caller: Caller, key: bytes, codec: Codec) -> tuple[Any, bytes]
     """Returns the key's cached value and its stored bytes, or None if this program cannot read them."""
     with contextlib.suppress(PermissionDeniedError):
         if entry := entry_of(await caller.run(caller.cluster.client.get(key))):
-            with contextlib.suppress(Exception):  # as for a hit
+            with contextlib.suppress(Exception):  # a serializer may raise anything
                 return None if (value := codec.decode(entry.data)) is None else (value, entry.data)
     return None
 

@@ -1,4 +1,4 @@
-"""Runs the load of a turn, and hands its result to `Loads`."""
+"""Calls a cache's loader for missing keys, and hands the results to `Loads` to be stored."""
 
 from __future__ import annotations
 
@@ -59,7 +59,10 @@ class Filler:
             await asyncio.wait(tasks)
 
     async def fill(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
-        """Loads the turn's own tickets and ends it. Raises LoadError, and the exceptions that pass."""
+        """Loads and stores the keys that `Loads` has assigned to this caller.
+
+        Raises LoadError, or the loader's own exception if `Loader.shared_error` does not wrap it.
+        """
         if runs_in_caller(caller, loader.function, self._settings):
             await self._fill_here(caller, loads, turn, loader)
         else:
@@ -112,7 +115,7 @@ class Filler:
         await caller.run(loads.finish(turn))
 
     async def _produce(self, caller: Caller, turn: Turn, loader: Loader) -> None:
-        """Calls the function, and serializes its result in the same thread: that may query the database."""
+        """Calls the loader and serializes its result in the same thread, as serializing may run queries."""
         tickets = turn.mine
         wanted = [ticket.wanted for ticket in tickets]
 

@@ -27,7 +27,10 @@ _enclosing: contextvars.ContextVar[tuple[tuple[bytes, frozenset[bytes]], ...]] =
 
 @contextmanager
 def enclosing(prefix: bytes, keys: frozenset[bytes]) -> Iterator[None]:
-    """Marks the code that a cache's `load` or `store` runs. It must not wait for its own claim or slot."""
+    """Records that the block runs inside a cache's `load` or `store` for these keys.
+
+    Nested cache calls check this, so that they do not wait for the enclosing call's keys or concurrency slot.
+    """
     token = _enclosing.set((*_enclosing.get(), (prefix, keys)))
     try:
         yield
@@ -51,7 +54,7 @@ def bound_here(bound_ms: int | None) -> int | None:
 
 
 def leave_caller() -> None:
-    """Separates a task in the background from the call that has started it."""
+    """Clears the enclosing loads and transactions that a background task inherited from its caller."""
     _enclosing.set(())
     transactions.leave()
 
@@ -170,7 +173,7 @@ class Prepared(NamedTuple):
 
 
 class Packer:
-    """Makes the entries of one cache."""
+    """Serializes the values of one cache into entries, and computes their time to live."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings

@@ -1,4 +1,4 @@
-"""Chooses who loads a key, once over all processes, and stores the value unless the key changed meanwhile.
+"""Picks one caller across all processes to load a key, and stores the value if it is still current.
 
 Invariant: a value is stored by compare-and-set on a revision that the key had before its load began, and
 before the transactions of its loader did. A missing key first gets a marker, because deleting an absent key
@@ -71,7 +71,10 @@ class Loads:
     # ---- before the load ----
 
     async def claim(self, turn: Turn) -> None:
-        """Decides for each ticket whether its caller loads or waits. Raises LoadError. `end` must follow."""
+        """Decides for each missing key whether this caller loads it or waits for another caller's load.
+
+        It may raise LoadError. The caller must call `end` afterwards in every case.
+        """
         claimed_ms = elapsed_ms()
         for ticket in turn.tickets:
             ticket.awaited = None if turn.is_private else self._load_of_another(turn, ticket)
@@ -99,7 +102,10 @@ class Loads:
         return None
 
     def _announce(self, turn: Turn, ticket: Ticket) -> None:
-        """Lets the callers of this process wait for the ticket, unless its transaction is too old."""
+        """Registers a load so that other callers in this process can wait for it.
+
+        It is not registered if the caller's transaction may predate the key's last invalidation.
+        """
         key, seen = ticket.wanted.key, ticket.seen
         if seen is not None and markers.is_placeholder(seen):
             ticket.unchanged_ms = self._ages.read(key, seen, PLACEHOLDER_MS)
@@ -185,7 +191,7 @@ class Loads:
             message = f"the load of {key!r} waited {seconds_text(self.source.slots.wait_s)} for others"
             raise LoadTimeoutError(f"{message}: see `concurrency`")
         self.source.admit(key)
-        # With write-behind, the rows may lack any write since then.
+        # With write-behind, the rows may lack any write made since `claimed_ms`.
         turn.began_ms = claimed_ms if is_behind else elapsed_ms()
 
     async def _wait_until_stored(self, turn: Turn) -> None:
@@ -230,12 +236,15 @@ class Loads:
     # ---- waiting for others ----
 
     def _poll(self, key: bytes) -> asyncio.Future[Shared | None]:
-        """Returns a future, shared within this process, that completes when the key is no longer claimed."""
+        """Returns a future that completes when another process stops loading the key, or after a timeout.
+
+        Callers in this process share the future.
+        """
 
         async def poll() -> Shared | None:
             for pause in pauses(self._settings.wait_s):
                 seen = await Caller(self._cluster).read(key, None, self._settings.limit_s)
-                # In a mirror the claim is another region's, and stays for as long as that is cut off.
+                # In a mirror, the marker comes from another region and stays while that region is cut off.
                 if seen is None or not markers.is_claim(seen) or seen.served.level > Level.LINEARIZABLE:
                     break
                 await asyncio.sleep(pause)
@@ -247,7 +256,7 @@ class Loads:
         return self._polls[key]
 
     async def wait(self, turn: Turn, timeout_s: float) -> None:
-        """Waits for the loads of others, and fills in `shared`."""
+        """Waits for other callers' loads, and saves each result in its ticket's `shared`."""
         await asyncio.wait({ticket.awaited for ticket in turn.tickets if ticket.awaited}, timeout=timeout_s)
         for ticket in turn.tickets:
             awaited = ticket.awaited
@@ -327,7 +336,11 @@ class Loads:
             self._share(ticket, Shared(result, read_ms))
 
     async def _store(self, turn: Turn, ticket: Ticket) -> None:
-        """Stores the value if it may. Otherwise it leaves neither a claim nor a value known to be old."""
+        """Stores a loaded value if it is still current and may be cached.
+
+        Otherwise it gives up this load's marker. A refresh deletes the cached value if that is known to be
+        outdated.
+        """
         key = ticket.wanted.key
         is_committed = turn.is_loaded and not (turn.is_private or self._cluster.invalidations.covers(key))
         is_current = is_committed and turn.since_ms >= max(ticket.unchanged_ms, ticket.tags_ms)
@@ -381,7 +394,7 @@ class Loads:
         return task
 
     async def _wait_for(self, writes: dict[Ticket, asyncio.Task[None]]) -> None:
-        """Waits for each write until its shard is down. A silent shard shortens the wait for the next."""
+        """Waits until each write has finished or its shard counts as down."""
         for ticket, task in writes.items():
             if not await self._shards.wait(ticket.wanted.key, task, self._settings.limit_s, is_write=True):
                 self.last_store_error = f"the shard of {ticket.wanted.key!r} does not answer"

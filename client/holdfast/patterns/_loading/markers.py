@@ -1,9 +1,12 @@
-"""The marker LOADING, which is stored in a key while it has no value.
+"""The marker `LOADING`, which is stored in a key while it has no value.
 
-With a short time to live it is a *claim*: a process is loading the key, and renews the marker. With a long
-one it is a *placeholder*: nobody is. Both prove that the key was not invalidated since they were written. A
-caller whose transaction is older than the marker may have read an old row, so it stores nothing and leaves a
-placeholder. The next transaction begins after it, and can store.
+With a short time to live, the marker is a *claim*: a process is loading the key and keeps renewing the
+marker. With a long one, it is a *placeholder*, and nobody is loading the key. Both prove that the key has not
+been invalidated since they were written.
+
+A caller whose transaction is older than the marker may have read an old row, so it stores nothing and leaves
+a placeholder. The next transaction begins after the placeholder was written, and can therefore store its
+value.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ class Ages:
         self._seen: OrderedDict[tuple[bytes, int], float] = OrderedDict()
 
     def saw(self, key: bytes, revision: int, age_ms: int = 0) -> float:
-        """Returns the earliest time at which the key is known to have had this revision."""
+        """Records that the key had this revision `age_ms` ago, and returns the earliest such time known."""
         since_ms = min(elapsed_ms() - age_ms, self._seen.get((key, revision), math.inf))
         self._seen[key, revision] = since_ms
         if len(self._seen) > REMEMBERED_MAX:

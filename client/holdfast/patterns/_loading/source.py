@@ -12,9 +12,9 @@ from holdfast.patterns._errors import CircuitOpenError
 from holdfast.patterns._loading.settings import WAIT_S, Settings
 
 BYPASSING_MAX: Final = 32
-"""The number of slots without `concurrency`.
+"""The limit on concurrent loads that bypass the cache, if `concurrency` is None.
 
-Only loads that bypass the cache then take a slot, and they never fail for lack of one.
+Other loads are then unlimited, and a load that times out waiting for a slot runs anyway.
 """
 _FAILURE_NAMES: Final = frozenset({
     "OperationalError", "InterfaceError",  # the drivers of PEP 249, and the ORMs above them

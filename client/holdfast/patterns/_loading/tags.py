@@ -22,7 +22,7 @@ from holdfast.patterns._outages.shards import is_outage
 from holdfast.types import Level, Reading
 
 PREFIX: Final = b"holdfast/tag/"
-TTL_MS: Final = 30 * 86_400_000  # a load in its second half restarts it
+TTL_MS: Final = 30 * 86_400_000  # a load renews the tag once half of this has passed
 TAGS_MAX: Final = 100  # per entry
 
 
@@ -45,7 +45,7 @@ def version_of(reading: Reading | None) -> str | None:
 
 
 async def prepare(cluster: Cluster, tags: Iterable[str], limit_s: float) -> dict[str, Reading]:
-    """Reads tags, and creates the missing ones. Those that are not available are left out."""
+    """Reads the tags' versions, creating missing tags and omitting any whose shard is unavailable."""
     names = list(set(tags))
     readings = await cluster.read_many([key_of(tag) for tag in names], None, limit_s)
 

@@ -28,7 +28,7 @@ class Shared(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class Ticket:
-    """One key of a turn. The caller either loads it, or waits for `awaited`."""
+    """The state of one missing key in a `Turn`. The caller either loads the key or waits for `awaited`."""
 
     wanted: Lookup
     seen: Reading | None  # None if the key was not read or the cluster did not respond

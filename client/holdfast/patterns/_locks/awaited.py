@@ -1,4 +1,4 @@
-"""Catches a forgotten `await`. A coroutine is true, so `if limit.take():` would let everybody pass."""
+"""Catches a forgotten `await`. A coroutine is truthy, so `if limit.take():` would allow everything."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 class _MustAwait(Coroutine[Any, Any, Any]):
-    """A coroutine without a truth value."""
+    """A coroutine wrapper that raises InvalidTypeError when it is tested for truth."""
 
     def __init__(self, work: Coroutine[Any, Any, Any]) -> None:
         self._work = work
@@ -48,7 +48,7 @@ def must_be_awaited(method: F) -> F:
     def call(*args: Any, **kwargs: Any) -> _MustAwait:
         return _MustAwait(method(*args, **kwargs))
 
-    # Mocks and frameworks must still take it for async.
+    # Mocks and frameworks must still recognise the wrapper as async.
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
     else:

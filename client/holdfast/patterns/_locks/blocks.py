@@ -1,4 +1,4 @@
-"""Ties a claim to a `with` block in a thread, or to an `async with` block in a task.
+"""Holds a lock for a `with` block in a thread, or for an `async with` block in a task.
 
 Invariant: however a block is left, the first thing that happens is `Claim.end`. Waiting for the release
 comes after that, and may be interrupted.
@@ -24,7 +24,7 @@ from holdfast.patterns._outages.callers import Caller, run_blocking
 
 RELEASE_WAIT_S: Final = 0.5
 """How long an interrupted or unsuccessful caller waits for the release, which continues without it."""
-COLLECT_PAUSE_S: Final = 10.0  # between two collections, which stop the whole process
+COLLECT_PAUSE_S: Final = 10.0  # the minimum time between garbage collections, which stop the process
 
 _collected_at = -math.inf
 
@@ -48,7 +48,10 @@ class Block:
 
 
 class ThreadBlock(Block):
-    """A block in a thread. It cannot be cancelled, so it notices a lost lease only at a check or on exit."""
+    """Holds a lock for a `with` block in a thread.
+
+    A thread cannot be cancelled, so it notices a lost lease only at a check or on exit.
+    """
 
     def enter(self, wait_s: float, *, in_generator: bool) -> Lease:
         async def take() -> Lease:
@@ -72,7 +75,7 @@ class ThreadBlock(Block):
 
 
 class TaskBlock(Block):
-    """Cancels its task when the lease is lost.
+    """Holds a lock for an `async with` block, and cancels the task if the lease is lost.
 
     A block in an async generator outlives a task that is cancelled between two items, as that of a download
     is: nothing closes the generator. So the claim also ends when the task ends by cancellation.

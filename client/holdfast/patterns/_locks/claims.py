@@ -1,7 +1,8 @@
-"""One caller's claim to a lock or permit, from its first attempt until it is given back.
+"""Acquires and releases a lock or permit for one caller.
 
-Invariant: after `end`, whatever the claim has taken is given back, also by an attempt whose answer is late or
-lost. `end` never waits and the work has a task of its own, so no cancellation of the caller can stop it.
+Invariant: after `end`, every key that the caller has acquired is released, even if the response to an attempt
+is late or lost. `end` never waits and the release runs in its own task, so cancelling the caller cannot stop
+it.
 """
 
 from __future__ import annotations
@@ -124,7 +125,7 @@ class Claim:
         return None
 
     def end(self) -> None:
-        """Starts releasing everything. It takes no lock, so the garbage collector may call it."""
+        """Starts releasing the lock or permit. It never blocks, so the garbage collector may call it."""
         if self.lease is not None and not self.lease._is_given_up:
             self.was_lost, self.lease._is_given_up = not self.lease.is_held, True
         if self._release_task is None:

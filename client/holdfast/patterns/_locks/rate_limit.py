@@ -1,10 +1,10 @@
-"""Exact rate limits: a replicated counter for each limit, key and window.
+"""Exact rate limits, with a replicated counter for each limit, key and window.
 
-A counter's name is the prefix, the key and a digest of the limit. The digest comes last, so that permissions
-and units apply to the name as they do to prefix and key.
+A counter's name consists of the prefix, the key and a digest of the limit. The digest comes last, so that
+permissions and units apply to the name as they do to the prefix and key.
 
-Earlier releases had no digest. A window that they have begun continues under the new name, with its count and
-its end. Only takes in the first `per` after a limit is created look for one.
+Earlier releases had no digest. A window that they began continues under the new name, with the same count and
+end time. A limit looks for such windows only during the first `per` seconds after it is created.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ class _RateLimit:
 
         async def increment() -> int:
             nonlocal first
-            # The check continues if this is given up: the client remembers its result for the next request.
+            # The check continues if this call is cancelled, and the client remembers its result.
             await asyncio.shield(cluster.shards.start(check_never_evicts(client)))
             first = await self._first_window(client, name)
             done = await caching(client).increment(
@@ -170,7 +170,10 @@ class _RateLimit:
     async def _answer(
         self, cluster: Cluster, name: bytes, work: Coroutine[Any, Any, T], *, insists: bool
     ) -> T:
-        """Runs `work` until the counter's shard counts as down. With `insists`, it waits for an election."""
+        """Returns the result of `work`, or raises HoldfastError once the counter's shard counts as down.
+
+        With `insists`, it keeps waiting while an election may bring the shard back.
+        """
         shards = cluster.shards
         task = shards.start(work)
         try:

@@ -37,7 +37,7 @@ _blocking_clients: weakref.WeakSet[BlockingClient] = weakref.WeakSet()
 
 
 class Caller:
-    """A task on the client's own event loop."""
+    """Runs cache operations for a task that is on the client's own event loop."""
 
     __slots__ = ("cluster",)
 
@@ -49,7 +49,7 @@ class Caller:
         return await work
 
     def soon(self, step: Callable[[], object]) -> None:
-        """Calls a function on the client's loop, before whatever this caller does there next. Never waits."""
+        """Calls `step` on the client's loop, ahead of this caller's later work there, without waiting."""
         step()
 
     async def call(self, step: Callable[[], Awaitable[T]]) -> T:
@@ -58,11 +58,11 @@ class Caller:
 
     @property
     def background(self) -> Caller:
-        """The caller of the tasks that `in_background` starts."""
+        """The `Caller` to use inside work that is passed to `in_background`."""
         return self
 
     async def in_background(self, work: Coroutine[Any, Any, T]) -> T:
-        """Runs a coroutine where it can start tasks: on the caller's loop, if it has one."""
+        """Runs a coroutine on the caller's event loop, or on the client's if the caller is a plain thread."""
         return await work
 
     async def read(self, key: bytes, bound_ms: int | None, limit_s: float) -> Reading | None:
@@ -83,7 +83,7 @@ class Caller:
 
 
 class OtherLoopCaller(Caller):
-    """A task that uses a blocking client, whose event loop is in another thread."""
+    """Runs cache operations for a task that uses a blocking client, whose loop is in another thread."""
 
     __slots__ = ("_client",)
 
@@ -109,7 +109,7 @@ class OtherLoopCaller(Caller):
 
 
 class ThreadCaller(OtherLoopCaller):
-    """A plain thread. Its coroutines never suspend."""
+    """Runs cache operations for a plain thread. Its coroutines block instead of suspending."""
 
     __slots__ = ()
 
@@ -199,7 +199,10 @@ def from_anywhere(cluster: Cluster, step: Callable[[], Awaitable[object]]) -> Aw
 
 
 def check_client(given: object, *, blocks: bool) -> None:
-    """Raises InvalidTypeError unless `given` is an `AnyClient` that such callers can use."""
+    """Raises InvalidTypeError unless `given` is a client or a plain function.
+
+    With `blocks`, it also rejects an asyncio client.
+    """
     if isinstance(given, Client) and blocks:
         raise wrong_type("client", "one from `holdfast.connect_blocking()`, as this code is not async", given)
     if inspect.iscoroutinefunction(given) or not (
@@ -230,7 +233,7 @@ def caller_of(given: AnyClient, *, blocks: bool) -> Caller:
 
 @atexit.register
 def _finish_at_exit() -> None:
-    """Gives invalidations and refreshes the time that `close` would give them."""
+    """Waits at exit for the pending invalidations, refreshes and lock releases of blocking clients."""
     for client in list(_blocking_clients):
         home = client._client._home
         if home.has_unfinished:

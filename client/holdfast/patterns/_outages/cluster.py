@@ -52,7 +52,7 @@ class Cluster:
         return cluster
 
     async def settled(self) -> None:
-        """Waits for writes in the background and for the end of outages, each for the client's timeout."""
+        """Waits for background writes and then for outages to end, each for up to the client's timeout."""
         await self.client._home.finish(self.client.timeout_s)
         await self.shards.recovered()
 
@@ -104,7 +104,10 @@ class Cluster:
     async def read_again(
         self, key: bytes, options: dict[str, Any], began_ms: float, limit_s: float, error: HoldfastError
     ) -> Reading | None:
-        """Continues a read whose first try has failed, unless its shard has refused it and answers nobody."""
+        """Retries a failed read if its shard may only be slow, and otherwise marks the shard as down.
+
+        Returns None if the key is unavailable. An error that is not an outage is raised.
+        """
         if not is_outage(error):
             raise error
         shards, first_try_s = self.shards, self.first_try_s(limit_s)
@@ -204,7 +207,11 @@ class Cluster:
             log.warning("%s: %s", effect, refusal)
 
     async def _may_write(self, key: bytes, limit_s: float, wait_policy: WaitPolicy) -> bool:
-        """Waits for an earlier invalidation of the key, which would undo the write."""
+        """Returns whether a write may be sent, after waiting for any pending invalidation of the key.
+
+        Such an invalidation would undo the write. The result is False if it stays pending or the shard stays
+        down.
+        """
         began_ms = elapsed_ms()
         while self.shards.may_wait(key, limit_s, wait_policy, is_write=True):
             if not self.invalidations.covers(key):

@@ -1,4 +1,4 @@
-"""Deletes keys, and keeps those that could not be deleted until they are.
+"""Invalidates keys by deleting them, and retries failed deletes until they succeed.
 
 Invariant: from the start of an invalidation until the cluster has confirmed it, `covers` is true for its
 keys. Readers of this client then bypass them.
@@ -75,7 +75,7 @@ class Invalidations:
     def bound_of(self, key: bytes, bound_ms: int) -> int | None:
         """Returns the bound for a read, or None (linearizable) if a replica may lack this client's write."""
         own = self._written_ms
-        if not own or key.startswith(self._client._near_prefixes):  # a near cache sees to that itself
+        if not own or key.startswith(self._client._near_prefixes):  # a near cache tracks its own writes
             return bound_ms
         latest_ms = max(own.get(key, -bound_ms), own.get(b"", -bound_ms))
         return None if self._client._backend.clock_ms() < latest_ms + bound_ms else bound_ms
@@ -134,7 +134,7 @@ class Invalidations:
     # ---- deleting ----
 
     def _keep(self, scope: Scope) -> dict[int, _Batch]:
-        """Makes `covers` true for the scope. Returns its parts by group."""
+        """Records the scope as pending invalidation, and returns its keys or prefix by shard group."""
         number = next(self._numbers)
         if scope.keys is not None and self._queues and len(self._keys) >= KEPT_MAX:
             if scope.prefix not in self._ranges:
@@ -190,7 +190,10 @@ class Invalidations:
         return existed
 
     async def _delete_some(self, group: int, batch: _Batch, most: int, timeout_s: float) -> int:
-        """Deletes the first entries and takes them out of the batch. Raises the first HoldfastError."""
+        """Deletes up to `most` keys or prefixes of the batch, and returns how many existed.
+
+        It removes the deleted ones from the batch, and raises the first error if any delete failed.
+        """
         client, some = self._client, list(itertools.islice(batch.items(), most))
         deletes = [
             client.delete_range(prefix=name) if group == _RANGES else client.delete(name, timeout_s=timeout_s)
@@ -241,7 +244,8 @@ class Invalidations:
                 if not (is_brief or has_warned):
                     log.warning("an invalidation is refused (%s); it is retried until it succeeds", error)
                     has_warned = True
-                # One key finds out when the shard is back. They take turns: one may be refused for good.
+                # Probe with one key until the shard is back. Rotate the keys, because one may always be
+                # refused.
                 first, most = next(iter(queue)), 1
                 queue[first] = queue.pop(first)
                 await asyncio.sleep(PAUSE_S if is_brief else PROBE_S)

@@ -1,14 +1,14 @@
-"""Knows which shards do not answer, for all patterns of one client.
+"""Tracks which shards are unresponsive, for all patterns of one client.
 
-A shard is down when it has answered nothing for a caller's whole limit. One that answers others is only slow:
-to bypass it would move its load to the database. A probe in the background ends the outage, so no caller
-waits for a shard that is known to be down. Silence counts only while the event loop runs: a process that is
-busy or suspended could not have heard an answer.
+A shard is down when it has answered nothing for a caller's whole timeout. A shard that answers other callers
+is only slow, and bypassing it would move its load to the database. A background probe detects the end of the
+outage, so callers need not wait for a shard that is known to be down. Silence counts only while the event
+loop runs, because a busy or suspended process could not have received a response.
 
-An election looks like an outage, and so does a cluster that is frozen. Only pings tell them apart in time for
-a caller that must not wait for the second: during an election, the other nodes answer. See `WaitPolicy`.
+An election and a frozen cluster both look like an outage. Pings tell them apart quickly, because the other
+nodes still respond during an election. See `WaitPolicy`.
 
-A rate limit is no outage: nodes announce it, and a probe that it refuses counts as an answer.
+A rate limit is not an outage: nodes announce it, and a rate-limited probe counts as a response.
 
 Any thread may call `is_down` and `limit_s`. Everything else belongs to the client's event loop.
 """
@@ -44,7 +44,7 @@ PROBE_S: Final = 1.0
 PROBES_MAX: Final = 32  # concurrent probes
 PAUSE_S: Final = 0.05
 HEAD_START_S: Final = 0.5
-"""After a longer outage, reads stay away for this long, so that others can retry their invalidations."""
+"""How long reads keep bypassing a shard after a long outage, so that invalidations can go first."""
 _MISTAKES: Final = frozenset(
     {Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED}
 )
@@ -86,7 +86,7 @@ class _Silence(NamedTuple):
 
 
 async def _tick(at_most_s: float) -> float:
-    """Sleeps for one step. Returns the seconds that count as silence."""
+    """Sleeps for up to `TICK_S` and returns the elapsed seconds, capped in case the loop was stalled."""
     began_ms = elapsed_ms()
     await asyncio.sleep(min(TICK_S, at_most_s))
     return min((elapsed_ms() - began_ms) / 1000, 2 * TICK_S)
@@ -139,11 +139,11 @@ class Shards:
         return any(backend.heard_ms(shard.group, False) > -math.inf for shard in backend.map.shards)
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Starts operations that continue if their caller leaves. They fail when the client closes."""
+        """Starts a task that outlives its caller. Its operations fail when the client closes."""
         return self._kept(asyncio.create_task(work))
 
     def start_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Starts work that pauses between its operations. It is cancelled when the client closes."""
+        """Starts a background task that is cancelled when the client closes."""
         return self._kept(self._client._backend.spawn(work))
 
     def _kept(self, task: asyncio.Task[T]) -> asyncio.Task[T]:

@@ -1,7 +1,10 @@
-"""Finds the open database transactions of the current caller. Everything here runs in the caller's context.
+"""Finds the open database transactions of the current caller.
 
-Times are those of `elapsed_ms`. `arguments` are the cached function and then its arguments.
-SQLAlchemy and Django are followed by hooks. Connections of plain drivers are searched for, and asked.
+Everything here runs in the caller's context. Times come from `elapsed_ms`, and `arguments` holds the cached
+function followed by its arguments.
+
+Hooks track the transactions of SQLAlchemy and Django. Plain drivers have no hooks, so `search.py` finds their
+connections and `drivers.py` queries their state.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ __all__ = [
     "view",
 ]
 
-# A module of a library, and the module here that follows it.
+# Maps a library's module to the module here that tracks its transactions.
 _FOLLOWERS = {"sqlalchemy": "sqlalchemy_core", "sqlalchemy.orm": "sqlalchemy_orm", "django.db": "django_db"}
 _unobserved = tuple(_FOLLOWERS)
 _installed: dict[str, ModuleType] = {}
@@ -39,7 +42,7 @@ _installing: dict[int, threading.RLock] = {}  # by the count of forks: a parent'
 
 
 def observe() -> None:
-    """Starts to follow the database libraries that the program has imported. Cheap when repeated."""
+    """Installs transaction hooks in the database libraries that are imported. Repeated calls are cheap."""
     for library in _unobserved:
         if library in sys.modules:
             _install(library)
@@ -64,7 +67,7 @@ def _install(library: str) -> None:
 
 
 def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
-    """Returns the readers that the function can reach, and the value for `View.is_in_arguments`."""
+    """Returns the sessions and connections that the function can reach, and `View.is_in_arguments`."""
     arguments, given = tuple(arguments), None
     readers: list[Reader] = []
     # Another thread may change an object meanwhile, and classes can be odd. The hooks work without a search.

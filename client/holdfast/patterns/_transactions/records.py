@@ -1,4 +1,4 @@
-"""The state of each transaction, and which ones the current caller uses.
+"""Tracks the state of each database transaction, and which ones the current caller uses.
 
 - The context variables hold tuples. A task inherits those of its parent, and must not change them.
 - No record in a context keeps a session or a connection alive.
@@ -22,7 +22,7 @@ from holdfast.patterns._transactions.statements import Kind
 
 INVALIDATIONS_MAX = 100_000  # per transaction; further invalidations are not repeated
 COMPARED_MAX = 100  # a transaction with more invalidations bypasses the cache for all keys
-RECENT_MAX = 100  # invalidations that a caller keeps for transactions that it turns out to use
+RECENT_MAX = 100  # recent invalidations kept for transactions that are discovered later
 
 log = logging.getLogger("holdfast.patterns")
 invalidating: set[weakref.ref[Record]] = set()  # the records of the process that have invalidations
@@ -248,7 +248,7 @@ def use(record: Record) -> None:
 
 @contextlib.contextmanager
 def viewing(readers: Iterable[Reader]) -> Iterator[View]:
-    """Yields a view of these readers, the caller's own readers, and any that the block uses."""
+    """Yields a `View` of the given transactions, the caller's own, and any that the block uses."""
     view = View()
     views = (*(outer for outer in _views.get() if outer.is_running), view)
     for reader in (*readers, *(each for each in used.get() if each.matters)):
@@ -264,7 +264,7 @@ def viewing(readers: Iterable[Reader]) -> Iterator[View]:
 
 
 def remember(invalidation: Invalidation, records: Iterable[Record]) -> None:
-    """Adds an invalidation to every open record, both the given ones and the caller's own."""
+    """Queues an invalidation for the commit of each open transaction, whether given or the caller's."""
     for record in records:
         use(record)
     for record in used.get():

@@ -51,7 +51,10 @@ def _finder_by_class(kind: type) -> Finder | None:
 
 
 def in_arguments(arguments: Sequence[object]) -> list[Reader] | None:
-    """Returns the readers in the arguments and their attributes, or None without a session or connection."""
+    """Returns the database sessions and connections in the arguments or their attributes, as readers.
+
+    Returns None if there are none. The list can be empty if a connection has no transaction.
+    """
     readers: list[Reader] | None = None
     for argument in arguments:
         if type(argument) in _PLAIN:
@@ -64,7 +67,7 @@ def in_arguments(arguments: Sequence[object]) -> list[Reader] | None:
 
 
 def in_reach(arguments: Sequence[object]) -> Iterator[Reader]:
-    """Yields the readers that the code of the first argument can reach."""
+    """Yields a `Reader` for each session or connection that the function `arguments[0]` can reach."""
     names = _WRAPPERS.union(*map(_names_of, arguments[:1]))
     queue = deque((each, names) for each in (*arguments, *_flask_globals()) if type(each) not in _PLAIN)
     seen: dict[tuple[int, Names], object] = {}  # holds the objects, so that their ids stay theirs

@@ -1,4 +1,4 @@
-"""Follows what a SQLAlchemy session adds to its connections: objects that may be old or changed."""
+"""Tracks SQLAlchemy sessions, whose loaded objects may be stale or have uncommitted changes."""
 
 from __future__ import annotations
 

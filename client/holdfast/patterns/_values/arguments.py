@@ -1,4 +1,4 @@
-"""The key of a call: its arguments as text.
+"""Builds the cache key of a call from its arguments.
 
 Invariant: a key never changes between versions, so that all of them invalidate each other's entries.
 """
@@ -70,7 +70,11 @@ def _traits(parts: Iterable[tuple[object, Any]], above: str) -> Iterator[str]:
 
 
 def _has_foreign_zone(value: datetime | time) -> bool:
-    """Returns whether the value has a pytz or dateutil zone, of which the key holds only the offset."""
+    """Returns whether the value's zone has a varying offset and is not a `ZoneInfo`.
+
+    Examples are the regional zones of pytz and dateutil. The key holds only the value's offset for such a
+    zone.
+    """
     zone = value.tzinfo
     return zone is not None and not isinstance(zone, ZoneInfo) and zone.utcoffset(None) is None
 
@@ -96,7 +100,10 @@ def _fields(record: Any) -> dict[str, Any]:
 
 
 def _text(value: object) -> str:
-    """Encodes an argument as text that is the same in every process and differs between values."""
+    """Encodes an argument as text that is the same in every process.
+
+    Some values share a text, such as `(1, 2)` and `[1, 2]`; `shape_of` tells them apart.
+    """
     kind = type(value).__qualname__
     if isinstance(value, Enum):
         return f"{kind}({_text(value.value)})"

@@ -1,4 +1,4 @@
-"""The stored form of the values of one function. No value is changed without an error or a warning."""
+"""Serializes the values of one cache, and reports values that do not survive a round trip."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ class Codec:
         return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
 
     def encode_bare(self, value: Any, key: bytes, doubts: Sequence[FieldPath] = ()) -> bytes:
-        """Serializes a value for a table, without marks and by default as JSON. Raises BadValueError."""
+        """Serializes a write-behind value without a header, by default as JSON. Raises BadValueError."""
         if self._own is not None:
             data, why = self._by_own(self._own, value, key).data, "its serializer would lose a part of it"
             if data is not None and not data.startswith(RESERVED):

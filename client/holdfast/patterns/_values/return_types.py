@@ -1,4 +1,4 @@
-"""The type of the values of a function, by its annotation. What cannot be resolved counts as Any."""
+"""Resolves a function's return annotation. Anything that cannot be resolved counts as Any."""
 
 from __future__ import annotations
 

@@ -102,7 +102,10 @@ class KnownClasses:
 
 
 class Tree:
-    """A value as lists, dicts and scalars. Raises Unsupported, RecursionError."""
+    """A value converted to lists, dicts and scalars, with tags that name all other types.
+
+    The constructor raises Unsupported or RecursionError if the value cannot be converted.
+    """
 
     def __init__(self, value: Any) -> None:
         self.layouts: dict[str, tuple[type, tuple[str, ...]]] = {}  # outer objects first
@@ -143,7 +146,7 @@ class Tree:
 
 
 class Tagged:
-    """Writes and reads the values of one function."""
+    """Serializes the values of one function as JSON with type tags, and rebuilds them."""
 
     def __init__(self, classes: KnownClasses) -> None:
         self._classes = classes

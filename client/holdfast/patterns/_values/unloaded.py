@@ -1,7 +1,8 @@
-"""Finds the fields that a loader may have left to their defaults. The job lets those change no column.
+"""Finds the fields that a loader may have left at their defaults, which must not overwrite columns.
 
-A field is in doubt if it may have its default, and the loader gives the same for the key. The key's cached
-value shows that, or else the loader is asked. Nothing is remembered, so earlier reads decide nothing.
+A field is "in doubt" if it may hold its default and the loader returns the same for that key. The key's
+cached value shows what the loader returns; without one, the loader is called. No state is kept, so earlier
+reads do not affect the result.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _Defaults = dict[FieldPath, bytes | None]
 
 
 def check(value: Any, data: bytes) -> None:
-    """Raises ValueError if decoding `data` as `value` would lose track of a field that is in doubt."""
+    """Raises ValueError if `data` marks a field as a possible default, but `value` treats it as loaded."""
     if DEFAULT in data and not data.startswith(RESERVED) and len(_unsure(value, data)) < data.count(DEFAULT):
         raise ValueError("this loader reads a field that the writer's may have left out")
 
@@ -45,7 +46,7 @@ async def doubts(
     """
     before = _unsure(*cached) if cached else _unsure(await load(), RESERVED)
     same = [path for path in own if path in before and before[path] == own[path]]
-    # The program has changed the others, unless each load computes them again, as a random id.
+    # The program has changed the other fields, unless each load recomputes them, as with a random id.
     computed = [path for path in own if path in before and path not in same]
     for _ in range(2):
         if computed:
