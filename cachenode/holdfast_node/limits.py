@@ -1,9 +1,9 @@
 """The limits that clients can hit or replicas must agree on, and the relations between them.
 
 Invariants:
-- A limit's comment states what happens when it is reached. No limit makes anything hang.
+- Comments and section headings state what happens when a limit is reached. No limit makes anything hang.
 - The sections "entries", "exactly once" and "state" affect how replicas apply entries. Changing one of those
-  limits needs a new `commands.VERSION`, or replicas of two releases would diverge.
+  limits needs a new feature level (feature_levels.py), or replicas of two releases would diverge.
 
 Election timing is in the configuration, and the limits of the WAL and the transport are in holdfast_raft.
 This module is modelled on TigerBeetle's constants.zig.
@@ -83,7 +83,7 @@ KEY_BYTES_MAX: Final = keys.KEY_BYTES_MAX
 PLACE_BYTES_MAX: Final = KEY_BYTES_MAX + HASH_BYTES
 # Values are settings, not files. One value must not delay a stream or an append by more than a few ms.
 VALUE_BYTES_MAX: Final = keys.VALUE_BYTES_MAX
-# The largest value, its key and the fields around them.
+# An operation may hold the largest value, its key and the fields around them.
 OPERATION_BYTES_MAX: Final = VALUE_BYTES_MAX + 4 * KIB
 # Keys expire within 100 ms of their deadline, so a time to live below 10 ms would be meaningless. Above ten
 # years it is probably meant as "never", which is 0.
@@ -91,7 +91,8 @@ TTL_MS_MIN: Final = 10
 TTL_MS_MAX: Final = 10 * 365 * 24 * 3600 * 1000
 # A read that tolerates more staleness should use the level ANY.
 BOUND_MS_MAX: Final = 3_600_000
-# The age of an answer has 32 bits, which is 49.7 days. An older replica reports that its age is unknown.
+# The age in a response is a 32-bit number, or at most 49.7 days. A replica that is staler than that reports
+# an unknown age.
 AGE_MS_MAX: Final = 2**32 - 2
 SEQUENCE_MAX: Final = 2**63 - 1
 TXN_OPERATIONS_MAX: Final = 128
@@ -127,7 +128,7 @@ REQUEST_FIELDS_MAX: Final = 100_000
 RESTORE_FIELDS_MAX: Final = 2 * REQUEST_FIELDS_MAX
 UNCOUNTED_FIELDS_BYTES: Final = MIB
 FRAME_OPERATIONS_MAX: Final = 4096
-# Enough to keep a stream busy over many round trips. Further frames are not read.
+# Unanswered frames per stream, enough to keep it busy over many round trips. Further frames are not read.
 FRAMES_IN_FLIGHT_MAX: Final = 64
 # The in-flight limits of a stream without a session, however small its frames are.
 BARE_IN_FLIGHT_OPERATIONS: Final = 1024
@@ -182,15 +183,15 @@ ANSWER_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 64 * KIB
 
 # An entry is applied without a pause. At about 5 us a key the event loop stalls for about 5 ms.
 ENTRY_KEYS_MAX: Final = 1000
-# A single larger operation is allowed too.
+# An entry with a single operation may exceed this size.
 ENTRY_BYTES_MAX: Final = MIB
 # Deleting more keys of a range requires `paged`, and otherwise fails with TOO_MANY_KEYS.
 DELETE_KEYS_MAX: Final = ENTRY_KEYS_MAX
 # Keys that a range delete may examine. In a hashed namespace the keys to delete are mixed with others. At the
 # limit, a `paged` delete continues on the next page, and any other fails with TOO_MANY_KEYS.
 DELETE_VISITS_MAX: Final = 4 * ENTRY_KEYS_MAX
-# Ranges of a mirror's shard that differ in their last page. At the limit, a page must join some ranges or it
-# fails with TOO_MANY_KEYS.
+# The key ranges for which a mirror's shard tracks the last applied page separately. At the limit, a page must
+# join some ranges or it fails with TOO_MANY_KEYS.
 MIRROR_RANGES_MAX: Final = 16 * KIB
 EXPIRE_KEYS_MAX: Final = ENTRY_KEYS_MAX
 EVICT_KEYS_MAX: Final = ENTRY_KEYS_MAX
@@ -272,7 +273,8 @@ DEADLINE_MEMORY_BYTES: Final = 80
 # The share of a node's key memory that non-evicting namespaces may fill before they get OUT_OF_SPACE. The
 # rest keeps the caches working.
 KEPT_SHARE: Final = 7 / 8
-# No setting may be lower, and other processes cannot press a node's limit below it.
+# The lowest memory limit that can be configured. Memory use by other processes never lowers a node's limit
+# below it either.
 NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
 # With less free memory than this, the limits on streaming calls and watchers fall in proportion. That leaves
 # about 20 KB free per call, enough to send a small response to all of them at once.
@@ -287,7 +289,7 @@ LEAST_BUFFERS_SHARE: Final = 0.2
 # Usually a shard becomes two. For each target, applying the Seal takes a pass over the pages and sessions.
 SEAL_TARGETS_MAX: Final = 16
 SEAL_SOURCES_MAX: Final = 16
-# More than any group needs.
+# The number of replicas per target, which is more than any group needs.
 SEAL_REPLICAS_MAX: Final = 16
 # Ancestors in whose revisions a watch can still resume. Watches from older groups start with a snapshot. A
 # client that was away for sixteen reshapes would find its events dropped anyway.

@@ -77,7 +77,8 @@ class RaftGroup(Protocol):
     def can_propose(self) -> bool:
         """Returns whether a proposal would be accepted now.
 
-        If only a full window prevents it, the group gets a turn once the window has space.
+        If only the limit on in-flight entries prevents it, the driver runs the group again once there is
+        space.
         """
         ...
 
@@ -148,11 +149,11 @@ class Driver(Protocol):
     @property
     def disk(self) -> DiskState: ...
     def mark(self, group: Any) -> None:
-        """Requests a turn of the group."""
+        """Asks the driver to run the group, including its state machine's `turn`, in its next pass."""
         ...
 
     def call_in_turn(self, act: Callable[[], None]) -> None:
-        """Runs `act` at the start of the next turn. That costs less than a turn of a group."""
+        """Runs `act` at the start of the driver's next pass, which is cheaper than `mark`."""
         ...
 
     def call_at(self, when: float, act: Callable[[], None]) -> None: ...

@@ -24,7 +24,10 @@ A certificate with a shorter lifetime is assumed to be renewed automatically.
 REMEMBERED_S: Final = 25 * 3600
 """How long a client is remembered, so that a daily one such as a backup is reported without gaps."""
 REPLACED_S: Final = 15
-"""How long, after a renewal, other processes of that name have to show they use the old file."""
+"""How long an expiring certificate is still reported after its last use, once a renewal was seen.
+
+Other processes with the same name have this long to show that they still use the old file.
+"""
 CLIENTS_MAX: Final = 1000
 """The maximum number of tracked clients.
 
@@ -77,7 +80,7 @@ class ExpiringClients:
             self._uses[name].remembered_s = REPLACED_S
 
     def problems(self, now: float) -> list[str]:
-        """Names the certificate that expires first, and forgets those that are no longer in use."""
+        """Returns a warning about the certificate that expires first, and forgets unused certificates."""
         self._uses = {name: use for name, use in self._uses.items() if now < use.seen_at + use.remembered_s}
         if not self._uses:
             return []

@@ -27,7 +27,7 @@ def make_threads_small() -> None:
 
     Call this before any thread starts. Rlimits count the reservation, which is 72 MiB per thread by default.
     """
-    if hasattr(_LIBC, "pthread_setattr_default_np"):  # it holds for the threads of gRPC too
+    if hasattr(_LIBC, "pthread_setattr_default_np"):  # this also applies to gRPC's threads
         attributes = (ctypes.c_uint64 * 16)()  # larger than any pthread_attr_t
         _LIBC.pthread_attr_init(attributes)
         _LIBC.pthread_attr_setstacksize(attributes, ctypes.c_size_t(STACK_BYTES))

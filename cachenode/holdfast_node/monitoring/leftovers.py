@@ -22,7 +22,10 @@ class Leftovers:
             self._folders += data_dir.parent.glob(f"{glob.escape(data_dir.name)}.reset-[0-9]*")
 
     def problems(self, *, may_use_disk: bool) -> list[str]:
-        """Names the folders that still exist. While the disk hangs, it repeats the last result."""
+        """Returns a warning about the folders that still exist, or an empty list.
+
+        Without `may_use_disk`, as when the disk hangs, it repeats the last result.
+        """
         if may_use_disk:
             self._folders = [folder for folder in self._folders if os.path.lexists(folder)]
         if not self._folders:

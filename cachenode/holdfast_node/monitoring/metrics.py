@@ -1,10 +1,11 @@
 """All Prometheus metrics of a node.
 
 Events on the hot path are counted in plain integers (`Traffic`), because an update of a Prometheus counter
-costs about 2 us and a whole put about 12 us. Gauges are read from shards and node when /metrics is requested.
+costs about 2 us and a whole put about 12 us. Gauges are read from the shards and the node when /metrics is
+requested.
 
-`METRICS` lists all metrics; the reference page is generated from it. Labels are limited to namespace,
-shard, method, node, reason and kind, never keys or sessions. Only this module imports prometheus_client.
+`METRICS` lists all `holdfast_*` metrics with their labels, and the reference page is generated from it. Keys
+and sessions are never used as labels. No other module of the node imports prometheus_client.
 """
 
 from __future__ import annotations
@@ -535,7 +536,10 @@ class Traffic:
         self.errors[reason] = self.errors.get(reason, 0) + count
 
     def called(self, method: str, seconds: float) -> None:
-        """Counts a unary call. `method` is a method of our services, so the number of labels is bounded."""
+        """Records the duration of a call with a single response, or of a device operation on a stream.
+
+        `method` must name a method of our services, so that the number of labels stays bounded.
+        """
         histogram = self.calls.get(method)
         if histogram is None:
             histogram = self.calls[method] = Histogram()

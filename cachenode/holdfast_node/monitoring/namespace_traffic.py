@@ -94,7 +94,7 @@ class NamespaceTraffic(Counts):
         self.evictions_by_cause[cause] = self.evictions_by_cause.get(cause, 0) + count
 
     def refused(self, reason: int, field: str, count: int = 1) -> None:
-        """Counts operations whose client gets an error with this reason and field."""
+        """Counts failed operations as refusals, unless the reason is a redirect or one of `ANSWERS`."""
         if reason not in _NO_REFUSALS:
             labels = Reason(reason).name, _LIMIT_BY_FIELD.get(field, "")
             self.refusals[labels] = self.refusals.get(labels, 0) + count

@@ -6,9 +6,9 @@ The node only records. The command line runs the simulation (holdfast_cli/namesp
 
 Invariants:
 - No key and no value is kept.
-- A shard below a quarter of its capacity is not sampled: half of that would hold all its keys too.
-- A namespace keeps at most BYTES_MAX. When it has done MINUTE_WORK_MAX, it pauses until the next full minute,
-  as the other nodes do. So the busiest namespace costs about 1 % of a core.
+- A shard below a quarter of its capacity is not sampled: even half the capacity would hold its keys.
+- A namespace keeps at most BYTES_MAX. Once it has used up MINUTE_WORK_MAX, sampling pauses until the next
+  full minute, as the other nodes do. So the busiest namespace costs about 1 % of a core.
 
 Revisions order the events of different nodes. Times are those of the group's clock, in ms.
 Source: Waldspurger et al., "Efficient MRC construction with SHARDS" (2015).

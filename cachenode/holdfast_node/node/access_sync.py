@@ -6,8 +6,8 @@ current when the poll was sent. A node that gets none asks all nodes, which pass
 
 Invariants:
 - A node never goes back to an older version while it runs.
-- After a start, a pause or the end of a partition, the copy is in doubt until it is proven to have been
-  current since, or the node has asked in vain for `DOUBT_S`.
+- After a start, a pause or the end of a partition, the copy is "in doubt": calls wait until the copy is
+  confirmed to be current, or until polls have gone unanswered for `DOUBT_S`.
 """
 
 from __future__ import annotations
@@ -78,7 +78,11 @@ class AccessSync:
     def __init__(
         self, core: NodeCore, authorizer: Authorizer, directory: DataDirectory, *, has_tls: bool
     ) -> None:
-        """Attaches to the node's core. Without TLS, there are no permissions or certificates to doubt."""
+        """Attaches to the node's core.
+
+        With TLS, calls may have to wait until the stored table is confirmed. Without TLS there are no
+        permissions or certificates that could be outdated.
+        """
         self._core = core
         self._authorizer = authorizer
         self._directory = directory
@@ -142,7 +146,7 @@ class AccessSync:
         self._authorizer.trust_until(system.monotonic() + SPREAD_S if can_miss else math.inf)
 
     def _review_doubt(self, interval_s: float) -> None:
-        """Starts, ends or times out the doubt in the copy after a polling interval.
+        """Decides after each polling interval whether calls must wait for the table to be confirmed.
 
         The timeout counts polls rather than elapsed time, because a pause of this process proves nothing
         about the placement group.
@@ -164,7 +168,7 @@ class AccessSync:
             self._trust()
 
     def peer_connected(self, node: int) -> None:
-        """Polls when a peer connects, and doubts the copy if the connection ends a partition.
+        """Polls when a peer connects. If that ends a partition, calls wait until the table is confirmed.
 
         The peer's shards may bring data written after a revocation that this node has missed.
         """
@@ -256,12 +260,13 @@ class AccessSync:
             if self._polls.get(node, _NO_POLL).is_unheard:
                 self._pass_on(node)
             elif update.base:
-                self._core.send(node, update._replace(asked_us=_NO_POLL.asked_us))  # it proves nothing
+                # does not confirm the copy
+                self._core.send(node, update._replace(asked_us=_NO_POLL.asked_us))
 
     def _answer(self, node: int, poll: AccessPoll) -> None:
         controller = self._core.controller
         if controller is not None and controller.leads and controller.replica.group.has_quorum():
-            if poll.is_unheard:  # the answer may end a doubt, and this leader may just have been deposed
+            if poll.is_unheard:  # the node may be waiting for proof, and this leader may be deposed
                 controller.replica.barrier(SPREAD_S, partial(self._after_barrier, node, poll))
             else:
                 self._send_update(node, poll.asked_us)
@@ -273,7 +278,7 @@ class AccessSync:
             asyncio.get_running_loop().call_soon(self._send_update, node, poll.asked_us)
 
     def _pass_on(self, node: int) -> None:
-        """Sends this node's copy to a peer, with the time since it was last confirmed."""
+        """Sends this node's table and its age to a peer, if that can update or confirm the peer's copy."""
         poll, table = self._polls[node], self._authorizer.table
         has_news = (
             self._version > poll.version > 0 or self._authorizer.hears_leader

@@ -21,9 +21,8 @@ Invariants:
 - The incarnation of a peer is on disk here before any of its messages counts. A node that lost its disk is
   another node (docs/internals/replication.md#replicas-and-connections).
 
-Only the owner can read the directory. Writes go file, fsync, rename, directory fsync, on the calling thread.
-They happen only at the first start, at the first contact with a node, in a recovery, and when an upgrade is
-finalized.
+Only the owner can read the directory. Files are replaced durably (write, fsync, rename, directory fsync),
+which blocks the calling thread.
 """
 
 from __future__ import annotations
@@ -235,7 +234,7 @@ class DataDirectory:
 
     @property
     def stored_level(self) -> int:
-        """The feature level below which programs refuse this directory."""
+        """The feature level that a release must know in order to open this directory."""
         return int(self._document["format"]) - FORMAT
 
     @property
@@ -299,7 +298,10 @@ class DataDirectory:
 
     @staticmethod
     def restore_metadata(path: Path) -> bool:
-        """Restores metadata damaged by a power failure from its copy, and returns whether one exists."""
+        """Restores the metadata file from its durable copy, or returns False if there is no copy.
+
+        A power failure can damage the metadata file, because it is not synced.
+        """
         try:
             replace_durably(path / METADATA, (path / METADATA_COPY).read_bytes())
         except FileNotFoundError:
@@ -332,7 +334,7 @@ class DataDirectory:
             return b""
 
     def save_recovery(self, attempt: bytes, level: int) -> None:
-        """Stores a recovery durably. Programs below `level` then refuse the directory. Raises OSError."""
+        """Stores a recovery durably. Releases below `level` then refuse the directory. Raises OSError."""
         self._update(level)
         replace_durably(self._writable_path(RECOVERY), attempt)
 

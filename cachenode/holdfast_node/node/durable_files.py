@@ -13,7 +13,10 @@ TEMPORARY: Final = ".new"
 
 
 def replace_durably(file: Path, data: bytes) -> None:
-    """Replaces a file atomically and durably. A failed write raises OSError and leaves no temporary file."""
+    """Replaces a file atomically and durably, or raises OSError.
+
+    The temporary file is removed if writing it fails, but is left behind if the rename fails.
+    """
     temporary = file.with_name(file.name + TEMPORARY)
     try:
         temporary.touch(mode=0o600)

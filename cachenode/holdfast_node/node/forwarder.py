@@ -97,7 +97,10 @@ class Forwarder(Channels):
     async def forward(
         self, address: str, request: Any, timeout_s: float, *, caller: str, is_write: bool = False
     ) -> Any:
-        """Forwards a call, and follows one refusal that names a leader. Raises HoldfastError."""
+        """Forwards a call, and retries once at the leader if a NOT_LEADER error names one.
+
+        Raises HoldfastError.
+        """
         ask = partial(self.ask, request=request, metadata=self.forwarding(caller), is_write=is_write)
         try:
             return await ask(address, timeout_s=timeout_s)

@@ -182,7 +182,7 @@ def options_of(timeouts: Timeouts) -> dict[str, int | str]:
     return {
         **_OPTIONS,
         "grpc.keepalive_time_ms": round(1000 * timeouts.silence_s),
-        "grpc.keepalive_timeout_ms": round(1000 * timeouts.ping_s),  # in fact the wait for the peer's kernel
+        "grpc.keepalive_timeout_ms": round(1000 * timeouts.ping_s),  # the timeout for a TCP ACK
         "grpc.http2.ping_timeout_ms": round(1000 * timeouts.ping_s),  # not documented; by default a minute
         "grpc.min_reconnect_backoff_ms": round(1000 * timeouts.connect_s),  # in fact an attempt's timeout
     }
@@ -226,7 +226,7 @@ def try_grpc(pem: Pem, server: ssl.SSLContext, host: str) -> str:
         with listening.accept()[0] as accepted, contextlib.suppress(ssl.SSLError, ConnectionError):
             accepted.settimeout(TRIAL_S)
             with server.wrap_socket(accepted, server_side=True) as secured:
-                if secured.recv(1):  # it checks the host after the handshake, and only then sends
+                if secured.recv(1):  # grpcio sends only after it has verified the host name
                     return ""
         if call.code() is StatusCode.DEADLINE_EXCEEDED:
             raise TimeoutError("timed out")

@@ -5,7 +5,7 @@
     backup.times     when the latest backups have finished
     differences.json the replicas that this node has found to differ
     memory.json      the memory limits that the other nodes have reported last
-    disk.json        the same for the room that keys have on the disk of each node
+    disk.json        the disk capacity for keys that each node has reported last
 
 They are not synced, so a power failure may damage them. While the disk lags, they are written on the file
 thread, so that they do not block the event loop.
@@ -76,7 +76,10 @@ class Hints:
         self.write(name, json.dumps(values).encode() + b"\n")
 
     def write(self, name: str, data: bytes) -> None:
-        """Replaces a file. A failed write raises OSError and leaves no temporary file."""
+        """Replaces a file, or raises OSError.
+
+        While the disk lags, the write is deferred to the file thread, and a failure is only logged.
+        """
         if name in self._waiting:
             self._waiting[name] = data
         elif self.disk is not None and self.disk.is_lagging:

@@ -75,7 +75,7 @@ def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
             entry.strict_ttl,
             limits=entry.limits,
             eviction_policy=entry.eviction if entry.eviction in POLICIES and level >= EVICTION_LEVEL else "",
-            home=int(level >= VERSIONS_LEVEL),  # the incarnation tells it from that of another cluster
+            home=int(level >= VERSIONS_LEVEL),  # the incarnation makes it unique across clusters
             leases=entry.leases and level >= LEASES_LEVEL,
         )
         for entry in config.namespaces

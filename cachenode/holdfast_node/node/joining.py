@@ -157,7 +157,7 @@ async def _request_join(
     *,
     is_known: bool,
 ) -> pb.JoinClusterResponse:
-    """Sends JoinCluster until it is answered.
+    """Sends JoinCluster, retrying for a limited time. Raises JoinRefusedError if it fails.
 
     With `is_known`, the node already has an id and needs only the other nodes' addresses. It then sends the
     address that the cluster has stored for it instead of its own, because its directory may be a copy of

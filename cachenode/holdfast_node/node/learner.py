@@ -1,4 +1,4 @@
-"""The state machine of a copy, which applies the source's entries until the source is sealed.
+"""The state machine that copies a group from other nodes, applying its entries up to the Seal.
 
 holdfast_raft.node.copy_receiver delivers the entries and snapshots, and local_replicas.py turns the state
 into a replica.

@@ -62,7 +62,7 @@ class ReplicaOwner(Protocol):
     def replica_added(self, replica: LocalReplica) -> None: ...
     def replica_removed(self, replica: LocalReplica) -> None: ...
     def entries_learned(self, entries: Iterable[MapEntry]) -> None:
-        """Receives the entries of replicas here, and of the targets of a Seal that was applied here."""
+        """Receives the map entries of local replicas, and of the targets of a locally applied Seal."""
         ...
 
     def replicas_changed(self) -> None:
@@ -114,7 +114,10 @@ class LocalReplicas:
         self._open_all()
 
     def _open_all(self) -> None:
-        """Opens the independent replicas. The others open as soon as their sources have applied the Seal."""
+        """Opens the replicas that need only their own files.
+
+        The others open as soon as their sources have applied the Seal.
+        """
         known = self._driver.known_groups()
         descriptors = {group: self._descriptor(group) for group in known}
         self.waiting = {group: descriptors[group] for group in known if not self._is_independent(group)}
@@ -255,7 +258,7 @@ class LocalReplicas:
         self._owner.replicas_changed()
 
     def _start_targets(self, sealed: Sealed) -> None:
-        """Starts the targets here, once all sources of the plan here are sealed and one Seal decides."""
+        """Starts a plan's local targets once all its sources are sealed, including the deciding one."""
         sources = [replica for replica in self.replicas.values() if _is_sealed_by(replica, sealed.plan)]
         deciding = next((s.state.sealed for s in sources if s.state.sealed and s.state.sealed.decides), None)
         if deciding is None or len(sources) < 1 + len(deciding.others):

@@ -60,7 +60,7 @@ class NodeProcess(Protocol):
         ...
 
     def save_metadata(self, metadata: ClusterMetadata) -> None:
-        """Stores the metadata for the next start. It may be lost: it is a hint."""
+        """Stores the metadata as a hint for the next start. The write need not be durable."""
         ...
 
     def peers_changed(self) -> None:
@@ -200,7 +200,7 @@ class NodeCore:
             self._select_controller()
 
     def entries_learned(self, entries: Iterable[MapEntry]) -> None:
-        """Applies map entries that a local log proves before the placement leader publishes them.
+        """Applies map entries known from a local log before the placement leader publishes them.
 
         The placement group is in no map; its location goes to the address book.
         """
@@ -250,7 +250,7 @@ class NodeCore:
         space = self.namespaces.get(namespace) if self._knows_policies else None
         if space is None:
             return None
-        if space.mirror.is_copy:  # it holds what its source holds, as far as the memory of the nodes allows
+        if space.mirror.is_copy:  # a mirror keeps all of its source's keys, as far as memory allows
             return Policy(BUDGET_BYTES_MAX, Eviction.NOEVICT, epoch=self.epoch, mirror=space.mirror)
         limit = Size(space.limits.bytes, space.limits.keys)  # a limit on bytes takes the place of the budget
         budget_bytes = limit.bytes or space.budget_bytes
@@ -305,7 +305,7 @@ class NodeCore:
             shard.update_addresses()
 
     def update_metadata(self, metadata: ClusterMetadata) -> None:
-        """Applies metadata with a newer epoch; ignores any other."""
+        """Applies metadata if its epoch is newer, unless it predates a recovery."""
         if metadata.map.epoch <= self.epoch or metadata.incarnation < self.incarnation_min:
             return
         self.metadata, self.epoch = metadata, metadata.map.epoch

@@ -70,7 +70,7 @@ class Stats(Protocol):
 
 
 class LevelStore(Protocol):
-    """Keeps the feature level below which programs must not open this node's data."""
+    """Stores the feature level that a release must know in order to open this node's data."""
 
     @property
     def stored_level(self) -> int: ...

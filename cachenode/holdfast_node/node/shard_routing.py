@@ -27,7 +27,7 @@ from holdfast.units import Units
 from holdfast_node.cache.op import PAGED_KINDS, Op
 
 RETRY_AFTER_MS = 100
-# What a caller does about keys in several shards.
+# The advice in a CROSS_SHARD error.
 KEEP_TOGETHER = "keys of one unit always share a shard (holdfast namespace create --unit)"
 SEND_PARTS = (
     "set `paged` in a unary Delete, which is then not atomic, or send one for the part of each shard in the"
@@ -188,7 +188,7 @@ class Routing(Generic[H]):
         """
         if op.key:
             return self.locate(namespace, op.key)
-        if op.range is None:  # a transaction or columns; a shard with the first and the last key has all
+        if op.range is None:  # a transaction or columns: the lowest and highest key decide the shard
             keys = op.keys() if op.many is None else op.many.keys
             starts, shards = self.shard_table(namespace)
             at = bisect_right(starts, min(keys))

@@ -25,7 +25,7 @@ from holdfast_node.placement.policies.reported_loads import Loads, ShardLoad
 
 
 class AdminPlanner:
-    """Answers requests from the state and the reports of one moment."""
+    """Plans an operator's requests from a snapshot of the placement state and the nodes' reports."""
 
     def __init__(self, content: Content, loads: Loads, now_ms: int) -> None:
         self._content = content
@@ -35,7 +35,7 @@ class AdminPlanner:
     # ---- split -----------------------------------------------------------------------------------------
 
     def split_at(self, group: int, key: bytes) -> Shape | Refusal:
-        """Splits at `key`, the first key of the right part."""
+        """Plans a split at `key`, which becomes the first key of the right part."""
         if self._is_hashed(group):
             return Refusal(
                 Reason.INVALID,
@@ -46,7 +46,7 @@ class AdminPlanner:
         return self._split_at(group, key, "key")
 
     def split_at_position(self, group: int, place: bytes) -> Shape | Refusal:
-        """Splits at a position of the hash space, the first of the right part."""
+        """Plans a split of a hashed shard, whose right part starts at the hash position `place`."""
         if group in self._content.shards and not self._is_hashed(group):
             message = f"the namespace of shard {group} is not hashed: split it at a key, with `--at`"
             return Refusal(Reason.INVALID, message, "place")
@@ -81,7 +81,7 @@ class AdminPlanner:
         )
 
     def split_middle(self, group: int) -> Shape | Refusal:
-        """Splits into parts of about the same size."""
+        """Plans a split into two parts of about the same size."""
         load = self._reported(group, Kind.SPLIT)
         if isinstance(load, Refusal):
             return load
@@ -95,7 +95,7 @@ class AdminPlanner:
         return self._split_at(group, load.middle, "middle")
 
     def split_by_load(self, group: int) -> Shape | Refusal:
-        """Splits into parts with about the same load."""
+        """Plans a split into two parts with about the same load."""
         load = self._reported(group, Kind.SPLIT)
         if isinstance(load, Refusal):
             return load
@@ -118,7 +118,7 @@ class AdminPlanner:
     # ---- merge -----------------------------------------------------------------------------------------
 
     def merge(self, group: int, other: int) -> Shape | Refusal:
-        """Merges two neighbours, given in any order."""
+        """Plans a merge of two adjacent shards, given in any order."""
         shards = []
         for field, number in (("group", group), ("other", other)):
             shard = self._shard(number, Kind.MERGE, field)
@@ -145,7 +145,7 @@ class AdminPlanner:
     # ---- move ------------------------------------------------------------------------------------------
 
     def move(self, group: int, nodes: Sequence[int]) -> Shape | Refusal:
-        """Moves a shard to these nodes. The first one becomes the leader."""
+        """Plans a move of a shard to these nodes, of which the first is the preferred leader."""
         shard = self._shard(group, Kind.MOVE)
         if isinstance(shard, Refusal):
             return shard
@@ -156,7 +156,7 @@ class AdminPlanner:
         return self._checked(Kind.MOVE, (group,), (Part(shard.start, shard.end, tuple(nodes)),))
 
     def move_one(self, group: int, from_node: int, to_node: int) -> Shape | Refusal:
-        """Moves one replica to another node."""
+        """Plans a move of one replica to another node."""
         shard = self._shard(group, Kind.MOVE)
         if isinstance(shard, Refusal):
             return shard

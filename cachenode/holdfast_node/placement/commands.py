@@ -160,7 +160,7 @@ class Advance(NamedTuple):
 
 
 class CancelPlan(NamedTuple):
-    """Requests the end of a plan that is not decided yet."""
+    """Requests the cancellation of a plan, which fails if its deciding Seal is applied first."""
 
     plan: int
     why: str

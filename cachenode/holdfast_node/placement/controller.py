@@ -76,7 +76,7 @@ IDLE_POLICIES_PAUSE_MAX = 5.0
 In that state, `IDLE_POLICIES_SHARE` takes the place of `POLICIES_SHARE`.
 """
 USAGE_VALID = 1.2
-"""Seconds after which the slices of a silent node go to the others: two missed reports."""
+"""Seconds after which a silent node's share of the rate limits goes to others: two missed reports."""
 
 
 class ReceivedReport(NamedTuple):
@@ -159,7 +159,11 @@ class PlacementController:
     # ---- when to reconcile -----------------------------------------------------------------------------
 
     def receive_report(self, node: int, report: Report) -> None:
-        """Stores a node's report, answers its usage, and reconciles if it contains a change."""
+        """Stores a node's report.
+
+        The leader also reconciles if the report may make a step due, and replies to reported usage with the
+        node's share of the rate limits.
+        """
         before = self.last_reports.get(node)
         self.last_reports[node] = ReceivedReport(report, self._clock.monotonic())
         if self.leads and (before is None or _may_make_step_due(before.report, report)):
@@ -314,7 +318,7 @@ class PlacementController:
     def _run_policies(self) -> Iterator[None]:
         """Carries out what the policies propose, unless commands of the last round are still pending.
 
-        If the state changes between two steps, the round starts over and ends in that step.
+        If the state changes while this generator is paused, the round is computed again without pauses.
         """
         if self._starting:
             return
@@ -356,7 +360,7 @@ class PlacementController:
             self.replica.propose(command, self._started)
 
     def _situation(self, now: float) -> object:
-        """Returns everything but the time that the policies depend on while no shard has load."""
+        """Returns the policies' inputs other than time and load, to detect changes in an idle cluster."""
         reports = {
             node: (last.report.replicas, last.report.disk_full, last.report.memory.keys_percent)
             for node, last in self.last_reports.items()

@@ -117,7 +117,7 @@ class DiskReport(NamedTuple):
 
 
 class ReplicaMemory(NamedTuple):
-    """How well one replica has packed its keys; see node_messages.proto."""
+    """The logical size and the actual memory use of one replica; see node_messages.proto."""
 
     group: int
     applied: int
@@ -192,7 +192,7 @@ class RateSlice(NamedTuple):
 
 
 class RateSlices(NamedTuple):
-    """The answer to a report with usage; see node_messages.proto."""
+    """A node's shares of the rate limits, sent in reply to its reported usage; see node_messages.proto."""
 
     slices: tuple[RateSlice, ...]
     active_elsewhere: tuple[str, ...] = ()
@@ -219,7 +219,7 @@ class Report(NamedTuple):
 
 
 class SealOrder(NamedTuple):
-    """Propose the Seal of `group`."""
+    """An order to propose the Seal of `group`."""
 
     plan: int
     group: int
@@ -229,21 +229,21 @@ class SealOrder(NamedTuple):
 
 
 class AbortOrder(NamedTuple):
-    """Propose the Abort of `plan` in `group`."""
+    """An order to propose the Abort of `plan` in `group`."""
 
     plan: int
     group: int
 
 
 class UnsealOrder(NamedTuple):
-    """Propose the Unseal of `plan` in `group`."""
+    """An order to propose the Unseal of `plan` in `group`."""
 
     plan: int
     group: int
 
 
 class CopyOrder(NamedTuple):
-    """Copy group `source` from one of `from_nodes`, to become a replica of `target`."""
+    """An order to copy group `source` from one of `from_nodes`, to become a replica of `target`."""
 
     plan: int
     namespace: str
@@ -255,32 +255,32 @@ class CopyOrder(NamedTuple):
 
 
 class SnapshotOrder(NamedTuple):
-    """Take a snapshot of `group`, so that its replica no longer needs the files of its sources."""
+    """An order to snapshot `group`, so that its replica no longer needs the files of its sources."""
 
     group: int
 
 
 class RetireOrder(NamedTuple):
-    """Remove the replica of `group`: neither the map nor an open plan needs it."""
+    """An order to remove the replica of `group`, which neither the map nor an open plan needs."""
 
     group: int
 
 
 class DropCopyOrder(NamedTuple):
-    """Stop the copy for target `group` and remove it: its plan has ended."""
+    """An order to stop and remove the copy for target `group`, whose plan has ended."""
 
     group: int
 
 
 class TransferOrder(NamedTuple):
-    """Transfer the leadership of `group` to `to_node`."""
+    """An order to transfer the leadership of `group` to `to_node`."""
 
     group: int
     to_node: int
 
 
 class SliceOrder(NamedTuple):
-    """Give `group` this slice of a limit; see node_messages.proto."""
+    """An order that grants `group` a share of its namespace's limit; see node_messages.proto."""
 
     group: int
     unit: int
@@ -292,14 +292,17 @@ class SliceOrder(NamedTuple):
 
 
 class PolicyOrder(NamedTuple):
-    """Bring the policy of `epoch`, or a later one, into the log of `group`; see node_messages.proto."""
+    """An order to commit the namespace's policy of `epoch`, or a later one, in the log of `group`.
+
+    See node_messages.proto.
+    """
 
     group: int
     epoch: int
 
 
 class CreateOrder(NamedTuple):
-    """Create a replica of a new, empty shard."""
+    """An order to create a replica of a new, empty shard."""
 
     namespace: str
     target: Target
@@ -307,7 +310,7 @@ class CreateOrder(NamedTuple):
 
 
 class StoreLevelOrder(NamedTuple):
-    """Store a feature level in the data directory, so that older programs refuse to open it."""
+    """An order to store a feature level in the data directory, so that older releases refuse it."""
 
     level: int
 
@@ -347,7 +350,7 @@ class ClusterMetadata(NamedTuple):
 
 
 class AccessPoll(NamedTuple):
-    """The version of the access table that a node uses, and the one on its disk."""
+    """A request for access table updates, with the versions that the sender uses and has on disk."""
 
     version: int
     stored: int

@@ -33,8 +33,9 @@ COPY_BEHIND_BYTES_MAX = 1024 * 1024
 REPORT_AGE_MS_MAX = 1000
 """The age above which a report no longer shows that a copy or replica keeps up."""
 MERGE_STALE_MS_MAX = 300
-"""Maximum staleness of the replicas of a merge: two heartbeats each way, at their default length. With longer
-heartbeats, a node reports this value for a replica that keeps up.
+"""The maximum staleness of the replicas in a merge: two default heartbeat intervals each way.
+
+With longer heartbeats, a node reports this value for a replica that keeps up.
 """
 
 
@@ -90,13 +91,13 @@ class ReportedStatus(NamedTuple):
 
 
 class Advance(NamedTuple):
-    """Propose that the plan enters `phase`. RETIRE also changes the map."""
+    """A step that proposes to move the plan to `phase`. Entering RETIRE also changes the map."""
 
     phase: Phase
 
 
 class AskSeal(NamedTuple):
-    """`node`, the leader of the source, should propose the Seal."""
+    """A step that asks `node`, the leader of the source, to propose the Seal."""
 
     node: int
     group: int
@@ -105,21 +106,21 @@ class AskSeal(NamedTuple):
 
 
 class AskAbort(NamedTuple):
-    """`node`, the leader of the source, should propose the Abort."""
+    """A step that asks `node`, the leader of the source, to propose the Abort."""
 
     node: int
     group: int
 
 
 class AskUnseal(NamedTuple):
-    """`node`, the leader of the source, should propose the Unseal: the last source has aborted."""
+    """A step that asks `node`, the source's leader, to unseal it because the last source has aborted."""
 
     node: int
     group: int
 
 
 class AskCopy(NamedTuple):
-    """`node` should copy the source, to become a replica of the target."""
+    """A step that asks `node` to copy the source, to become a replica of the target."""
 
     node: int
     target: Target
@@ -128,7 +129,7 @@ class AskCopy(NamedTuple):
 
 
 class AskSnapshot(NamedTuple):
-    """`node` should take a snapshot of its replica, which then no longer needs the source's files."""
+    """A step that asks `node` to snapshot its replica, which then no longer needs the source's files."""
 
     node: int
     group: int
@@ -138,7 +139,7 @@ Step = Advance | AskSeal | AskAbort | AskUnseal | AskCopy | AskSnapshot
 
 
 class NextSteps(NamedTuple):
-    """The steps to take now, and what the plan waits for, for the operator."""
+    """The steps to take now, and a text that tells the operator what the plan is waiting for."""
 
     steps: tuple[Step, ...]
     progress: str

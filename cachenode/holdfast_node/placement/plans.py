@@ -45,7 +45,7 @@ _MAY_FOLLOW = {
 
 
 def start(content: Content, c: StartPlan) -> Result:
-    """Starts a plan for a shape and assigns its ids."""
+    """Validates a proposed plan, assigns its plan and group ids, and stores it."""
     refusal = shape_refusal(content, c.shape, c.when_ms)
     if refusal is not None:
         return refusal
@@ -127,7 +127,7 @@ def _sources_refusal(content: Content, shape: Shape) -> Refusal | None:
 
 
 def source_refusal(content: Content, group: int, kind: Kind, field: str = "") -> Refusal | None:
-    """Returns why no plan can end this shard now, or None if one can."""
+    """Returns why the shard cannot be the source of a new plan of this kind, or None if it can."""
     if group == content.placement.group and kind is not Kind.MOVE:
         return Refusal(
             Reason.INVALID,
@@ -265,7 +265,7 @@ def _limit_refusal(content: Content, shape: Shape) -> Refusal | None:
 
 
 def advance(content: Content, c: Advance) -> Result:
-    """Moves a plan to its next phase, if it is in the phase that the command leaves."""
+    """Moves a plan to `c.to_phase`, or does nothing if it is not in `c.from_phase`."""
     plan = content.plan(c.plan)
     if plan is None:
         return unknown_plan(content, c.plan)
@@ -330,7 +330,7 @@ def _end(content: Content, plan: Plan) -> None:
 
 
 def cancel(content: Content, c: CancelPlan) -> Result:
-    """Requests the end of a plan that is not decided yet."""
+    """Moves a plan from PREPARE or SEAL to CANCELLING, and refuses if it is too late to cancel."""
     plan = content.plan(c.plan)
     if plan is None:
         return unknown_plan(content, c.plan)

@@ -86,7 +86,10 @@ class PlacementReplica:
         self.group.barrier(self._clock.monotonic() + within_s, done)
 
     def propose(self, command: Command, done: Done, deadline: float = 0.0) -> None:
-        """Proposes a command; see Done. Waits for PROPOSAL_WITHIN, or until a later deadline."""
+        """Proposes a command, and calls `done` with its result or a RaftError.
+
+        The proposal times out after `PROPOSAL_WITHIN` seconds or at `deadline`, whichever is later.
+        """
 
         def outcome(what: Applied | RaftError) -> None:
             done(what if isinstance(what, RaftError) else what.result)

@@ -1,8 +1,9 @@
-"""Applies changes of the members, of their secrets and of the revoked keys, also to open connections.
+"""Keeps authentication, including that of open connections, in step with members and revoked keys.
 
-A node proves its calls by a secret of its process. Its hello carries the proof: the hash of that secret.
+A node authenticates its calls with a secret that its process generates. Its hello carries the hash of that
+secret, which is called its proof.
 
-Invariant: a proof counts only while it is this node's own, or in the latest hello of a member.
+Invariant: a proof is valid only while it is this node's own, or in the latest hello of a member.
 """
 
 from __future__ import annotations
@@ -44,11 +45,11 @@ class CallerReview:
         return proof in self._nodes_by_proof
 
     def node_of(self, proof: bytes) -> int:
-        """Returns the member to which a proof belongs, or 0 if there is none."""
+        """Returns the member whose secret has the hash `proof`, or 0 if there is none."""
         return self._nodes_by_proof.get(proof, 0)
 
     def review_soon(self) -> None:
-        """Schedules a review instead of running it now, since the driver may be in the middle of a turn."""
+        """Schedules `review` instead of calling it, since the Raft driver may be running right now."""
         asyncio.get_running_loop().call_soon(self.review)
 
     def review(self) -> None:
@@ -59,7 +60,10 @@ class CallerReview:
             self._server.review(ended_proofs)
 
     def _update_certificates(self, members: dict[int, str]) -> bool:
-        """Returns whether the members or the revoked keys have changed. Without TLS, neither matters."""
+        """Rechecks peer certificates if the members or revoked keys changed, and returns whether they did.
+
+        Without TLS, it does nothing and returns False.
+        """
         tls = self._tls
         revoked = self._authorizer.revoked
         if tls is None or (tls.members == members and tls.revoked.keys == revoked.keys):
@@ -70,7 +74,7 @@ class CallerReview:
         return True
 
     def _update_proofs(self, members: dict[int, str]) -> set[bytes]:
-        """Returns the proofs that no longer count."""
+        """Reloads the hashes of the members' secrets, and returns those that are no longer valid."""
         current = {self._own_proof: self._node}
         for member in members:
             if (hello := self._transport.last_hello(member)) is not None:

@@ -1,11 +1,12 @@
 """Trains dictionaries, and compresses each shard with one that makes its values clearly smaller.
 
-A page keeps its dictionary through writes, splits and snapshots. So a shard is examined again only when it
-has taken as many writes as it had keys, because its values may have changed their form.
+A page keeps its dictionary through writes, splits and snapshots. A shard is examined again once enough writes
+may have changed the form of its values: about one per key after it was recompressed, or `UNCHANGED_ROUNDS`
+per key otherwise. `_is_due` has the exceptions.
 
 Invariants:
 - A dictionary is used only in the namespace on whose values it was trained, and only from feature level 7.
-- A shard that was packed anew gets a snapshot. Otherwise a restart would load its old pages.
+- A shard that was recompressed gets a snapshot. Otherwise a restart would load its old pages.
 """
 
 from __future__ import annotations

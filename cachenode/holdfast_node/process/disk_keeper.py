@@ -1,9 +1,9 @@
 """Keeps the states of this node, and of the nodes that follow its shards, small enough for their disks.
 
 It divides the disk (quotas/disk.py) in each round of memory_keeper.py, which sends the result to the other
-nodes and bounds the shards by it, as by memory. So deletes and snapshots always find room.
+nodes and limits the shards' sizes accordingly. That leaves space for deletes and snapshots.
 
-A node is *out* if other files have suddenly taken what its keys need, or if its WAL has no more room
+A node is *out* if other files have suddenly taken what its keys need, or if its WAL cannot grow
 (holdfast_raft/node/disk_space.py). A shard continues without such nodes if the others are a majority.
 Otherwise it takes only writes that add nothing, so that their WALs last until the space is freed.
 """
@@ -32,9 +32,10 @@ from holdfast_node.shard.shard import Shard
 log = logging.getLogger(__name__)
 
 TOLERANCE: Final = 0.1
-"""The relative change in key capacity that is neither stored nor puts a node out.
+"""The relative change in disk capacity for keys that is ignored as noise.
 
-The capacity fluctuates with the other files on the disk.
+The capacity fluctuates with the other files on the disk. A smaller change is not stored, and does not mark
+the node as out of space.
 """
 
 

@@ -1,4 +1,4 @@
-"""Measures a shard's memory and disk use, in the form that the keepers need."""
+"""Measures a shard's memory and disk use for memory_keeper.py and disk_keeper.py."""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@ With `processes = "auto"`, the first start decides, by the cores, the memory and
 folders `process-2`, ... in the data directory store the number, so a directory that was started with a number
 keeps that one. A configured number is raised if it would leave out a node that is still a member.
 
-Invariant: once a node of the host exists, the number does not change by itself. A node that is not started
-takes its replicas with it, and a further one can only be taken back by a drain.
+Invariant: once a node of the host exists, the number does not change by itself. Starting fewer nodes would
+lose their replicas, and an extra node could only be removed by draining it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ MEMORY_BYTES: Final = 1536 << 20
 DISK_BYTES: Final = 2 << 30
 """The disk space to allow per node, not counting its keys. See docs/operations/capacity.md."""
 KERNEL_SHARE: Final = 8
-"""The number of cores out of which one is left for the kernel's network and disk work."""
+"""One in this many cores is left for the kernel's network and disk work."""
 _HOSTS_MIN: Final = 3
 _FOLDER: Final = re.compile(r"process-([1-9][0-9]?)(?:\.reset-.*)?")  # `node reset` appends to the name
 
@@ -91,7 +91,7 @@ def settle(config: Config, fits: HostCapacity, *, shares_certificate: bool) -> C
 
 
 def include_existing_nodes(config: Config) -> Config:
-    """Raises a configured number of processes until it covers every member in the data directory."""
+    """Increases the configured number of processes to cover every member in the data directory."""
     try:
         folders = _folders(config.data_dir)
     except OSError:

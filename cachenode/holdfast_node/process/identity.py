@@ -81,18 +81,21 @@ class IdentityRules:
         self._peer_moved = peer_moved
 
     def connect(self, core: NodeCore, survivor: Survivor, other_cluster: OtherCluster) -> None:
-        """Adds the parts that are built on the transport, and so do not exist before it."""
+        """Supplies the components that depend on the transport, and so are created after this listener."""
         self._core = core
         self._survivor = survivor
         self._other_cluster = other_cluster
 
     def displace(self, why: DirectoryRefusedError) -> None:
-        """Stops this process."""
+        """Records why this process may no longer act as its node, and starts its shutdown."""
         self.displaced = why
         self._stopping.set()
 
     def check_tls(self, authorizer: Authorizer) -> None:
-        """Stops this process if access control is on and it takes plaintext: anybody could pose as a node."""
+        """Stops this process if access control is on and the node does not require TLS.
+
+        Anybody could otherwise pose as a node.
+        """
         if authorizer.enabled and self._config.tls_mode != "require":
             refusal = DirectoryRefusedError(
                 'the cluster has access control enabled, which needs TLS with tls.mode "require" on every'
@@ -125,12 +128,16 @@ class IdentityRules:
         return removal.epoch_without(hello, self._core.metadata, self._directory)
 
     def left_out(self, epoch: int) -> None:
-        """Stops this node for good if it was removed."""
+        """Stops this node for good if its absence from the member list of `epoch` proves its removal."""
         if self.displaced is None and removal.is_proven(self._config.node, self._core.metadata, epoch):
             self.displace(self._directory.mark_removed())
 
     def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
-        """Stops this process if it would bootstrap a second cluster or was given up. Otherwise reports it."""
+        """Handles contact with a node of another cluster that has the same name.
+
+        This process stops if it would bootstrap a second cluster, or if a recovery has excluded its node.
+        Otherwise the contact is recorded for a warning.
+        """
         is_blank = self._directory.is_blank
         own_incarnation = max(self._directory.cluster_incarnation, self._survivor.latest().incarnation)
         was_given_up = recovered_as > own_incarnation

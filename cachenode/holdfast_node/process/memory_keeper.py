@@ -3,7 +3,7 @@
 Up to twenty times a second it measures the process, divides its memory (division.py) and tells the result to
 the nodes with which it shares a shard. Then it gives each shard here the tightest bound of the shard's nodes,
 which the leader proposes as its policy. So a follower, which cannot refuse an entry, is protected too.
-The bounds of disks (disk_keeper.py) take the same way.
+The bounds of disks (disk_keeper.py) are distributed in the same way.
 
 Invariants:
 - Nothing here needs the placement group, and nothing changes a state except through an entry.
@@ -11,7 +11,7 @@ Invariants:
   The limit is stored for the next process. A node that is down never makes writes wait.
 - A new shard has a bound before its first turn.
 - Slow turns of the loop do not add up between two reports, so they cannot make a node with many shards look
-  silent: the rest ends by the clock, and a round that is late catches up (run_in_slices.py).
+  silent: the pause between checks ends at a fixed time, and a late check catches up (run_in_slices.py).
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ QUIET_GROWTH_BYTES: Final = limits.MIB
 SILENT_S: Final = 3.0
 """Seconds without a report after which a node counts as down."""
 TRIM_SHARE: Final = 0.75
-"""The share of the limit above which the heap is trimmed, before its gaps cost key memory."""
+"""The share of the limit above which the heap is trimmed, so that fragmentation displaces no keys."""
 TRIM_EVERY_S: Final = 1.0
 COLLECT_REST: Final = 100
 """The pause after a garbage collection, as a multiple of its duration."""
@@ -138,7 +138,11 @@ class MemoryKeeper:
             await self._rest()
 
     async def _rest(self) -> None:
-        """Waits for the next check: briefly on small nodes, unless nothing is written and nothing grows."""
+        """Sleeps until the next memory check.
+
+        The pause is shorter if a node has a small limit. It is extended up to `CHECK_S_MAX` while no entries
+        are applied and memory use does not grow.
+        """
         clock = self._driver.clock
         least = min(filter(None, (report.limit_bytes for _, report in self._all_reports())), default=math.inf)
         pause_s = max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S))
@@ -215,7 +219,7 @@ class MemoryKeeper:
         self._reports = {node: self._with_unreported(report) for node, report in reports.items()}
 
     def _with_unreported(self, report: MemoryReport) -> MemoryReport:
-        """Adds the entries that a node had not applied at its report, as if they would not compress."""
+        """Returns the report with the size of the node's unapplied entries added, assuming no compression."""
         if not report.replicas:
             return report
         shards, kept_bytes = self._core.local_replicas.shards, report.kept_bytes
@@ -319,7 +323,10 @@ class MemoryKeeper:
         return tuple(number for number in paused if not groups[number].snapshots.has_failed)
 
     def _fits_twice(self, group: int) -> bool:
-        """Returns whether this state, and others being replaced, fit in memory beside their successors."""
+        """Returns whether memory can hold both the group's state and the snapshot that will replace it.
+
+        Other groups that are receiving a snapshot count too.
+        """
         own, shards = self._core.agent.memory, self._core.local_replicas.shards
         if group not in shards or not own.limit_bytes:
             return True

@@ -43,7 +43,7 @@ class NamespaceUpdates:
         self._context.tenants.follow(limits, len(core.metadata.nodes))
 
     def follow_consumers(self) -> None:
-        """Tells the cache which prefixes are stored in a database."""
+        """Tells the cache service which key prefixes a consumer writes to a database."""
         spaces = self._core.namespaces.values()
         stored = [(space.name, each.prefix) for space in spaces for each in space.consumers if each.stores]
         self._cache.follow_consumers(tuple(stored))

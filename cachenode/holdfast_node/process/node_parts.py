@@ -438,7 +438,7 @@ class NodeParts:
         self._metadata_store.save(metadata, self._core.addresses)
 
     def _switch(self, incarnation: int) -> None:
-        """Serves under the incarnation of a recovery. Clients connect again, and so learn of it."""
+        """Switches to the cluster incarnation of a recovery, and makes clients reconnect to learn it."""
         self._directory.record_cluster(self._core.level, incarnation)
         self._context.set_cluster(self._core.level, incarnation)
         self._cache.say_goodbye()
@@ -446,7 +446,11 @@ class NodeParts:
     # ---- ports ------------------------------------------------------------------------
 
     async def meet_peers(self, progress: StartProgress) -> None:
-        """Connects to the other nodes. Raises SecondProcessError if another process has this identity."""
+        """Connects to the other nodes, and starts the background tasks.
+
+        Raises DirectoryRefusedError if this process may not act as its node, for example because another
+        process has its identity.
+        """
         holder = await self._transport.find_other_process(waits_for_all=self._directory.is_blank)
         if self.displaced is not None:
             raise self.displaced

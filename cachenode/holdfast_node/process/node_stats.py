@@ -1,7 +1,7 @@
 """The state of a running node and its peers, for metrics, health checks and the placement service.
 
-It reads the driver, the transport and the shards. It changes nothing, except that it transfers leaderships on
-request. One source for all of them keeps `node list`, /metrics and /readyz consistent.
+This module reads the driver, the transport and the shards, and transfers leaderships on request. Sharing one
+source keeps `node list`, /metrics and /readyz consistent.
 """
 
 from __future__ import annotations

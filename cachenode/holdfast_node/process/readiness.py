@@ -3,7 +3,7 @@
 Each node reports its stage, and `HostStart` joins the reports. systemd.py carries both.
 
 Invariants (docs/operations/install.md#when-the-service-has-started):
-- A host is not ready while one of its replicas has a majority and lacks what that has committed.
+- A host is not ready while one of its replicas lacks entries that its group's live majority has committed.
 - A node that waits for other hosts or for an operator holds the start up only for a bounded time.
 - Progress extends the start's time limit. Nothing else does, so a start that is stuck fails.
 """
@@ -90,7 +90,7 @@ class HostStart:
     def record(self, process: int, report: Report) -> None:
         """Records a node's report, and tells systemd what has changed."""
         if report.stage is not self._reports[process].stage:
-            # Once one node serves, there is a cluster, so the others get their time again.
+            # Once one node serves, there is a cluster to join, so the other nodes' waiting times restart.
             for waiting in self._since if report.stage is Stage.SERVING else (process,):
                 self._since[waiting] = self._now()
         self._reports[process] = report

@@ -175,8 +175,8 @@ async def _run_member(
 async def _stay_removed(config: Config, why: str, stop_requested: asyncio.Event, machine: Machine) -> None:
     """Keeps a removed node running with only its probe port open, until it is told to stop.
 
-    Clients move to other nodes when they find the ports closed, whereas a bare stub would stay after a
-    refusal.
+    Clients move to other nodes when they find the ports closed, whereas a plain gRPC stub would keep using a
+    node that returns errors.
     """
     log.error("node.removed: %s", why)
     gc.enable()  # __main__.py turns it off until the node is ready

@@ -1,6 +1,7 @@
-"""Turns the reports of a shard's nodes into the bound that its leader enforces.
+"""Turns the reports of a shard's nodes into the size bound that its leader enforces.
 
-Reports are in real bytes, and budgets in counted ones. The replica that packs worst gives the ratio.
+Reports give actual bytes of memory or disk, whereas budgets count logical bytes. The replica that compresses
+worst determines the ratio.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
     elif full is not None:
         node, report = full
         small = int(report.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
-        # The leader keeps its bound, so that the room which deletes make can be used immediately.
+        # The leader keeps its bound, so that space freed by deletes can be reused immediately.
         budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
         why = report.shortage(node)
     history = min([report.history_bytes_max for _, report in reports])
@@ -119,7 +120,7 @@ def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_cou
 
 
 def _steady(bound: int, size: int, before: int | None) -> int | None:
-    """Damps small changes of a bound, and returns None if the size is far below a new bound."""
+    """Returns `before` if `bound` is close to it, None if `size` is below half of it, or else `bound`."""
     if before is not None and abs(bound - before) <= TOLERANCE * before:
         return before
     return bound if 2 * size >= bound else None

@@ -120,9 +120,9 @@ class Reporter:
 
 
 def _work_done() -> tuple[int, int]:
-    """Returns the blocks read and the whole CPU seconds used.
+    """Returns the disk blocks read and the whole CPU seconds used, as a measure of progress.
 
-    An idle process needs many minutes to add one.
+    An idle process takes many minutes to use another CPU second.
     """
     return resource.getrusage(resource.RUSAGE_SELF).ru_inblock, int(system.process_cpu())
 

@@ -1,7 +1,7 @@
 """How a node with `seeds` finds out who it is. The data directory decides, never the configuration.
 
 - With data, it is the node that the directory names.
-- Without, it waits. If a seed is a member of the cluster, it joins under a new id (node/joining.py).
+- Without data, it waits. If a seed is a member of the cluster, it joins under a new id (node/joining.py).
 - While no seed answers as a member, it listens for InitCluster. That makes a cluster of this node alone,
   which the others then join.
 
@@ -336,7 +336,7 @@ class _Waiting:
             if exc.reason in SILENCE:
                 why = await self._channels.diagnose(seed) or exc.message
                 raise error(Reason.STOPPED, f"{self._config.advertise} cannot reach {seed}: {why}") from None
-            if exc.reason is Reason.INVALID:  # it names the host; the command would retry the error below
+            if exc.reason is Reason.INVALID:  # passed on, or the CLI would retry the error below
                 raise
             raise error(Reason.CONDITION_FAILED, f"{seed} is not empty: {exc.message}") from None
         own = self._own

@@ -6,8 +6,8 @@
     start     the new placement group is created here, with the new map: the step that decides
     finish    survivors take the map, and remove the closed groups
 
-Invariant: it remembers nothing. An attempt that is interrupted leaves groups that are closed, and greater
-ones that run. The next attempt, on any survivor, decides again from what the nodes hold.
+Invariant: the coordinator keeps no state. An interrupted attempt leaves closed groups, and running groups
+with higher ids. The next attempt, on any survivor, decides again from what the nodes hold.
 """
 
 from __future__ import annotations
@@ -189,7 +189,8 @@ class Coordinator:
     async def _close(self, attempt: pb.RecoveryAttempt, first: Surveyed) -> Surveyed:
         """Closes groups until a survey shows that all others can be kept.
 
-        The first round ends all orders, so the second one sees every Seal that can ever be committed.
+        After the first round, nodes ignore the placement leader's orders, so the second round sees every Seal
+        that can ever be committed.
         """
         nodes, step = first.outcome.surveys.keys(), Step(kind=Step.KIND_CLOSE, attempt=attempt)
         before = await self._survey(step, nodes, first.addresses)
@@ -221,7 +222,10 @@ def _named_nodes(answers: Surveys) -> dict[int, str]:
 
 
 def _check(outcome: Outcome, me: int) -> None:
-    """Raises HoldfastError if a recovery would lose more than it must."""
+    """Raises HoldfastError if the recovery is unsafe or impossible.
+
+    For example, a supposedly lost node is alive, a source replica has stopped, or disk space is short.
+    """
     if me not in outcome.surveys:
         raise _refusal(f"node {me} is no longer a member of the cluster: use another endpoint")
     missing = outcome.lost - given_up(outcome.surveys)

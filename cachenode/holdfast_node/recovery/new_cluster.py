@@ -150,7 +150,7 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
         policy = max(policies, default=Policy())
         space = Namespace(name, eviction=Eviction.NOEVICT, limits=Limits(*policy.limit))
         space = space._replace(mirror=newest.mirror, consumers=newest.consumers)
-        if not policy.limit.bytes:  # otherwise its budget is only a slice
+        if not policy.limit.bytes:  # otherwise the shard's budget is only its share of the limit
             space = space._replace(budget_bytes=policy.budget_bytes)
     elif newest.epoch > max(known.state.epoch, known.metadata.map.epoch):
         space = _with_policy(space, newest)

@@ -1,14 +1,14 @@
 """Decides what a recovery does, as a pure function of the surveys of the nodes that answer.
 
 The map is made from what nodes hold, because the placement group's replicas may lag behind a split. For each
-key the greatest group wins: every split, merge and move gives a key a greater one. Of a group's replicas the
-one with the most recent log wins, as in an election.
+key the group with the highest id wins, because every split, merge and move assigns a higher id. Of a group's
+replicas the one with the most recent log wins, as in an election.
 
 Invariants:
 - The shards that are kept and the ranges that are rebuilt cover every namespace exactly once.
 - A shard is kept only if it needs no plan to continue: it has a majority, every surviving member has its
   replica, and none of their logs has a Seal.
-- A range is complete until a time that its own source has proven.
+- A rebuilt range is reported as complete only up to a time that its source replica can prove.
 """
 
 from __future__ import annotations

@@ -114,7 +114,7 @@ class _Salvage:
         return created
 
     def _restart(self, group: int) -> bool:
-        """Cuts a log down to what continues its snapshot. Returns whether the replica can be opened."""
+        """Trims a log to the entries that follow its snapshot, and returns whether the replica can open."""
         log, created, snapshot = self._logs[group], self._created(group), self._snapshots.get(group)
         if snapshot is not None:
             self._wal_salvage.restart_log(log, snapshot.index, snapshot.term)

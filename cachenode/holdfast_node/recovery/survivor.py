@@ -1,10 +1,10 @@
 """One node's part in a recovery: it describes what it holds, and takes the steps of the coordinator.
 
 Invariants:
-- It takes only the steps of the greatest attempt that it has seen, one at a time. Each step is durable when
-  it returns.
+- The node runs only the steps of the newest attempt that it has seen, one at a time. Each step is durable
+  when it returns.
 - From the first step until the new placement group is heard, it obeys no order and no older metadata.
-- A closed group never runs again, also not after a restart. Its files stay until the recovery has finished.
+- A closed group never runs again, not even after a restart. Its files stay until the recovery has finished.
 - A rebuilt shard serves only under the new incarnation. It exists only with its snapshot, and names no
   ancestor.
 """
@@ -170,7 +170,7 @@ class Survivor:
     # ---- the survey ------------------------------------------------------------------------------------
 
     def survey(self) -> pb.RecoverySurvey:
-        """Describes everything that this node knows and holds."""
+        """Returns this node's metadata, access table, connections and replicas for the coordinator."""
         core, authorizer, now = self._core, self._authorizer, self._driver.clock.monotonic()
         response = pb.RecoverySurvey(
             cluster_id=self._directory.identity.cluster_id,
@@ -212,7 +212,7 @@ class Survivor:
             elif step.kind == step.KIND_REBUILD:
                 await self._rebuild(shard_of(step.shard), step.source, step.revision)
             elif isinstance(metadata := node_messages.decode(step.metadata), node_messages.ClusterMetadata):
-                self._core.agent.plan_min = metadata.placement_group  # the counters have jumped to one number
+                self._core.agent.plan_min = metadata.placement_group  # new plan ids start above this id
                 self._core.update_metadata(metadata)
         return pb.RecoverySurvey()
 
@@ -282,7 +282,7 @@ class Survivor:
         self._lost_changed()
 
     async def _own_snapshots(self) -> None:
-        """Makes the kept shards independent of their sources, which are closed."""
+        """Waits until each kept shard has its own snapshot, and so needs none of its closed sources."""
         replicas = self._core.local_replicas
         for group in list(replicas.replicas):
             until = self._driver.clock.monotonic() + SNAPSHOT_S
@@ -329,7 +329,10 @@ class Survivor:
         await self._durable(self._core.local_replicas.create_from(entry, state))
 
     def _finish(self) -> None:
-        """Obeys the new placement group once its metadata has arrived."""
+        """Marks the recovery as finished once the new placement group's metadata has arrived.
+
+        The node then executes placement orders again, and removes the closed replicas.
+        """
         if self._attempt.finished or not self._attempt.incarnation:
             return
         finished = pb.RecoveryAttempt(finished=True)
@@ -397,7 +400,7 @@ def describe_replica(replica: LocalReplica, driver: Driver) -> pb.SurvivingRepli
     status.snapshot_bytes = replica.state.byte_count - RECORD_OVERHEAD * replica.state.key_count
     policies = [replica.state.policy, *filter(None, (entry.policy for entry in entries))]
     status.policy.CopyFrom(policy_message(max(reversed(policies), key=attrgetter("epoch"))))
-    # A sealed group keeps proving its age, while other groups take the writes.
+    # A sealed group still looks up to date although its successors take the writes, so its age is not used.
     age_ms = group.age_ms() if sealed is None else None
     if age_ms is None and replica.state.stamp_ms:  # all earlier writes precede the last applied entry
         age_ms = driver.clock.wall_ms() - replica.state.stamp_ms

@@ -1,1 +1,1 @@
-"""The services Cluster and Tracing: the whole cluster as one node sees it. Also compares replicas."""
+"""The Cluster and Tracing services, which report on the whole cluster, and replica comparison."""

@@ -247,7 +247,7 @@ def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], view: Clust
 
 
 def mirror_problems(view: ClusterView) -> Iterable[Problem]:
-    """Reports fenced sources and lagging mirrors.
+    """Reports lagging mirrors, and sources that refuse writes because their mirror is silent.
 
     The nodes measure these themselves, so they are reported even if no worker is left.
     """

@@ -163,7 +163,7 @@ class ClusterView:
         self._totals[node] = report.at, totals
         then, known = before._totals.get(node, (None, {})) if before is not None else (None, {})
         for name, now in totals.items():
-            if then is None:  # the node's own marks give the last 10 to 15 s
+            if then is None:  # use the node's own counts from 10 to 15 s ago
                 earlier, span_s = sums_of(stats[name].earlier), stats[name].earlier_ms_ago / 1000
             else:
                 earlier, span_s = known.get(name, Sums()), report.at - then

@@ -6,7 +6,7 @@ idle groups stay asleep.
 Invariants:
 - Only digests of all replicas at one index give a result. After any other answer the group is tried again.
 - Only connected nodes are asked: a node of another cluster may have the address of a missing one.
-- One batch runs at a time, and a rest in proportion to its size follows. So large data is compared less
+- One batch runs at a time, followed by a pause proportional to its size. So large data is compared less
   often, and the cost stays below 1 % of a core.
 
 status/differences.py keeps the results.
@@ -114,7 +114,7 @@ class Comparison:
         return list(filter(None, batches))
 
     async def _compare(self, batch: list[MapEntry]) -> float:
-        """Compares the first groups of a batch. Returns the seconds to rest."""
+        """Compares as many groups as fit into `BATCH_BYTES`, and returns the seconds to pause afterwards."""
         nodes = sorted(_members(batch[0]), key=lambda node: node != self._core.node)
         self._due[batch[0].group] = self._clock.monotonic() + self._retry_s
         at = await self._indexes_ahead(nodes[0], [entry.group for entry in batch])

@@ -78,7 +78,7 @@ class Differences:
             self._replace({number: other for number, other in self.by_group.items() if number != group})
 
     def follow(self, groups: Mapping[int, MapEntry]) -> None:
-        """Forgets the groups that are no longer in `groups`, and passes on their differences."""
+        """Forgets groups that are not in `groups`, and moves their differences to their successors."""
         self.compared_at = {group: at for group, at in self.compared_at.items() if group in groups}
         ended = [difference for group, difference in self.by_group.items() if group not in groups]
         if ended:

@@ -1,9 +1,10 @@
 """Asks all nodes and the placement leader for GetStatus, and shares the result between callers.
 
 Invariants:
-- Only a call starts a gathering. The recorder of events has a gatherer of its own, so callers get no older
-  statistics because of it.
-- At most one runs at a time, and it waits at most twice ANSWER_S. Unconnected nodes are not asked.
+- Nodes are queried only on demand. The event recorder has its own `Gatherer`, so clients never get its cached
+  results.
+- Each gatherer runs one query at a time, and it waits at most twice ANSWER_S. Unconnected nodes are not
+  asked.
 - The node asks in its own name. answer.py applies the permissions of each caller.
 """
 
@@ -55,7 +56,10 @@ leader.
 REFRESH_MS_MIN: Final = 1000
 SHARD_MS, NAMESPACE_MS, NODE_MS = 4, 25, 50
 CALM_FACTOR: Final = 2.5
-"""How much less often a calm cluster's placement leader, and nodes if it is large, are queried."""
+"""The factor by which queries slow down while every shard has a leader and no plan is open.
+
+It applies to queries of the placement leader, and in a large cluster to those of the nodes too.
+"""
 JOBS_S_MIN, JOB_S = 2.0, 0.02
 """The pause after reading the jobs, and what each job adds to it."""
 OVERDUE_S: Final = 10.0

@@ -1,4 +1,4 @@
-"""The findings of a node about the session tables of the shards that it leads."""
+"""Reports led shards whose session tables are full, or that throttle writes with idempotency keys."""
 
 from __future__ import annotations
 

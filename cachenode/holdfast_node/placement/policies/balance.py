@@ -10,7 +10,7 @@ balanced. Each step takes a leadership from a node that leads at least two more 
 their shares. So this ends too. A hot shard stays with its leader if it would overload the next one.
 
 Memory: moves replicas from nodes whose memory is nearly full to nodes that have plenty. No move is reversed:
-a node gives from NEARLY_FULL on, and no move for balance fills a node beyond ROOMY.
+replicas leave a node only above NEARLY_FULL, and no move for balance fills a node beyond ROOMY.
 
 node_choice.py spreads replicas over zones and hosts.
 """
@@ -82,7 +82,7 @@ def skew_limit(cluster: ProjectedCluster) -> float:
 
 
 def byte_shares(cluster: ProjectedCluster) -> list[Share]:
-    """Returns each participant's share, and its surplus once all plans are done."""
+    """Returns each eligible node's fair share of bytes, and its surplus once all plans are done."""
     participants = {node.id: node for node in cluster.participants() if node.weight}
     held = dict.fromkeys(participants, 0)
     for shard in cluster.shards.values():
@@ -151,11 +151,11 @@ def _best_move(
 
 
 def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: set[int]) -> int:
-    """Returns the shard whose move from the donor to the taker helps most, or 0 if there is none.
+    """Returns the shard whose move from `donor` to `taker` helps most, or 0 if there is none.
 
     Among shards that help about equally, it prefers the ones with the fewest replicas on nodes below their
     share. Such nodes then get replicas of many shards, and leaderships can follow. Next it prefers shards
-    whose other replicas are on partners of the taker.
+    whose other nodes already share shards with `taker`.
     """
     if cluster.loads.node(taker.node).disk_full:
         return 0
@@ -202,7 +202,7 @@ TRANSFERS_MAX = 8
 
 
 def balance_leaders(cluster: ProjectedCluster) -> None:
-    """Transfers leaderships until every node leads its share."""
+    """Proposes a limited number of leadership transfers, to bring each node closer to its share."""
     policy = PlannerRule.BALANCE
     for _ in range(TRANSFERS_MAX):
         leads, wanted = _leads(cluster)
@@ -220,7 +220,7 @@ def balance_leaders(cluster: ProjectedCluster) -> None:
 
 
 def _leads(cluster: ProjectedCluster) -> tuple[dict[int, int], dict[int, float]]:
-    """Returns how many shards each participant leads and should lead, skipping nodes unfit to lead."""
+    """Returns how many shards each node leads and should lead, skipping nodes unfit to lead."""
     unfit = cluster.loads.with_broken_links() | {
         n for n, load in cluster.loads.nodes.items() if load.disk_full
     }

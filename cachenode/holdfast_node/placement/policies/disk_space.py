@@ -1,7 +1,8 @@
 """Checks that a shard's nodes have the disk space for its split, merge or move.
 
-A node that stays stores the keys twice, until every target has its snapshots. A plan without that room would
-never end, and its namespace could not be deleted. The nodes that join are checked where they are chosen.
+A node that keeps its replica stores the keys twice, until every target has its snapshots. A plan without that
+space would never end, and its namespace could not be deleted. Nodes that get a new replica are checked where
+they are chosen.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def disk_obstacle(content: Content, loads: Loads, shape: Shape, proposed: Sequen
     out = [node for node, disk in disks.items() if disk.is_out]
     if 2 * len(out) > len(nodes):
         return _lacks(out[0], shape, size)
-    # One plan that ends soon may borrow the room which a node keeps for the snapshot of its largest shard.
+    # One plan that ends soon may borrow the space that a node reserves for its largest snapshot.
     may_borrow = shape.kind is not Kind.MERGE and not out and all(loads.node(node).is_up for node in nodes)
     for node in sorted(disks.keys() & set(source.replicas)):
         taken = _stored_twice(content, loads, proposed, node)

@@ -44,7 +44,10 @@ TRIAL_MS_MAX = 10 * 60_000
 CHANGE_PERCENT = 10
 """The smallest change in a rate or in a node's load that does not count as noise."""
 UNDONE_REST_MS = 10 * 60_000
-"""Pause after an undone split. It doubles with each further one of the same keys within UNDONE_COUNTS_MS."""
+"""The pause before keys are split again after their split was undone.
+
+It doubles with each further undone split of the same keys within `UNDONE_COUNTS_MS`.
+"""
 UNDONE_COUNTS_MS = 24 * 3_600_000
 UNDONE = "the split did not help"
 """The prefix of the reason for a merge that undoes a split.
@@ -179,7 +182,10 @@ def _overlaps(merge: Plan, shard: StoredShard) -> bool:
 
 
 def follow_trials(cluster: ProjectedCluster) -> None:
-    """Gives the right half of each split on trial to its leader, and later keeps or undoes the split."""
+    """Advances each recent split by load whose effect is still being measured.
+
+    It transfers the right half to its new leader, and later keeps or undoes the split.
+    """
     for plan in _undone(cluster, UNDONE_REST_MS):
         if plan.phase is Phase.DONE:
             merged = ids([source.group for source in plan.sources])

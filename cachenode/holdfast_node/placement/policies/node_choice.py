@@ -5,9 +5,9 @@ These are preferences. That no host gets the majority of a shard is a rule (hold
 
 Used for new namespaces and replaced replicas, and by the `spread` policy. That policy gives each shard the
 number of replicas that its namespace wants, and improves their nodes. So the placement group of a cluster
-that started with one or two nodes gets three replicas, then five, as soon as there are nodes for them. It
-ends, because each move reduces a host's majority or the pairs of replicas that can fail together, or brings
-their number closer to the wanted one.
+that started with one or two nodes gets three replicas, then five, as soon as there are nodes for them. The
+policy terminates, because each move reduces a host's majority or the pairs of replicas that can fail
+together, or brings their number closer to the wanted one.
 
 Invariants:
 - A choice depends only on ids and statistics, never on the order in which nodes joined or reported.
@@ -43,7 +43,7 @@ from holdfast_node.placement.policies.projection import SHARD_BYTES, ProjectedCl
 from holdfast_node.placement.policies.reported_loads import Loads
 
 PARTNER_SLACK = 1.05
-"""The factor by which a partner may be fuller than the emptiest node and still be preferred."""
+"""How much fuller than the emptiest node a node may be, and still be preferred for sharing shards."""
 REASONS_MAX = 5
 """The maximum number of nodes that a refusal names."""
 
@@ -77,7 +77,10 @@ def filled_up(
 
 
 def _unavailability(cluster: ProjectedCluster, node: int) -> tuple[bool, int, bool]:
-    """Ranks nodes: those in service first, then cordoned ones, then absent ones by the time they are down."""
+    """Returns a sort key that puts nodes in service first, then cordoned ones, then those that are down.
+
+    Among nodes that are down, a shorter downtime comes first.
+    """
     load = cluster.loads.node(node)
     return not load.is_up, load.down_ms or 0, cluster.content.nodes[node].is_cordoned(cluster.now_ms)
 
@@ -95,7 +98,8 @@ def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int)
     def best(chosen: Sequence[int], nodes: Sequence[int]) -> int:
         """Picks the next node for a shard.
 
-        The fullest zone and machine go first, because their nodes would otherwise be left over together.
+        Zones and machines with the most unassigned nodes go first, because those nodes would otherwise be
+        left over together.
         """
         return min(
             cluster.hosts.with_capacity(chosen, nodes, count),
@@ -243,7 +247,7 @@ def new_namespace(
         )
     # The shards of a hashed namespace get equal shares of its keys and calls.
     placed = _initial_nodes(cluster, takers, count, len(cuts) + 1, is_even=is_even)
-    # Without nodes, any member stands in, because a used name or a wrong cut is the more useful answer.
+    # If no nodes were found, validate with any member: a taken name or a bad cut is the more useful error.
     replicas = placed or [(min(content.members()),)] * (len(cuts) + 1)
     ranges = itertools.pairwise((b"", *cuts, b""))
     parts = tuple(Part(start, end, nodes) for (start, end), nodes in zip(ranges, replicas, strict=True))
@@ -345,7 +349,7 @@ def _better(
     if count != len(present) and (resized := _resized(cluster, shard, count, held)):
         return _Change(resized, _count_why(shard, count))
     if cluster.hosts.excess(present):
-        # This move is necessary, so it may fill a node as a replacement may.
+        # This move is necessary, so like a replacement it may fill a node's memory beyond `ROOMY`.
         replicas = _swapped(cluster, shard, cluster.takers(shard), held) or _reduced(cluster, shard, held)
         return _Change(replicas, f"it has {cluster.hosts.majority_text(present)}") if replicas else None
     if count != len(present) or cluster.topology.crowding(present) == tuple(
@@ -412,7 +416,7 @@ def _swapped(
 def _reduced(
     cluster: ProjectedCluster, shard: ProjectedShard, held: Mapping[int, int]
 ) -> tuple[int, ...] | None:
-    """Returns a smaller set of replicas if the other hosts have too few nodes to end a majority.
+    """Returns fewer replicas if only that keeps one host from having the majority, or else None.
 
     Three replicas on three hosts survive the loss of any host, and five with three on one host do not. Nodes
     that are only down, cordoned or full never cause this.
@@ -434,7 +438,7 @@ def _count_why(shard: ProjectedShard, count: int) -> str:
 
 
 def _pairs_min(things: int, places: int) -> int:
-    """Returns how many pairs share a place when the things are distributed evenly."""
+    """Returns the fewest pairs of `things` replicas that must share one of `places` failure domains."""
     if not places:
         return 0
     each, more = divmod(things, places)

@@ -173,7 +173,7 @@ class ProjectedCluster:
     # ---- proposals -------------------------------------------------------------------------------------
 
     def move(self, policy: PlannerRule, group: int, replicas: Iterable[int], why: str) -> None:
-        """Proposes other nodes for a shard or for the placement group."""
+        """Proposes to move a shard or the placement group to the given nodes."""
         shard = self._shard(group)
         wanted = _led_by(shard.leader, tuple(replicas))
         stored = shard.stored
@@ -287,7 +287,7 @@ class ProjectedCluster:
         ]
 
     def with_disk_space(self) -> list[Node]:
-        """Returns the participants that can take an empty replica."""
+        """Returns the nodes of `participants` whose disk is not full, slow or unusable."""
         return [node for node in self.participants() if not self.loads.node(node.id).disk_full]
 
     def takers(self, shard: ProjectedShard) -> list[Node]:

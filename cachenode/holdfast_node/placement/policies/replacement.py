@@ -1,6 +1,6 @@
 """Moves replicas away from nodes that are lost or draining, and cancels plans that must not continue.
 
-A replica waits where it is, also on a lost node, while any other place would give a host the majority.
+A replica stays where it is, even on a lost node, if every possible move would give a host the majority.
 
 A node is lost if its data directory is gone, or if it is down for longer than `replace_after_ms` and not
 cordoned. A node whose state is unknown does not count as lost: a new placement leader waits for reports
@@ -112,7 +112,7 @@ def _successors(
     takers: list[Node],
     held: Mapping[int, int],
 ) -> tuple[int, ...] | None:
-    """Returns the shard's nodes with the leaving ones replaced, or None if there are too few takers."""
+    """Returns the shard's nodes with the leaving ones replaced, or None if too few can replace them."""
     present = shard.replicas
     stays = [node for node in present if node not in leaving]
     able = [node for node in takers if node.id not in leaving]

@@ -53,7 +53,10 @@ class NodeLoad(NamedTuple):
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the report is too old to describe the present. A new leader knows this before `is_up`."""
+        """Whether the report is older than `DOWN_AFTER`.
+
+        Unlike `down_ms`, this is known as soon as a new placement leader takes over.
+        """
         return self.heard_ms_ago > 1000 * DOWN_AFTER
 
 
@@ -106,7 +109,10 @@ class Loads(NamedTuple):
         return {group: load for group, load in self.shards.items() if load.leader in heard}
 
     def with_broken_links(self) -> set[int]:
-        """Returns the nodes that reach fewer nodes than another does, and so would hand a leadership back."""
+        """Returns the nodes that reach fewer peers than the best-connected node does.
+
+        Such a node would give up a leadership that is transferred to it.
+        """
         reached = {number: node.reached_nodes for number, node in self.nodes.items() if not node.is_outdated}
         most = max(reached.values(), default=0)
         return {number for number, count in reached.items() if 0 < count < most}
@@ -143,7 +149,7 @@ class PlannerMemory(NamedTuple):
     """What one round of the planner leaves to the next. A new placement leader starts without it.
 
     Attributes:
-        recent: the loads of the last ROUNDS rounds, the latest last.
+        recent: The loads of the last ROUNDS rounds, the latest last.
     """
 
     recent: tuple[Loads, ...] = ()

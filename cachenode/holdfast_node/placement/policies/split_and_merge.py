@@ -2,7 +2,7 @@
 
 - Neighbours on different nodes are merged in two steps: first the smaller one moves to the nodes of the
   other.
-- No merge within ten minutes of a split, and none across a cut that an operator requested.
+- Shards are not merged within ten minutes of a split, or across a cut that an operator requested.
 
 No policy splits inside a unit. Busy shards are split in load_splits.py.
 """
@@ -69,7 +69,7 @@ def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     """Returns the size above which a shard is split.
 
     A shard that never evicts is split before its budget is full and it refuses writes. One that evicts is
-    limited by its budget on purpose. Under a limit on the bytes of the namespace a split gains no room.
+    limited by its budget on purpose. Under a limit on the bytes of the namespace a split adds no capacity.
     """
     namespace = cluster.content.namespaces[shard.stored.namespace]
     limit = cluster.planning.split_bytes
@@ -81,7 +81,7 @@ def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
 
 
 def _memory_sizes(cluster: ProjectedCluster, shard: ProjectedShard) -> list[int]:
-    """Returns the logical shard size that suits each of the shard's nodes whose memory is known."""
+    """Returns the largest logical shard size that each node's memory limit allows, where it is known."""
     limits = (cluster.loads.node(node).memory.limit_bytes for node in shard.replicas)
     compression = max(1, shard.load.bytes // max(1, shard.memory_bytes)) if shard.load else 1
     return [compression * (limit // SHARDS_IN_MEMORY) for limit in limits if limit]

@@ -162,7 +162,7 @@ def _kind_of(event: Event) -> tuple[str, str]:
 
 
 def _is_near(earlier: Event, later: Event, ms: int) -> bool:
-    """Returns whether `later` begins within `ms` of `earlier`, which fails if the clock jumped back."""
+    """Returns whether `later` begins during `earlier`, or at most `ms` before or after it."""
     return earlier.time_ms - ms <= later.time_ms <= earlier.last_ms + ms
 
 

@@ -1,7 +1,7 @@
 """What a node remembers across its restarts: its events, its samples, and how its earlier runs ended.
 
-A process cannot record its own crash. The next one finds the file `running`, and takes its time as that
-of the crash. merging.py corrects that by what the other nodes have seen.
+A process cannot record its own crash. The next one finds the file `running`, and takes its modification time
+as the time of the crash. merging.py corrects that by what the other nodes have seen.
 
 Times are those of the median clock of the cluster, so that one wrong clock does not disorder the events.
 """

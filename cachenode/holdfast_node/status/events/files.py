@@ -98,7 +98,7 @@ class Writer:
             self._flush_soon()
 
     def date(self, running_ms: int) -> None:
-        """Sets the time of RUNNING. Does not block."""
+        """Queues an update of the `RUNNING` file's modification time, without blocking."""
         with self._lock:
             self._running_ms = running_ms
             self._flush_soon()

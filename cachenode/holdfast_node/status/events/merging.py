@@ -4,7 +4,7 @@
 - A lost connection is left out if the node itself reports why: it had stopped or crashed. The others know the
   time of a crash better than it does. If it stays away after its start, that is a lost connection again.
 - If two nodes have lost each other, both ran. The one that has lost more nodes was cut off.
-- An outage is left out if its witnesses were cut off from more nodes, which ran and saw none.
+- An outage is left out if only the smaller side of a network partition saw it.
 """
 
 from __future__ import annotations
@@ -74,7 +74,10 @@ def _recency(event: Event) -> tuple[int, bool]:
 
 
 def _overlapping(seen: list[Seen]) -> Iterable[list[Seen]]:
-    """Groups the events of one subject. Two in a row of the same node are different events."""
+    """Groups the events of one subject that different nodes recorded at about the same time.
+
+    Two consecutive events from one node stay apart, unless another node's event spans both.
+    """
     first = seen[0][1]
     is_level = first.kind == kinds.UPGRADE and not first.node
     gap_ms = _SAME_MS_BY_KIND.get(kinds.JOINED if is_level else first.kind, SAME_MS)
@@ -168,7 +171,7 @@ def _overlap(one: Event, other: Event, ms: int) -> bool:
 
 
 def _named(lost: list[Event]) -> list[Event]:
-    """Gives lost connections their texts, and leaves out the second side of each."""
+    """Sets the text of lost-connection events, and keeps only one if two nodes report each other."""
     by_node, named = _by_node(lost, kinds.LOST), []
     for event in lost:
         others = list(event.seen_by)

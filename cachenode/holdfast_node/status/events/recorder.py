@@ -257,7 +257,10 @@ class Recorder:
     async def watch_findings(
         self, gather: Callable[[], Awaitable[Gathered]], stopping: asyncio.Event
     ) -> None:
-        """Periodically records the cluster's findings if this node is a watcher, until it stops."""
+        """Periodically records the cluster's findings, until the node stops.
+
+        A check is skipped unless this node has one of the `WATCHERS` lowest ids among the connected nodes.
+        """
         pause_s, seen_ms = CHECK_S_MIN, self._event_store.now_ms()
         while True:
             await asyncio.sleep(pause_s)

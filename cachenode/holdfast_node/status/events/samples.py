@@ -71,8 +71,8 @@ class Ring:
     ) -> pb.ListSamplesResponse:
         """Returns the last hour's samples, with the named namespaces summed under the name `ALL`.
 
-        `homes` gives the namespaces' current homes, which excludes samples of an earlier namespace with the
-        same name.
+        `homes` gives each namespace's current `home` id. Samples with another id belong to an earlier
+        namespace of the same name, and are left out.
         """
         answer, wanted = pb.ListSamplesResponse(step_ms=STEP_MS), set(names)
         for time_ms, data in self._samples:

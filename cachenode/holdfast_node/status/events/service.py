@@ -41,7 +41,7 @@ SHARED_S_MIN, SHARED_FACTOR = 1.0, 200
 TURN_FACTOR: Final = 10
 """The pause between calls for samples, as a multiple of their CPU time. Any user may make these calls."""
 TURN_S: Final = 0.1
-"""How long a call holds its turn while it waits, so that a silent node does not delay the next."""
+"""How long a ListSamples call may block the next one, so that a silent node does not delay all."""
 
 
 class _Merged(NamedTuple):
