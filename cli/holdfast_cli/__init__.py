@@ -24,7 +24,7 @@ load_on_use(__name__, "context", "context_file", "failures", "progress_display",
 
 # For each library that a command imports, the smallest extra that has it.
 _EXTRAS = dict.fromkeys(("click", "rich", "tomlkit", "cryptography", "fsspec"), "cli") | {"paho": "worker"}
-# The commands that need more than the extra `cli`. Each of these extras includes it.
+# The extra for each command that needs more than `cli`. Each of these extras includes `cli`.
 _EXTRAS_OF_COMMANDS = {"dev": "server", "serve": "server", "worker": "worker"}
 
 
@@ -65,7 +65,7 @@ def main() -> None:
     sys.excepthook = _print_redacted_traceback
     atexit.register(gc.freeze)  # skips the final garbage collection over all loaded modules
     for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):  # None if it is closed
+        if isinstance(stream, io.TextIOWrapper):  # a closed stream is None
             stream.reconfigure(encoding="utf-8", errors="backslashreplace")  # keys and values are UTF-8
     try:
         from holdfast_cli.app import root

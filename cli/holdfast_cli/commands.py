@@ -86,7 +86,7 @@ class ExamplesMixin:
 
 
 class Subcommand(ExamplesMixin, click.Command):
-    """A command that does something, such as `shard split`."""
+    """A command without subcommands of its own, such as `shard split`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parses the arguments, explaining how to pass a value such as -5 that looks like an option."""
@@ -215,7 +215,7 @@ class Options:
 
     @property
     def credentials(self) -> dict[str, Any]:
-        """The arguments of `holdfast.connect` that set the trusted CA and the caller."""
+        """The `tls` and `api_token` arguments for `holdfast.connect`."""
         return {"tls": self.tls, "api_token": self._api_token()}
 
     def _api_token(self) -> str | Path:
@@ -235,7 +235,7 @@ class Options:
 
     @property
     def namespace(self) -> str:
-        """The namespace of commands without -n."""
+        """The namespace that commands use if -n is not given."""
         return self.context.namespace or DEFAULT_NAMESPACE if self.context else DEFAULT_NAMESPACE
 
     @property

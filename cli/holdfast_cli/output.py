@@ -276,7 +276,7 @@ def _escaped(document: str) -> str:
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Prints aligned columns. Absent values are a dash."""
+    """Prints a table with aligned columns, showing a dash for each absent or empty value."""
     cells = [list(columns), *([_cell(value) for value in row] for row in rows)]
     widths = [max(len(row[i]) for row in cells) for i in range(len(columns))]
     for row in cells:

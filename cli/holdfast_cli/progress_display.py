@@ -19,7 +19,7 @@ class ProgressDisplay:
     """Shows progress on stderr: a bar on a terminal, otherwise a line for each new text."""
 
     def __init__(self, title: str, *, is_quiet: bool = False) -> None:
-        """Creates the display. `is_quiet` suppresses the lines, for text that changes constantly."""
+        """Creates the display. With `is_quiet`, progress is shown only on a terminal."""
         self._is_quiet = is_quiet
         self._title = title
         self._last = ""

@@ -111,7 +111,7 @@ def status(options: Options) -> None:
 
 
 def _state_text(overview: Overview, node: Node) -> str:
-    """Returns the node's state as its peers see it, or "no answer" if it is up but silent."""
+    """Returns the node's state as its peers see it, or "no answer" if it is up but did not reply."""
     return "no answer" if node_state(node) == "up" and node.id in overview.unanswered else state_text(node)
 
 

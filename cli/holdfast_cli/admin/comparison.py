@@ -74,7 +74,7 @@ def _add(seen: dict[int, list[NodeReplica]], replicas: Iterable[NodeReplica]) ->
 
 
 def _is_complete(shard: Shard, overview: Overview) -> bool:
-    """Returns whether all replicas of the group exist and respond."""
+    """Returns whether every replica of the group responded, and none of them has stopped."""
     answering = {
         replica.node for replica in overview.replicas_of(shard) if not replica.status.stopped_because
     }

@@ -55,11 +55,11 @@ def ids_text(ids: Iterable[int]) -> str:
 
 
 def check_placed(nodes: Iterable[Node]) -> None:
-    """Checks that the list includes the placement group's data, such as drains and former nodes.
+    """Raises HoldfastError unless the list of nodes includes the placement group's data.
 
-    The list has this data for all nodes, or for none if the placement leader does not respond, in which case
-    HoldfastError is raised. The exception is an initial node that has never started, for which `is_placed` is
-    false.
+    That data, such as drains and former nodes, is missing for all nodes if the placement leader does not
+    respond. One node with the data is enough, because an initial node that has never started lacks it in any
+    case.
     """
     if not any(map(is_placed, nodes)):
         raise admin_failures.UnansweredError(Reason.NO_QUORUM, "the placement group does not answer")

@@ -1,7 +1,7 @@
-"""Waits until a plan or a drain is done, and shows its progress on stderr.
+"""Waits for long-running work, such as a plan or a drain, and shows its progress on stderr.
 
-Waiting only reads. Ctrl-C or a lost connection ends the wait, never the work: the message names the command
-that follows the work again.
+Ctrl-C or a lost connection ends the wait, but the work continues in the cluster. The error message then names
+the command that resumes the wait.
 """
 
 from __future__ import annotations

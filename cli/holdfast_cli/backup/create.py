@@ -58,7 +58,7 @@ async def create(
 
 
 def _delete_stopped(place: Folder, cluster_id: str) -> None:
-    """Deletes this cluster's killed backups, because the new one may need their space."""
+    """Deletes this cluster's unfinished backups whose process has died, to free their space."""
     try:
         folders = [folder for folder in place.backups() if folder.named_cluster == cluster_id]
     except CommandError:  # the place is new, or creating the backup will report what is wrong with it

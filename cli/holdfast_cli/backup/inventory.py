@@ -1,8 +1,7 @@
-"""Orders the backups in a place, picks the newest one, and applies retention.
+"""Orders the backups in a place (a folder or URL), picks the newest one, and applies retention.
 
-Invariants:
-- The clock of the machine that made a backup never decides alone which of two is later.
-- Where the choice would be a guess, `newest` reports it, and `prune` keeps both.
+The clock of the machine that made a backup is never trusted alone to say which of two backups is later. If
+their order is uncertain, `newest` reports the ambiguity, and `prune` keeps both.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Decides how a backup's users and access settings are restored.
 
-Invariant: unless the operator asks for it, a restore never leaves users behind, and never puts keys into a
-cluster that lacks the permissions or revocations that protected them.
+Invariant: unless the operator asks for it, a restore of all namespaces into a new cluster does not omit the
+backup's users, and no restore puts keys into a cluster that lacks the access control or revocations that
+protected them.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def should_restore_users(
             message = f"--replace-users needs feature level {REPLACE_LEVEL}: see `holdfast cluster upgrade`"
             raise error(Reason.CONDITION_FAILED, message)
         return True
-    # Within an incarnation, what differs was changed on purpose since the backup.
+    # Within one incarnation of a cluster, any difference is a deliberate change made since the backup.
     is_other = (saved.cluster_id, saved.incarnation or 1) != (present.cluster_id, present.incarnation or 1)
     access_keys = (key for key in saved.access if not key.startswith(_SETTINGS))
     if saved.access_enabled and not present.access_enabled:

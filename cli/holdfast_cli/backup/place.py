@@ -1,6 +1,6 @@
-"""Validates the name of a place, because fsspec accepts almost any text as a local folder.
+"""Validates the folder or URL given for backups, because fsspec treats almost any text as a folder.
 
-Invariant: no refusal repeats any part of the name, which may hold a secret.
+Invariant: no error message repeats any part of that text, which may hold a secret.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _EXAMPLE: Final = "s3://bucket/backups"
 
 
 def check(place: str) -> str:
-    """Validates the name of a place and returns it in a form that is safe to print.
+    """Validates the folder or URL given for backups, and returns it without its password.
 
     Raises CommandError unless it is a folder or the URL of a single store.
     """

@@ -143,7 +143,7 @@ async def restore(
 
 
 def _keep_limits(work: _Work, present: pb.Catalog) -> list[str]:
-    """Applies `limits.keep_own` to each target that exists."""
+    """Keeps the limits of target namespaces that already exist, and returns notes for the operator."""
     targets = {namespace.name: namespace for namespace in present.namespaces}
     notes = []
     for saved in work.manifest.catalog.namespaces:
@@ -323,7 +323,7 @@ class _Steps:
             await asyncio.gather(*writing, return_exceptions=True)
 
     async def _count(self, name: str, revision: int) -> int:
-        """Sends an entry without keys through the log of each shard. Returns 0 if all are empty."""
+        """Sends a write without records to each shard, and returns the namespace's number of keys."""
         place, keys = b"", 0
         while True:
             place, held = await with_retries(

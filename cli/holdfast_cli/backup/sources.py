@@ -102,7 +102,7 @@ class Sources:
         if self.salvage:
             best = max(shard.replicas, key=lambda each: self._applied.get((shard.group, each.node), 0))
             return best if self._applied.get((shard.group, best.node)) else None
-        # Prefer followers, and try replicas that have failed last.
+        # Prefer the replica whose last failure is oldest, or that never failed, and then prefer followers.
         return min(shard.replicas, key=lambda r: (self._failed.get(r.address, 0), r.node == shard.leader))
 
     def record_failure(self, address: str) -> None:

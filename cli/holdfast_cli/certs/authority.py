@@ -60,7 +60,7 @@ class Authority:
                 os.sync()
 
     def create(self, valid_for: timedelta) -> None:
-        """Makes a CA that signs from now on. Earlier ones stay trusted."""
+        """Creates a new CA that signs all later certificates. Earlier CAs stay trusted."""
         earlier = read(self.bundle) if self.bundle.exists() else []
         key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
         name = _name(f"Holdfast CA {now:%Y-%m-%d} {secrets.token_hex(3)}")

@@ -97,7 +97,7 @@ def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
     try:
         change(options, lambda admin: admin.revoke_certificate(request), done)
     except CommandError as error:
-        # An earlier release sees only the empty key.
+        # A node of an earlier release ignores `earlier_than`, and rejects the request for its empty key.
         if error.cause is None or error.cause.field != "key":
             raise
         raise CommandError("this needs feature level 5: see `holdfast cluster upgrade`") from None

@@ -128,7 +128,7 @@ async def open_client(
 
 
 def _save_session(file: Path | None, client: Client) -> None:
-    """Adds what the client has seen to the file, which another command may have changed since."""
+    """Merges the client's session token into the file, which another command may have changed."""
     if file is None:
         return
     with exclusively(file):

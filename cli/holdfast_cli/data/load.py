@@ -1,7 +1,7 @@
 """`holdfast load`: writes the rows of a file, or the keys of Redis, with many writes in flight.
 
-What the file is and what its rows are is decided in cli/files, before the first write. A row that fails does
-not stop the others. Loading the same file again is safe: each row is a plain put.
+`holdfast_cli.files` detects the file's format and columns before the first write. A row that fails does not
+stop the others. Loading the same file again is safe, because each row is a plain put.
 """
 
 from __future__ import annotations

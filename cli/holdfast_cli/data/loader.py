@@ -24,7 +24,8 @@ from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 
 BATCHES_IN_FLIGHT: Final = 2
-# After this many failures of the cluster in a row, further rows would fail too. Overload does not count.
+# The load stops after this many consecutive transient errors, because further rows would fail too. BUSY
+# errors do not count.
 FAILURES_MAX: Final = 1000
 _SHOW_S: Final = 0.2
 
@@ -100,7 +101,7 @@ class Loader:
                 continue
             self.repeats.add(row.key, row.line)
             if row.key in rows:
-                self.counts["loaded"] += 1  # as part of the later row
+                self.counts["loaded"] += 1  # the replaced row counts as loaded
             rows[row.key] = row
         return rows
 

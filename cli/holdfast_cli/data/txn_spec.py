@@ -40,7 +40,7 @@ class SpecError(ValueError):
     """The document does not describe a transaction.
 
     Attributes:
-        path: where the mistake is.
+        path: The location of the mistake in the document.
     """
 
     def __init__(self, path: Path, message: str) -> None:

@@ -108,7 +108,7 @@ async def _print_changes(options: Options, changes: Watch, with_previous: bool, 
     try:
         async for change in changes:
             _print_change(options, change, with_previous)
-            # for one shard's snapshot
+            # This mark ends the snapshot of one shard.
             is_end = isinstance(change, Mark) and change.kind is MarkKind.CAUGHT_UP
             if is_end and not options.is_json and len(changes.points) == len(changes.parts):
                 note("end of the snapshot; changes follow")

@@ -24,7 +24,7 @@ _LIKE_JSON = re.compile(
     r"""(?i)true|false|null|nan|[+-]?inf(inity)?|0x[0-9a-f]+|[+\u2212.][0-9.]+|-?[0-9]+([,_][0-9]+)+"""
     r"""|['\u2018\u201c\u201e].*['\u2019\u201c\u201d]|@.+\.json|\S*,|\s+\S+|\S+\s+"""
 )
-"""Text that other languages, a word processor or curl would read as something else."""
+"""Matches values that are stored as text, but were probably meant as JSON or as curl's @FILE."""
 
 
 def path_of(text: str) -> patches.Path:
@@ -105,7 +105,7 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
         raise click.UsageError(f"{path}: {error}; put text in double quotes") from None
     nested = "".join(f"{{{json.dumps(name)}:" for name in names) + text + "}" * len(names)
     value = patches.at(_parsed(nested, section), names)  # nested, so that errors have the whole path
-    if is_number and text not in {str(value), f"{Decimal(str(value)):f}"}:  # a version or a serial number?
+    if is_number and text not in {str(value), f"{Decimal(str(value)):f}"}:  # may be a version or serial
         raise click.UsageError(f"{path}: {text} would become {value}: write that, or '\"{text}\"' for text")
     _warn_of_rounding(text)
     return value

@@ -133,7 +133,7 @@ def _existing(value: T | None, device: str, namespace: str) -> T:
 async def _read_before_update(devices: Devices, device: str, *, literal: bool) -> tuple[Device | None, bool]:
     """Returns the document that is about to be patched, and whether the device is surely new."""
     document, is_new = None, False
-    with suppress(PermissionDeniedError):  # write permission is enough
+    with suppress(PermissionDeniedError):  # the caller may have only the write permission
         document = await devices.get(device)
         is_new = document is None
     if document is None and not literal:

@@ -1,9 +1,8 @@
 """Imports devices: reads and checks all files, then writes, and reports what it did.
 
-Invariants:
-- Nothing is written unless every device of every file has passed.
-- Each device is written whole or not at all, and writing it again changes nothing.
-- The fields that it deletes are counted and named before the first write.
+Nothing is written unless every device of every file is valid. Each device is written whole or not at all, and
+writing it again changes nothing. If the caller has the read permission, the fields that the import will
+delete are counted before the first write.
 """
 
 from __future__ import annotations
@@ -159,7 +158,7 @@ class Import:
     # ---- comparing ----
 
     def _compare_all(self, staging: Staging) -> None:
-        """Reads the stored devices, checks what a merge makes of them, and prints what will be deleted."""
+        """Reads the stored devices, validates any merged documents, and prints what will be deleted."""
         try:
             failures = self._for_all(staging, self._compare, "comparing", lambda: self._compared)
         except InterruptedCommandError:
@@ -281,7 +280,7 @@ class Import:
         stored = await self._get(client, request.device)
         before = effects.sections_of(stored.document)
         after = effects.merged(before, effects.sections_of(request.document))
-        if not stored.HasField("document"):  # an import keeps its version and times
+        if not stored.HasField("document"):  # create it by import, to keep the file's version and times
             new = pb.DevicesImportRequest(device=request.device, document=request.document, partial=True)
             for name, values in after.items():
                 getattr(new.document, name).json = patches.dumps(values)

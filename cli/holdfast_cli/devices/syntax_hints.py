@@ -31,7 +31,7 @@ _SETTING = re.compile(r"[\w/.\[\]-]+=[^=].*|\s*\{\s*\".*", re.DOTALL)
 _WILDCARD = re.compile(r"\.?\*|\?|\[.+\]|\{.+\}")
 _OTHER_SYNTAX = re.compile(r"[.,]|\[.*\]|^\s|[\s:+|!<>*-]$|^#?$")
 _NO_NAME = re.compile(r"""^(\$[.\[]|--|[\s{"'\u2018\u201c\u2013\u2014])|[\s:]$""")
-"""Remnants of JSONPath, of an option, of quotes or of `:=`."""
+"""Matches a field name that contains part of a JSONPath, an option, quotes or `:=`."""
 _WRAPPERS = (
     ("state", "desired"), ("state", "reported"), ("properties", "desired"), ("properties", "reported"),
     ("current", "state", "desired"), ("content", "deviceContent"), ("desiredProperties",), ("desired",),

@@ -31,7 +31,8 @@ _NAMES: Final[dict[str, Field]] = {
     "ttlms": "ttl_ms", "ttlmillis": "ttl_ms", "ttlmilliseconds": "ttl_ms", "ttlinms": "ttl_ms",
     "pttl": "ttl_ms",
 }  # fmt: skip
-# Such a column holds the key if all other columns are known fields or only describe the row.
+# A column with one of these names holds the key if all other columns are known fields or only describe the
+# row.
 _KEY_IF_ALONE: Final = {"name", "path", "parameter", "setting", "property", "variable"}
 _DESCRIPTIONS: Final = {"type", "datatype", "version", "lastmodifieddate", "arn", "description", "comment"}
 # `holdfast scan -o json` prints these beside the fields. They describe the copy that was read.

@@ -33,9 +33,9 @@ _CAUSES = {
 
 
 class FileError(ValueError):
-    """The file cannot be loaded, and none of it has been written.
+    """A file or Redis server cannot be read as a whole, as opposed to a single bad row.
 
-    The message gives the line, the cause and the remedy.
+    The message gives the cause and, where they are known, the line and the remedy.
     """
 
 

@@ -151,7 +151,7 @@ class _ValueReader:
             self._advance(end)
 
     def _crosses_page(self, page: re.Pattern[str]) -> bool:
-        """Enters or leaves the rows of a page, if they begin or end here."""
+        """Steps into or out of a result page's array of rows, and returns whether it did."""
         if not self._page_head and (head := page.match(self._text, self._at)):
             self._page_head = head[0][:-1].replace("\n", " ")
             self._advance(head.end())

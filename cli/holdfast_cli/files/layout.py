@@ -1,7 +1,7 @@
 """Finds the separator and the header of a table in its first lines.
 
-With a header, the names `key` and `value` decide. Without one, each line needs a separator that no other
-character can be mistaken for.
+If there is a header, the separator is the one that yields the column names `key` and `value`. Otherwise
+exactly one candidate separator must split most lines, except that a tab wins over the others.
 """
 
 from __future__ import annotations
@@ -209,7 +209,7 @@ def _columns(line: int, names: Sequence[str]) -> Columns[int]:
 
 
 def _choose(readings: Sequence[_Reading], separator: str | None) -> _Reading:
-    """Returns the only plausible reading, or raises FileError.
+    """Returns the rows as split at the only plausible separator, or raises FileError.
 
     A tab is never part of a key, so it wins over other separators.
     """

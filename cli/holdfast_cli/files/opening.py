@@ -1,6 +1,7 @@
-"""Decides how to read a file, from its first block and not from its name, before anything is written.
+"""Detects a file's format from its first block, not from its name, before anything is written.
 
-What could be read in two ways is refused: the message shows both and names the option that decides.
+An ambiguous file is refused, with a message that shows both interpretations and names the option that chooses
+between them.
 """
 
 from __future__ import annotations

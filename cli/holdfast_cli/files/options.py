@@ -64,7 +64,7 @@ _OPTIONS = (
 
 
 def file_options(function: Function) -> Function:
-    """Adds the file options to a command, under the names of the fields of `Asked`."""
+    """Adds the file options to a command, under the names of the fields of `FileOptions`."""
     for option in reversed(_OPTIONS):
         function = option(function)
     return function

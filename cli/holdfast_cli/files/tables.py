@@ -302,7 +302,7 @@ def _warn_value(line: int, value: str, warn: WarningCallback) -> None:
 
 
 def _warn_export(line: int, cell: str, warn: WarningCallback) -> None:
-    """Reports what a spreadsheet or a database may have written in place of the cell's text."""
+    """Warns if a cell looks like a rounded number, a formula or a database's NULL."""
     if ROUNDED.match(cell):
         likely = "a long number that a spreadsheet has rounded"
     elif cell.startswith('="'):

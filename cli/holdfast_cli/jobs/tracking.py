@@ -1,9 +1,7 @@
-"""Connects commands to the procedures of `holdfast_worker`, and prints a job. A command that creates one:
+"""Connects commands to the job procedures of `holdfast_worker`, and prints jobs.
 
-job = Job(..., destination=tracking.destination_name(options, destination, "database"))
-async with tracking.open_tracker(options, namespace) as tracker:
-    entry = await setup.create(tracker, job)
-    tracking.print_job(options, entry, await tracker.problem_of(entry), "is created")
+A command that creates a job resolves --to with `destination_name`, passes the tracker from `open_tracker` to
+the `setup.create` function for that kind of job, and reports the result with `print_job`.
 """
 
 from __future__ import annotations

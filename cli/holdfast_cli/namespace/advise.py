@@ -25,7 +25,8 @@ EXAMPLES = """
 $ holdfast namespace advise pages
 """
 
-# A change in the hit ratio is worth advising if it is at least these shares of the reads and of the misses.
+# A change of size is advised only if it changes the hits by at least POINTS_MIN of all reads and MISSES_MIN
+# of the misses.
 POINTS_MIN: Final = 0.01
 MISSES_MIN: Final = 0.05
 SIMULATION_ERROR_MAX: Final = 0.03

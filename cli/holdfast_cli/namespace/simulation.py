@@ -29,9 +29,9 @@ READS_A_KEY_MIN: Final = 3
 With fewer, most reads are the first of their key, and a larger cache shows no effect.
 """
 WARM_UP_SHARE: Final = 1 / 3
-"""The share of a sample that only fills the simulated caches, if it began in a warm cache."""
+"""The fraction of a sample that is used only for warm-up, if the real cache was already warm."""
 FILLED_SHARE_MIN: Final = 2 / 3
-"""The share of misses that a write must follow for clients to count as refilling the cache."""
+"""Clients are assumed to refill the cache if at least this fraction of missed keys is then stored."""
 # Event kinds that are inferred here, in addition to the sampled ones.
 _FILL: Final = 4  # a write that a miss has caused
 _REPEAT: Final = 5  # a miss of a key that the same request has missed before: the client loads it only once
@@ -240,7 +240,7 @@ def _explained(events: list[Event], *, refills: bool) -> list[Event]:
 def _more_misses(shard: _Shard, policy: type[Lru], factor: float, refills: bool) -> float:
     """Estimates how many more misses the shard would have had at `factor` times its capacity."""
     cache = MiniatureCache(policy(), factor * shard.capacity)
-    ttls: dict[bytes, float] = {}  # as last written
+    ttls: dict[bytes, float] = {}  # the TTL of each key's latest write
     loading: dict[bytes, Event] = {}  # real hits that miss here; they are stored after their request
     more, now = 0, (0, 0)
     for index, event in enumerate(shard.events):

@@ -148,7 +148,7 @@ async def _lacks_worker(client: Client, rollout: Rollout) -> bool:
 
 
 async def _wait_for_worker(client: Client, name: str) -> Rollout:
-    """Waits for a worker to take the rollout. If none does, the result has the reason."""
+    """Waits up to WORKER_S for a worker to run the rollout, and returns its latest state."""
     for _ in range(int(WORKER_S / POLL_S)):
         if not await _lacks_worker(client, rollout := await client.rollouts.get(name)):
             break

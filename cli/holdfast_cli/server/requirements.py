@@ -26,7 +26,7 @@ MODULES: Final = (
 
 
 def check() -> None:
-    """Raises CommandError if no node can run here. Warns if the installation is about to break."""
+    """Raises CommandError if no node can run here, and warns about a conflicting package."""
     check_system()
     if any(importlib.util.find_spec(name) is None for name in MODULES):
         raise CommandError(f"the server is not installed: {install_command('server')}")

@@ -1,4 +1,4 @@
-"""`holdfast serve`: runs one node in this process. The node's code is imported only here and in tools/dev."""
+"""`holdfast serve`: runs one or more nodes. The node's code is imported only when the command runs."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""`holdfast wal dump|verify`: reads a node's write-ahead log without changing it, while it runs or not.
+"""`holdfast wal dump|verify`: reads a node's write-ahead log, whether or not the node is running.
 
-Imports the replication package of the server, on Linux only. That part of it needs no extra.
+The commands never change the log, and work on Linux and macOS. The parts of `holdfast_raft` that they import
+do not need the `server` extra.
 """
 
 from __future__ import annotations

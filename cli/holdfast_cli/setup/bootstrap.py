@@ -41,7 +41,8 @@ REPLICAS: Final = 3
 _UNFINISHED: Final = ("begun", "founded", "restoring")
 """The states that a context records for an unfinished bootstrap.
 
-In "begun" the request may have arrived, and in "founded" replicas may still be missing.
+In "begun" the bootstrap request may have reached a node, and in "founded" replicas may still be missing.
+"restoring" replaces both if --restore was given.
 """
 
 

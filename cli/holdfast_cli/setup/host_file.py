@@ -1,4 +1,4 @@
-"""The file that carries everything to one host: a tar archive of its configuration, key and certificates."""
+"""Builds and reads a host file: a tar archive of one host's configuration, key and certificates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`holdfast node install`: puts a host's file in place, with a user and a unit, and starts the service."""
+"""`holdfast node install`: installs a host file, a user and a systemd unit, and starts the service."""
 
 from __future__ import annotations
 

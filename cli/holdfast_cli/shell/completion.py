@@ -1,8 +1,8 @@
 """Completes a line of the shell.
 
-Commands, options and choices come from click; keys, namespaces, nodes and shards from the cluster.
+Commands, options and choices come from click. Keys, namespaces, nodes and shards come from the cluster.
 
-Invariant: the prompt never waits. Requests run beside it, have a short limit, and end when the line changes.
+Completion never blocks the prompt: requests to the cluster run in the background, with a short timeout.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ from typing import Final
 
 from holdfast._shared.text_files import undecoded
 
-# JSON and Windows paths outside of quotes, in a line whose quoted parts are cut to their first character.
+# Matches unquoted JSON and Windows paths, which would lose their quotes or backslashes. It is applied to a
+# line whose quoted parts have been shortened to their first character.
 _MANGLED: Final = re.compile(r'[{\[,]"|(?<!\\)\\\w')
 _QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _OPERATORS: Final = frozenset(("|", ">", ">>", "<", "&&", "||", ";", "&"))

@@ -66,7 +66,7 @@ def engine_of(url: str) -> Any:
     if re.match(r"[^/:]*:[^@]*@[^/?]*@", rest):  # the driver would name the rest as an unknown host
         raise CommandError("--database has an @ in its password: write it as %40")
     try:
-        import sqlalchemy as sql  # an extra
+        import sqlalchemy as sql  # an optional dependency
 
         address = sql.make_url(f"{scheme}://{rest}" if "://" in url else url)
         if not address.get_dialect().is_async:
@@ -86,7 +86,7 @@ def engine_of(url: str) -> Any:
 
 def use_declared_types(engine: Any) -> None:
     """Makes SQLite return its BOOLEAN and JSON columns as other databases do, not as numbers and text."""
-    import sqlalchemy as sql  # `engine_of` has found it
+    import sqlalchemy as sql  # `engine_of` has checked that it is installed
 
     if engine.dialect.name != "sqlite":
         return
@@ -141,7 +141,7 @@ def execute(engine: Any, query: str, consume: Callable[[Result], None], *, keeps
 
 
 def _started(connection: Any, query: str) -> Any:
-    import sqlalchemy as sql  # `engine_of` has found it
+    import sqlalchemy as sql  # `engine_of` has checked that it is installed
 
     dialect = connection.dialect
     if dialect.name in _READ_ONLY:

@@ -62,7 +62,7 @@ class Warming:
         self._continues = self.position is not None
 
     def has_stored_nothing(self) -> bool:
-        """Returns whether no row of the source is in the cache, counting earlier runs too."""
+        """Returns whether this run has neither added nor found a key, and did not resume an earlier run."""
         return not (self.counts["added"] or self.counts["present"] or self._continues)
 
     async def run(self, client: Client, pages: Pages) -> None:

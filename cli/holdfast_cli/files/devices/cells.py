@@ -47,7 +47,7 @@ _NUMBERS: Final = {
 _CODE: Final = re.compile(r"\+.*|-?0[0-9].*|[0-9]{1,3}(\.[0-9]{3}){2,}|[0-9]{1,3}( [0-9]{3}){2,}")
 """Matches telephone numbers, serial numbers and addresses, which are read as text."""
 _ACCOUNTING: Final = re.compile(r"\((?!0[0-9])[0-9][0-9.,]*\)|(?!0[0-9])[0-9][0-9.,]*-")
-"""Negative numbers, as some formats of a spreadsheet show them."""
+"""Matches negative numbers in a spreadsheet's accounting formats, such as (12) and 12-."""
 _DIGITS_MAX: Final = 309  # digits in the largest double
 _ERROR: Final = re.compile(r"#[¡¿]?[^\W\da-z_]{3,}(/0)?[!?]|#(NV|N/[ABD]|Н/Д|###+)")  # noqa: RUF001 - Russian
 """Matches spreadsheet errors in any language (#VALUE!, #WERT!), and a narrow column's hashes."""
@@ -55,15 +55,15 @@ _FORMULA: Final = re.compile(r"=[-+($]*[\w']")
 
 
 class TextError(RowError):
-    """The cell can be read as text, if its column says so."""
+    """The cell is refused, but would be accepted if its column were marked with `:text`."""
 
 
 class TextOrNumberError(RowError):
-    """The cell can be read as text or as a number, if its column says which."""
+    """The cell is ambiguous until its column is marked with `:text` or `:number`."""
 
 
 class DecimalSignError(RowError):
-    """The cell can be read if the user names the decimal sign."""
+    """The cell is ambiguous until the user gives the decimal separator with --decimal."""
 
 
 def text_of(cell: str) -> str:

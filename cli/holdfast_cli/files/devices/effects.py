@@ -29,7 +29,7 @@ class Deletions:
         self.texts: Counter[str] = Counter()
 
     def add(self, before: Sections, after: Sections) -> None:
-        """Counts one device. A section that `after` lacks stays as it is."""
+        """Counts the deletions and type changes of one device, ignoring sections that `after` lacks."""
         gone = []
         for name, values in after.items():
             for path, old in patches.fields(before.get(name, {})).items():

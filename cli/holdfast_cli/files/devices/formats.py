@@ -226,8 +226,8 @@ class Formats:
             setattr(entry, section, values)
             entry.times[section] = times.of_fields(values, given.get("$metadata"), times.of_azure)
             versions.append(given.get("$version"))
-        # Firmware may compare any of the three versions, so the highest is kept. A version that is not a
-        # number sorts highest, so that it is refused later.
+        # Firmware may compare any of the three versions, so the highest is kept. A version that is not an
+        # integer sorts highest, so that it is validated later.
         known = [each for each in versions if each is not None]
         entry.version = max(known, key=lambda each: each if type(each) is int else 2**64, default=None)
         return entry

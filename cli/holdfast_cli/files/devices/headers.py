@@ -151,7 +151,7 @@ class Header:
             role, path = _SECTIONS[field[1].lower()], _path(field[3], field[2]) if field[2] else ()
             if field[2] == "." and path[0] in AZURE_NAMES:
                 return self._left_out(title)
-            if not target and _is_secret(name):  # a section shows intent, and our exports have them
+            if not target and _is_secret(name):  # a title with a section is taken as deliberate
                 self._warn(f"imported, though it looks like a secret: the column {shown(title)}")
             return Column(title, role, path, kind)
         if plain(title) == "version" or title == MORE:

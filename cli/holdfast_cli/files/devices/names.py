@@ -18,7 +18,7 @@ USUAL_TITLE: Final = re.compile(
     "devices?|things?"
     "|(dev|device|thing|client|host)?(ids?|names?|serial(number|no)?s?|eui|macaddress|imei|uuid)"
 )
-"""Matches the `plain` form of other likely titles. A match raises doubt, but never selects a column."""
+"""Matches the `plain` form of likely titles, for warnings and errors. It never selects a column."""
 RENAME: Final = "to choose another, call it `device`"
 _COMMENT: Final = re.compile(r"# |```|\(\d+ rows?\)\Z")
 _EXPONENT: Final = re.compile(r"\d([.,]\d+)?[eE]\+\d{2,3}")

@@ -1,6 +1,7 @@
-"""Checks every device of an import as the nodes will, and keeps it until all have passed.
+"""Validates the devices of an import as the nodes will, and stores them until all are validated.
 
-They wait in a temporary SQLite database, so that a pipe is read once and memory does not grow with the fleet.
+The devices are kept in a temporary SQLite database, so that a pipe is read only once and memory does not grow
+with the fleet.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ _DAY_MS: Final = 86_400_000
 
 
 class Staging:
-    """The requests of an import. Methods raise sqlite3.Error if the disk is full.
+    """Holds the validated requests of an import. Methods raise sqlite3.Error if the disk is full.
 
     Attributes:
-        forms: the number of devices in each format.
+        forms: The number of devices in each format.
     """
 
     def __init__(self, rules: str, warn: WarningCallback, *, as_patches: bool = False) -> None:

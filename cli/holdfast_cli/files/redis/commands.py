@@ -29,7 +29,7 @@ _WORD: Final = re.compile(
 _LINE_END: Final = re.compile(rb"[ \t]*(?:\r?\n|\Z)")
 _ESCAPES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
-# Command or option of SET -> milliseconds in its unit, and whether it counts from now.
+# Maps each expiry command, or option of SET, to its unit in milliseconds and whether its time is relative.
 _TIMES: Final = {
     "EXPIRE": (1000, True), "PEXPIRE": (1, True), "EXPIREAT": (1000, False), "PEXPIREAT": (1, False),
     "EX": (1000, True), "PX": (1, True), "EXAT": (1000, False), "PXAT": (1, False),

@@ -38,13 +38,13 @@ def read(content: BinaryIO) -> Iterator[RedisKey]:
             is_new = items.version >= expiring_fields.FIRST_FORMAT
             return _keys(items, missing, expiring_fields.names(path) if is_new else set())
     except gzip.BadGzipFile:
-        raise  # `content` explains it
+        raise  # `content` reports this error
     except OSError as error:
         raise FileError(f"cannot copy the snapshot to {tempfile.gettempdir()} (TMPDIR): {error}") from None
 
 
 def _check(decoder: Callable[[Path], Iterator[Any]], path: Path) -> dict[int, int]:
-    """Counts the keys of each database that the library leaves out."""
+    """Validates the snapshot, and returns how many keys the library skips in each database."""
     missing: dict[int, int] = {}
     db = 0
     try:

@@ -26,7 +26,7 @@ _CHANGED: Final = "its type changed while it was read"
 
 
 class Value(NamedTuple):
-    """A key as fetched from the server, with the meanings of `RedisKey`.
+    """A key as fetched from the server. `content` corresponds to `RedisKey.value`.
 
     `kind` is "none" if the key is gone.
     """

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 # Resolution of the event loop's timers.
 TIMER_S: Final = 0.001
-# An operation that was due shortly before the end may still start this long after it.
+# An operation that was due before the end of the run may still start up to this long after that end.
 GRACE_S: Final = 0.02
 
 
@@ -57,7 +57,7 @@ class Loop(Protocol):
 
 
 class Schedule:
-    """Gives each operation of a pace to one caller."""
+    """Hands each operation of an open loop to one free caller when it is due."""
 
     def __init__(
         self, pace: Pace, end: float, last: int | None, loop: Loop, clock: Callable[[], float]
@@ -94,7 +94,7 @@ class Schedule:
         return operation
 
     def stop(self, end: float) -> None:
-        """Moves the end forward to `end`, if it was later."""
+        """Ends the schedule at `end`, unless it already ends earlier."""
         self._end = min(self._end, end)
         self._release_callers()
 

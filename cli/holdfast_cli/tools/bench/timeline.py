@@ -10,11 +10,11 @@ from holdfast_cli.tools.bench.counts import Counts
 
 
 class Timeline:
-    """The counts of a bench over time.
+    """The counts of a benchmark over time.
 
     Attributes:
-        whole: the sum of everything reported so far. Its duration comes from the process that ran longest.
-        seconds: the complete seconds, in order.
+        whole: The sum of everything reported so far. Its duration comes from the process that ran longest.
+        seconds: The counts of each second that all running processes have reported, in order.
     """
 
     def __init__(self, processes: int) -> None:
@@ -26,7 +26,7 @@ class Timeline:
         self._open: dict[int, Counts] = {}
 
     def add(self, process: int, counts: Counts) -> list[Counts]:
-        """Adds the next second of a process. Returns the seconds that this completes."""
+        """Adds a process's counts for its next second, and returns the seconds that all have now reported."""
         second = self._seconds_of[process]
         self._seconds_of[process] += 1
         self._took_s[process] += counts.seconds
@@ -38,7 +38,7 @@ class Timeline:
         return self._complete()
 
     def end(self, process: int) -> list[Counts]:
-        """Marks a process as ended. Returns the seconds that this completes."""
+        """Marks a process as ended, and returns the counts of the seconds that waited only for it."""
         self._running.discard(process)
         return self._complete()
 

@@ -27,7 +27,7 @@ from holdfast_cli.tools.bench.plan import Plan
 
 
 def send(kind: str, content: Any = None) -> None:
-    """Writes a message to the bench."""
+    """Writes a message to the parent process, as one line of JSON on stdout."""
     sys.stdout.write(json.dumps({kind: content}) + "\n")
     sys.stdout.flush()
 

@@ -29,7 +29,7 @@ class Workers:
     """Runs one process for each plan. Call `prepare`, then `measure`, and always `close`.
 
     Attributes:
-        loop: the event loop that the processes use, known after `measure`.
+        loop: The name of the event loop that the processes use, which is known after `measure`.
     """
 
     def __init__(self, plans: Sequence[Plan]) -> None:

@@ -63,7 +63,7 @@ class Fault:
 
 
 class Chaos:
-    """Injects the faults of a seed into a dev cluster, and remembers them."""
+    """Injects a seeded random sequence of faults into a dev cluster, and records them."""
 
     def __init__(self, seed: int, healed: Callable[[Fault], None]) -> None:
         """Prepares the faults for `seed`. `healed` is called with each fault when it ends."""

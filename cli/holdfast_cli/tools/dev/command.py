@@ -99,7 +99,8 @@ def register(root: click.Group) -> None:
 @click.option(
     "--fleet", "devices", type=click.IntRange(1, simulate.DEVICES_MAX), metavar="[N]",
     is_flag=False, flag_value=FLEET_DEVICES,
-    help=f"Also run `holdfast simulate-devices`, with N devices. Default: {FLEET_DEVICES}. Not with --secure.",
+    help=f"Also run `holdfast simulate-devices`, with N devices. Default: {FLEET_DEVICES}."
+    " Not with --secure.",
 )  # fmt: skip
 @click.option(
     "--mqtt", "has_broker", is_flag=True,

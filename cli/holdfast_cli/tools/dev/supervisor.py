@@ -43,7 +43,7 @@ STOP_S = 10.0
 PROBE_EVERY_S = 0.05
 PROBE_TIMEOUT_S = 1.0
 REMOVAL_EVERY_S = 1.0
-WORKER = 0  # in place of the id of a node
+WORKER = 0  # the key under which the worker is stored among the nodes
 PAUSE_LAST_S = 10.0
 LOG_LINES_SHOWN = 15
 _CLUSTER_VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_TOKEN", "HOLDFAST_TOKEN_FILE", *VARIABLES.values()}
@@ -95,7 +95,7 @@ class Supervisor:
         self._stopping.set()
 
     async def run(self, beside: Callable[[], Awaitable[None]]) -> None:
-        """Starts the nodes and keeps them running until `stop`. Runs `beside` from when all of them serve.
+        """Runs the nodes until `stop` is called, and starts `beside` once all of them serve.
 
         Raises CommandError when a node dies before all serve, or when they are not ready in READY_S.
         """
@@ -122,7 +122,7 @@ class Supervisor:
             raise failed
 
     async def keep_worker(self, arguments: list[str], log: Path) -> None:
-        """Runs `holdfast` with these arguments until `stop`, as it runs a node."""
+        """Runs the worker with these `holdfast` arguments, and restarts it if it dies, until `stop`."""
         self._worker_arguments, self._logs[WORKER] = arguments, log
         await self._keep(WORKER)
 
@@ -251,7 +251,7 @@ class Supervisor:
 
     async def _serves(self) -> bool:
         self._not_ready = await self.nodes_not_ready()
-        if self._not_ready or self._shape.secure:  # the map would need a token
+        if self._not_ready or self._shape.secure:  # reading the shard map would need a token
             return not self._not_ready
         try:
             async with Connection.to(self._shape.address(self._shape.first), PROBE_TIMEOUT_S) as admin:

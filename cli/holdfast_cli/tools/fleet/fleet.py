@@ -180,7 +180,7 @@ class Fleet:
 
     async def _change(self) -> None:
         name, device = self._rng.choice([*SETTINGS]), self._rng.choice(self._all)
-        removal = () if name == "firmware" else (None,)  # no device runs without one
+        removal = () if name == "firmware" else (None,)  # a device always has a firmware version
         value = self._rng.choice((*SETTINGS[name], *removal))
         await self._with_retries(partial(self._service.update, device.name, {name: value}))
         self.counts["changes"] += 1
