@@ -99,4 +99,4 @@ class DelayedStream:
             self._timer.cancel()
 
     def __repr__(self) -> str:
-        return f"<Lane over {self._link}, {self._waiting_bytes} bytes wait>"
+        return f"<DelayedStream over {self._link}, {self._waiting_bytes} bytes wait>"

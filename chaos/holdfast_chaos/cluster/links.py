@@ -80,7 +80,7 @@ class Link:
 
     def __repr__(self) -> str:
         state = "cut" if self.is_cut else "plain" if self.is_plain else "shaped"
-        return f"<Wire {self.source} -> {self.target} {state}, {self.passed} bytes passed, {self.held} held>"
+        return f"<Link {self.source} -> {self.target} {state}, {self.passed} bytes passed, {self.held} held>"
 
 
 class Links:
@@ -126,7 +126,7 @@ class Links:
         return sum(link.held for link in self)
 
     def __repr__(self) -> str:
-        return f"<Wires {len(self._links)}, {sum(link.is_cut for link in self)} cut>"
+        return f"<Links {len(self._links)}, {sum(link.is_cut for link in self)} cut>"
 
 
 def both_ways(pairs: Iterable[tuple[int, int]]) -> set[tuple[int, int]]:

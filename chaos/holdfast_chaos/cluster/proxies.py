@@ -228,7 +228,7 @@ class Proxy:
         await asyncio.sleep(0)
 
     def __repr__(self) -> str:
-        return f"<Gate of node {self.target} at {self.port}, {len(self.connections)} connections>"
+        return f"<Proxy of node {self.target} at {self.port}, {len(self.connections)} connections>"
 
 
 def _without_delay(transport: asyncio.Transport) -> None:

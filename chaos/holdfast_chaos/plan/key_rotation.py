@@ -78,4 +78,4 @@ class KeyRotation:
         return tuple(self._made)
 
     def __repr__(self) -> str:
-        return f"<Rotation {len(self._in_use)} of {len(self._made)} keys in use>"
+        return f"<KeyRotation {len(self._in_use)} of {len(self._made)} keys in use>"

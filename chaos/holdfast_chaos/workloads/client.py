@@ -201,7 +201,7 @@ class WorkloadClient:
                 return had_open_calls
 
     def __repr__(self) -> str:
-        return f"<Process {self.numbers}, session {self.session}>"
+        return f"<WorkloadClient {self.numbers}, session {self.session}>"
 
 
 def _without_none(fields: dict[str, Any]) -> dict[str, Any]:

@@ -124,4 +124,4 @@ class ClientPool:
         await asyncio.gather(*(client.close() for client in self.clients), return_exceptions=True)
 
     def __repr__(self) -> str:
-        return f"<Crowd of {len(self.clients)}, one asks every {self._interval_s:.3f} s>"
+        return f"<ClientPool of {len(self.clients)}, one asks every {self._interval_s:.3f} s>"
