@@ -64,7 +64,7 @@ def cluster_of(client: Client) -> KnownCluster:
 
 
 def pin_of(client: Client) -> Pin:
-    """Returns a pin for the client's current cluster, or an empty pin if the client is a fake."""
+    """Returns a `Pin` that restricts admin calls to the client's cluster, or an empty one for a fake."""
     if is_fake(client):
         return Pin()
     known = cluster_of(client)
@@ -117,7 +117,7 @@ def clock_ms(client: Client) -> float:
 
 
 def home_and_time(client: Client, namespace_home: int, key: bytes) -> tuple[Home, int]:
-    """Returns the home and the time that a node would now use to read the key's document.
+    """Returns the namespace's `Home` and the shard's time, as a node would use them to read a document.
 
     `namespace_home` is the value of `Namespace.home`.
     """

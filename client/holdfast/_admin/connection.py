@@ -139,7 +139,7 @@ class Connection(Admin):
 
     @property
     def silence_s(self) -> float:
-        """The timeout for a node that the caller can do without. A distant cluster gets more time."""
+        """The short timeout for a node whose response is optional. A distant cluster gets more time."""
         return min(self.timeout_s, round(SILENCE_S + 2 * (self._links.connect_s or 0.0), 1))
 
     def at(self, address: str) -> Self:

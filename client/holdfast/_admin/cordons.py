@@ -25,7 +25,7 @@ async def request_cordon(admin: Connection, request: pb.CordonHostRequest) -> pb
 
 @dataclass
 class _OlderCluster:
-    """A cluster that is read and changed through the methods that all releases have."""
+    """Gives the cordon check access to an older cluster, using only methods that all releases have."""
 
     admin: Connection
 

@@ -26,7 +26,7 @@ class Hedge(Generic[T]):
         attempt: Callable[[str], Awaitable[T]],
         on_failure: Callable[[str, TransportError], None],
     ) -> None:
-        """Prepares a search, which removes each address that fails from `addresses`.
+        """Prepares a search for an address that succeeds, which removes failed ones from `addresses`.
 
         `on_failure` may raise an exception to end the search.
         """

@@ -123,7 +123,7 @@ class Jobs:
         return {(s.name, each.name): backlog_of(each, s) for s in spaces for each in s.consumers}
 
     async def home_of(self, namespace: str) -> int | None:
-        """Returns the value for `Job.home` in a namespace, or None if there is no such namespace."""
+        """Returns the namespace's `home` id, to be stored in `Job.home`, or None if there is no namespace."""
         return next((each.home for each in await self._list_namespaces() if each.name == namespace), None)
 
     async def namespaces(self, *, to_read: bool = False) -> tuple[str, ...] | None:

@@ -196,7 +196,10 @@ class Links:
     async def _identify(
         self, address: str, channel: PythonChannel
     ) -> tuple[Identity | None, TransportError | None]:
-        """Returns the identity or the refusal. Raises TransportError if the peer gives neither."""
+        """Asks a node for its identity, and returns (identity, None) or (None, the node's refusal).
+
+        Raises TransportError if the peer gives neither.
+        """
         if not self._identifies:
             return None, None
         try:

@@ -56,15 +56,15 @@ class Method(Generic[Request, Response]):
 
 
 class Query(Method[Request, Response]):
-    """A method that changes nothing."""
+    """A read-only admin method."""
 
 
 class Change(Method[Request, Response]):
-    """A method that changes something, unless its request is a dry run."""
+    """An admin method that changes the cluster, unless its request is a dry run."""
 
 
 class DeduplicatedChange(Change[Request, Response]):
-    """A change whose repetition has no further effect, even if the first attempt arrives last."""
+    """An admin method whose change is safe to retry, even if the first attempt arrives last."""
 
 
 class Admin(ABC):

@@ -1,4 +1,4 @@
-"""Checks that the caller has to make, because nodes of older releases do not."""
+"""Client-side versions of the checks that nodes of older releases do not make."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def ignored(requested: pb.Namespace | pb.SetNamespaceRequest, applied: pb.Namesp
 
 
 def ignored_shards(request: object, answer: object) -> str:
-    """Describes an ignored `shard_per_node` request as `ignored` does, or returns "" if it was applied."""
+    """Returns a phrase for an error message if the node ignored `shard_per_node`, or else ""."""
     is_ignored = getattr(request, "shard_per_node", False) and not getattr(answer, "shard_per_node", False)
     return "cannot make a shard for each node" if is_ignored else ""
 

@@ -1,4 +1,4 @@
-"""Asks every node what it has, and joins the answers with the shard map.
+"""Asks every node for its replicas, and joins the responses with the shard map.
 
 A node that does not answer leaves a gap: it is named with the reason, and the others' answers count. If only
 this client cannot reach it, the node that was asked first reports on its replicas.

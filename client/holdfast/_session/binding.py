@@ -32,7 +32,10 @@ class Binding:
 
     @contextmanager
     def applied(self) -> Iterator[None]:
-        """Binds the calls and tasks that start in the block. A generator must not yield in it."""
+        """Ties the calls and tasks started in the `with` block to this binding's cluster.
+
+        A generator must not yield inside the block.
+        """
         token = CURRENT_BINDING.set(self)
         try:
             yield
@@ -44,7 +47,7 @@ class Binding:
         self.origin = self.origin or origin
 
     def allows(self, present: Origin) -> bool:
-        """Returns whether the work may continue in a session that now belongs to the given cluster."""
+        """Returns whether bound calls may continue now that the session belongs to the cluster `present`."""
         if self.origin not in (None, present):
             self.is_broken = True
         return not self.is_broken

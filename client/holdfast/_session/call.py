@@ -35,7 +35,7 @@ _NEVER: Final = float("inf")
 
 
 class Frame:
-    """A frame that was sent.
+    """The bookkeeping for one frame (a batch of operations) that was sent to a node.
 
     Attributes:
         unanswered: The number of its operations that have no answer yet.

@@ -26,7 +26,7 @@ UNKNOWN_GROUP: Final = 1 << 64
 
 
 class Span(NamedTuple):
-    """The positions [start, end)."""
+    """A half-open key range [start, end), in the cluster-wide positions that session tokens use."""
 
     start: bytes
     end: bytes
@@ -38,7 +38,7 @@ class _Claim(NamedTuple):
 
 
 class Claims:
-    """The claims of one session.
+    """Tracks the state that a session's reads must see but that its own token does not cover.
 
     Attributes:
         count: The number of claims ever made. A read records it when it is sent.
@@ -55,12 +55,12 @@ class Claims:
         return len(self._claims)
 
     def add(self, entry: TokenEntry) -> None:
-        """Records an entry of another session's token as a claim."""
+        """Records an entry of another session's token as a claim, which later SESSION reads must satisfy."""
         self.count += 1
         self._keep(_Claim(entry, self.count))
 
     def add_unknown(self, span: Span) -> None:
-        """Records that the session has read these positions without receiving a token for them."""
+        """Records that the session has read this key range without receiving a session token for it."""
         self.add(TokenEntry(*span, UNKNOWN_GROUP, 0))
 
     def _keep(self, claim: _Claim) -> None:
@@ -93,7 +93,7 @@ class Claims:
         return clipped
 
     def imported(self) -> Iterator[TokenEntry]:
-        """Returns the imported entries, which are the only claims that a token can express."""
+        """Returns the entries imported from other sessions' tokens. A token can express no other claims."""
         entries = (claims[0].entry for claims in self._claims.values())
         return (entry for entry in entries if entry.group != UNKNOWN_GROUP)
 

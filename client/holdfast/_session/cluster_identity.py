@@ -63,7 +63,7 @@ async def check_peer(
 
 
 class ClusterIdentity:
-    """The result of the latest attempt to connect to each address.
+    """Remembers which cluster answered the latest connection attempt at each address.
 
     In all methods, `learned` holds the addresses from the shard map.
     """
@@ -99,7 +99,7 @@ class ClusterIdentity:
             self._origins.pop(address, None)
 
     def forget(self) -> None:
-        """Starts over, because the session has moved to another cluster."""
+        """Forgets what was learned about all addresses, because the session has moved to another cluster."""
         self._origins.clear()
         self._served.clear()
         self._rejecting.clear()

@@ -107,7 +107,7 @@ class ConnectionFailures:
         self._endpoints, self._source = endpoints, source
 
     def mistake(self) -> HoldfastError | None:
-        """Returns a new error for the mistake that prevents the first connection, if there is one."""
+        """Returns a new exception for the configuration error that prevents the first connection, if any."""
         if self.first_connection.is_set():
             return None
         if self._rejections:
@@ -123,7 +123,7 @@ class ConnectionFailures:
         self._on_change()
 
     def no_answer(self, timeout_s: float) -> HoldfastError:
-        """Returns the error for a timeout while waiting for the first connection."""
+        """Returns the error to raise when the wait for the first connection times out."""
         where = ", ".join(self._endpoints) + (f" ({self._source})" if self._source else "")
         why = f": {self}" if str(self) else ""
         return error(Reason.DEADLINE, f"no node of {where} answered within {seconds_text(timeout_s)}{why}")
@@ -141,6 +141,6 @@ class ConnectionFailures:
             raise self.mistake() or self.no_answer(timeout_s or 0.0)
 
     def close(self) -> None:
-        """Ends all waits."""
+        """Wakes the callers that wait for the first connection, which then fail with STOPPED."""
         self._is_closed = True
         self._changed.set()

@@ -40,6 +40,6 @@ class DeviceCall(Call):
         return wire.operation(self.sequence, b"", b"", kind)
 
     def leave_stream(self) -> None:
-        """Hands the call back to its caller, who continues with a unary call."""
+        """Ends the call with `OlderNodeError`, so that the caller repeats it as a unary call."""
         self.table.pop(self.sequence, None)
         self.set_exception(OlderNodeError(self._sent_at if self.in_doubt else 0.0))

@@ -34,7 +34,7 @@ class _Turn:
         self.waiting: list[Call] = []
 
     def accepts(self, call: Call) -> bool:
-        """Returns whether the call can join this turn by following the other writes in the same queue."""
+        """Returns whether the write can be sent with this batch of forwarded writes instead of waiting."""
         if type(self.first) is DeviceCall:
             return False
         is_queued = self.first.frame is None and not self.first.done()

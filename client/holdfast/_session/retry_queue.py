@@ -1,4 +1,4 @@
-"""Holds operations between two attempts.
+"""Holds failed operations until their next attempt is due.
 
 Invariants:
 

@@ -75,7 +75,7 @@ class Router:
     # ---- the map ----
 
     def learn_map(self, newer: ShardMap, now: float) -> tuple[Shard, ...]:
-        """Adopts a map unless the known one is newer. Returns the shards of newly discovered groups."""
+        """Adopts a shard map unless the known one is newer. Returns the newly discovered shards."""
         if newer.epoch < self.map.epoch or not newer.shards:
             return ()
         ahead = [shard for shard in self.map.shards if newer.group(shard.group) is None]
@@ -98,7 +98,7 @@ class Router:
         self._adopt(ShardMap(0, ()), 0.0)
 
     def learn_shards(self, shards: Iterable[Shard], now: float) -> tuple[Shard, ...]:
-        """Adds the map entries of an answer. Returns the shards of newly discovered groups."""
+        """Adds the shards named in a response to the shard map. Returns the newly discovered ones."""
         fresh = [shard for shard in shards if self.map.group(shard.group) is None]
         return self._adopt(self.map.overlaid(fresh), now) if fresh else ()
 
@@ -211,7 +211,7 @@ class Router:
         return bool(self._readers_of(shard))
 
     def stand_in(self, shard: Shard, now: float, tried: int = 0) -> int:
-        """Chooses a node to use instead of one that has no stream.
+        """Chooses a connected node to take the shard's calls in place of a node that has no stream.
 
         It prefers a replica, which knows the leader. The choice is stable, so that calls share frames.
         """
@@ -238,7 +238,7 @@ class Router:
         return readers[self._reader_turn % len(readers)]
 
     def refused_read(self, shard: Shard, node: int, now: float) -> None:
-        """Moves reads on to the next replica if `node`, which refused a read, is the current one."""
+        """Switches the shard's reads to the next replica if the current one, `node`, refused a read."""
         readers = self._readers_of(shard)
         if readers and readers[self._reader_turn % len(readers)] == node:
             self._end_reader_turn(now)
@@ -275,7 +275,7 @@ class Router:
         return node not in self.ready and self.is_suspect(node, now)
 
     def next_replica(self, shard: Shard, now: float, tried: int = 0) -> int:
-        """Returns the best replicas in rotation, for watches and for calls without a known leader.
+        """Picks one of the shard's best replicas in rotation, for watches and calls without a known leader.
 
         In order of importance, it prefers replicas that are not down, have not failed the call, are not
         suspect, and are ready. A node that is down ranks below one that failed the call, because a suspended
@@ -351,7 +351,7 @@ class Router:
         return is_lost and since <= self._failed_from[node] <= now
 
     def reconnect_pause_s(self, node: int, now: float) -> float:
-        """Returns how long to wait before reconnecting, so that all retries share one attempt."""
+        """Returns how long to wait before reconnecting to a node, so that all retries share one attempt."""
         if self.ready or self.failures_in_a_row(node) < RECONNECT_FAILURES:
             return 0.0
         return max(0.0, self._lost_at[node] + RECONNECT_PAUSE_S - now)

@@ -15,13 +15,13 @@ from holdfast.token import ENTRIES_MAX, BadTokenError, Token, TokenEntry
 
 
 def span_of(namespace: str, places: KeyRange) -> Span:
-    """Converts a range of places in a namespace to a range of positions."""
+    """Converts a range within a namespace to the cluster-wide positions that session tokens use."""
     end = position(namespace, places.end) if places.end else namespace_span(namespace)[1]
     return Span(position(namespace, places.start), end)
 
 
 class Seen:
-    """The token of a session, and its claims.
+    """The state that a session has seen: its own token, and claims for what that token does not cover.
 
     Attributes:
         token: The token built from the answers that the session itself has received.
@@ -39,7 +39,7 @@ class Seen:
         return Origin(self.token.cluster_id, self.token.incarnation)
 
     def add(self, entry: TokenEntry) -> None:
-        """Adds the token entry from a response."""
+        """Merges a response's token entry into the session's token, or sets `is_full` if that fails."""
         try:
             if not self.token.raise_to(entry):
                 self.is_full = True
@@ -47,9 +47,9 @@ class Seen:
             self.is_full = True  # a defect of the node: later reads become stronger, never weaker
 
     def add_encoded(self, data: bytes, span: Span) -> None:
-        """Adds the encoded token from a unary call or its stream.
+        """Merges the encoded token from a unary or streaming response into the session's token.
 
-        If there is no usable token, it claims `span`, the range that the call has shown.
+        If there is no usable token, it records a claim on `span`, the key range that the response covered.
         """
         try:
             token = wire.token_from_bytes(data)
@@ -69,7 +69,7 @@ class Seen:
                 self.claims.add(entry)
 
     def exported(self) -> Token | None:
-        """Returns a token to pass to another session, or None if the entries do not all fit."""
+        """Returns a session token to pass to another session, or None if there are too many entries."""
         if self.is_full:
             return None
         try:
@@ -78,21 +78,21 @@ class Seen:
             return None
 
     def is_claimed(self, span: Span) -> bool:
-        """Returns whether reading these positions requires state that the session's own token lacks."""
+        """Returns whether a read of this key range must see state that the session's own token lacks."""
         return bool(self.claims.within(span, self.token))
 
     def needs_leader(self, span: Span) -> bool:
-        """Returns whether no token can describe what a SESSION read of these positions must see."""
+        """Returns whether no token covers this key range, so that a SESSION read must be linearizable."""
         claimed = self.claims.within(span, self.token)
         return self.is_full or any(entry.group == UNKNOWN_GROUP for entry in claimed)
 
     def latest_group(self, span: Span) -> int:
-        """Returns the latest group for these positions in the token or imported entries, or 0 if none."""
+        """Returns the newest Raft group that the session has seen or imported for this key range, or 0."""
         entries = (*self.token.overlapping(*span), *self.claims.within(span, self.token))
         return max((entry.group for entry in entries if entry.group != UNKNOWN_GROUP), default=0)
 
     def token_for(self, spans: Iterable[Span]) -> Token:
-        """Returns the token to send with SESSION reads of these positions."""
+        """Returns the session token to send with SESSION reads of these key ranges."""
         entries: list[TokenEntry] = []
         for span in spans:
             entries += self.token.overlapping(*span)

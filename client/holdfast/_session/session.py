@@ -399,7 +399,7 @@ class Session:
             self._fail(call, mistake)
 
     def _route_around(self, call: Call, shard: Shard, now: float) -> NodeStream:
-        """Returns the stream for a call whose node is not ready: another node's, or the one to wait for."""
+        """Chooses a stream for a call whose node is not ready: another node's, or one still connecting."""
         router, node = self.router, call.node
         address = shard.address_of(node) or shard.replicas[0].address
         if not router.may_bypass(node, now):
@@ -416,7 +416,10 @@ class Session:
         return self.streams.by_node[call.node]
 
     def _prepare_session_read(self, call: Call, shard: Shard) -> None:
-        """Records the places that the read's token must cover, or makes it LINEARIZABLE if none can."""
+        """Records the key range that a SESSION read's token must cover.
+
+        If no token can cover that range, the read becomes LINEARIZABLE.
+        """
         call.places = shard.range if call.key else wire.scanned_places(call.kind, is_hashed=bool(shard.units))
         seen = self.seen
         if (seen.is_full or seen.claims) and seen.needs_leader(span_of(call.namespace, call.places)):
@@ -444,7 +447,7 @@ class Session:
     # ---- failed attempts ----
 
     def on_failure(self, call: Call | HedgedRead, stream: NodeStream, failure: HoldfastError) -> None:
-        """Learns from a failed attempt where shard and leader are, then retries the call or ends it."""
+        """Updates the routing from a failed attempt's error, and then retries the call or fails it."""
         if call.done() or isinstance(call, HedgedRead):
             call.table.pop(call.sequence, None)
             return
@@ -509,7 +512,7 @@ class Session:
         return has_hint
 
     def _reencode(self, call: Call, failure: HoldfastError, now: float) -> bool:
-        """Re-encodes and retries a write whose old bytes can have no effect. Returns whether it did.
+        """Re-encodes and retries a write that cannot succeed if resent unchanged. Returns whether it did.
 
         There are two such cases:
 
@@ -587,7 +590,7 @@ class Session:
         return self.router.map
 
     def is_map_behind(self, namespace: str) -> bool:
-        """Returns whether the session has seen a later group of the namespace than its map has.
+        """Returns whether the session has seen a newer shard of the namespace than its shard map contains.
 
         The namespace may then have been created again with other units, so the map's places may be wrong.
         """
@@ -613,7 +616,7 @@ class Session:
         self._map_changed(fresh)
 
     def learn_shards(self, shards: Iterable[Shard]) -> None:
-        """Adds map entries that an answer named."""
+        """Adds the shards named in a response to the session's shard map."""
         self._map_changed(self.router.learn_shards(shards, self._loop.time()))
 
     def _map_changed(self, fresh: tuple[Shard, ...]) -> None:
@@ -681,7 +684,7 @@ class Session:
         return self._any_message
 
     def stored_prefixes(self, namespace: str) -> tuple[bytes, ...] | None:
-        """Returns the prefixes that consumers store in a database, or None before the first connection."""
+        """Returns the key prefixes that consumers write to a database, or None if never connected."""
         return self._stored.get(namespace, ()) if self.has_connected else None
 
     @property
@@ -703,7 +706,7 @@ class Session:
     async def renew_apart(
         self, namespace: str, key: bytes, revision: int, ttl_ms: int, timeout_s: float
     ) -> bool:
-        """Renews a lease with a unary call, which waits for no stream. Returns False if it has ended."""
+        """Renews a lease with a unary call, bypassing the streams. Returns False if the lease has ended."""
         request, seen = wire.renewal(namespace, key, revision, ttl_ms), self.seen
         is_ours, token = wire.renewed(await unary.call(self, wire.TXN, request, timeout_s))
         for entry in token.entries:
@@ -755,14 +758,14 @@ class Session:
         self._start_address_checks()
 
     def stop_awaiting(self, stream: NodeStream) -> None:
-        """Lets other nodes take the calls that wait for the stream."""
+        """Stops waiting for a slow stream to connect, and reroutes its calls if a node can forward."""
         self.streams.stop_awaiting(stream)
         if self.router.forwarders:
             waiting, stream.backlog = stream.backlog, []
             self._route_all(waiting)
 
     def on_stored(self, stored: Any) -> None:
-        """Adopts a node's StoredPrefixes, unless another node has sent newer ones."""
+        """Updates the key prefixes that consumers write to a database, unless newer ones are known."""
         if stored.epoch >= self._stored_epoch:
             prefixes: dict[str, tuple[bytes, ...]] = {}
             for each in stored.prefixes:
@@ -774,7 +777,7 @@ class Session:
         self._throttled_until_ms = max(self._throttled_until_ms, elapsed_ms() + pause_ms + THROTTLE_GRACE_MS)
 
     def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
-        """Sends the calls that waited for the welcome to other nodes."""
+        """Retries a stream's unsent calls at other nodes, because its node's welcome is overdue."""
         if stream.node not in self.router.ready:  # it may be ready at another address
             self.router.mark_lost(stream.node, self._loop.time())
         for call in unsent:
@@ -793,7 +796,7 @@ class Session:
             self.streams.retry_endpoints()  # no other address may be within reach
 
     def on_end(self, stream: NodeStream, why: str, sent: list[Call | HedgedRead], unsent: list[Call]) -> None:
-        """Retries the stream's calls at other nodes."""
+        """Handles the end of a stream by retrying its unfinished calls at other nodes."""
         self._failures.latest = f"{stream.address}: {why}"
         was_used = self.streams.remove(stream)
         if self.closed:
@@ -823,7 +826,7 @@ class Session:
             self.refresh_map()  # the node may have left the cluster
 
     def on_answers(self, stream: NodeStream, answers: Any) -> Served:
-        """Adds the answers to the token, and learns the group's time and leader."""
+        """Updates the session token, and the group's clock and leader, from one group's answers."""
         entry, node = wire.token_entry(answers.token), answers.node
         group = entry[2]
         if group and not stream.is_foreign:
@@ -845,7 +848,10 @@ class Session:
         return tuple.__new__(kind, (_LEVELS[answers.level], node or stream.node, answers.applied_index, age))
 
     def on_linearizable(self, answers: Any, frame: Frame) -> None:
-        """Drops the claims on the shard that were made before the frame was sent."""
+        """Handles a successful linearizable read by dropping the session's claims on that shard.
+
+        Claims that were made after the frame was sent are kept.
+        """
         if self.seen.claims:
             self.seen.claims.settle(Span(answers.token.start, answers.token.end), frame.claims)
 
@@ -864,7 +870,7 @@ class Session:
                 self._retry_queue.add(call, 0.0, has_hint=True)
 
     def on_response_end(self) -> None:
-        """Sends the retries that need no pause, still in the same turn of the event loop."""
+        """Sends the immediate retries once a response has been handled, in the same event loop iteration."""
         self._any_message.set()
         self._retry_queue.flush()
 
@@ -883,7 +889,7 @@ class Session:
         return hedged
 
     def on_responsive(self, stream: NodeStream) -> None:
-        """Sends reads to the node again."""
+        """Resumes sending reads to a node that is answering again."""
         self.router.mark_responsive(stream.node)
 
     def frame_header(self, session_reads: Sequence[Call]) -> tuple[bytes, int]:
@@ -902,11 +908,14 @@ class Session:
     # ---- other clusters ----
 
     async def _check_peer(self, address: str, stream: BytesStream) -> None:
-        """Checks a new connection for unary calls and watches. Raises TransportError."""
+        """Checks that a new connection for unary calls and watches leads to the session's cluster.
+
+        Raises TransportError if it does not.
+        """
         await check_peer(stream, wire.hello(self.id, self._name), self.origin, address, self.streams)
 
     def _on_other_cluster(self, stream: NodeStream, welcome: Any) -> None:
-        """Follows the cluster at the stream's address if it has replaced the session's."""
+        """Moves the session to the cluster at the stream's address, if that cluster has replaced its own."""
         if stream.address not in self.streams.endpoints:
             return
         learned, is_connected = self.router.nodes().values(), bool(self.streams.ready())
@@ -922,7 +931,7 @@ class Session:
             self._address_checks = self.spawn(self._check_addresses())
 
     async def _check_addresses(self) -> None:
-        """Dials addresses that no call needs, for as long as the endpoints may lead to another cluster."""
+        """Keeps dialling known addresses to find out whether the endpoints now lead to another cluster."""
         pause_s = CHECK_PAUSE_S_MIN
         while addresses := self._identity.addresses_to_check(self.origin, self.router.nodes().values()):
             for address in addresses:

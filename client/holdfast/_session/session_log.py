@@ -49,7 +49,7 @@ class RepeatLimit:
         ] = {}  # what -> when it may be repeated, the pause after that
 
     def allows(self, what: str, now: float) -> bool:
-        """Returns whether the line about `what` should be logged now."""
+        """Returns whether a recurring log line about the topic `what` is due to be logged again."""
         due, pause = self._next.get(what, (now, REPEAT_S_MIN))
         if now < due:
             return False
@@ -60,7 +60,7 @@ class RepeatLimit:
 
 
 class SessionLog:
-    """The log lines of one session. `unfinished` returns its operations in progress."""
+    """Logs a session's connections, retries and delays. `unfinished` returns its operations in progress."""
 
     def __init__(self, unfinished: Callable[[], Iterable[Call]]) -> None:
         self._unfinished = unfinished

@@ -53,7 +53,7 @@ class Tracer:
         self.traceparent: Callable[[], bytes] = _shared.get
 
     def lacks_span(self) -> bool:
-        """Returns whether `span` would start a new span.
+        """Returns whether the caller is in a sampled trace in which `span` would start a new span.
 
         It starts none under a span that has ended, because tasks can outlive their context.
         """
@@ -81,7 +81,7 @@ class Tracer:
             _end(span, error)
 
     def follow(self, call: Call) -> None:
-        """Traces the call, if the current span is sampled. Every call runs the first two lines."""
+        """Traces the call if the current span is sampled. This check runs for every call of the session."""
         outer = self._current().get(_SPAN)
         if outer is not None and outer.get_span_context()[_FLAGS] & _SAMPLED:
             self._follow_sampled(call)

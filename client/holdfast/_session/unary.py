@@ -35,7 +35,7 @@ REACH_S: Final = 1.0  # the wait for a stream while none is ready; connecting co
 
 
 class Session(Protocol):
-    """What a unary call needs of `session.Session`."""
+    """The interface that a unary call needs from `session.Session`."""
 
     closed: bool
     binding: Binding | None
@@ -52,7 +52,10 @@ class Session(Protocol):
 
 
 class _ClusterReplacedError(Exception):
-    """Stops the retries of a call. A HoldfastError with the reason STOPPED would be retried."""
+    """Ends a call without a retry, because the session has moved to another cluster.
+
+    A HoldfastError with the reason STOPPED would be retried.
+    """
 
 
 async def call(
@@ -205,7 +208,7 @@ async def reach(session: Session, address: str, timeout_s: float = REACH_S) -> N
 
 
 def record_failure(session: Session, address: str, exc: TransportError, *, is_write: bool) -> HoldfastError:
-    """Makes the session suspect a node that has not answered. Returns the error for the retry table."""
+    """Converts a failed attempt to the error for the retry logic, and marks a silent node as suspect."""
     failure = error_of(exc, address, is_write=is_write)
     if exc.lacks_method:  # INVALID would be final, but another node may have the method
         return error(Reason.STOPPED, failure.message, field=failure.field)

@@ -21,10 +21,13 @@ PLACEHOLDER_MS: Final = 3_600_000
 
 
 def is_claim(value: bytes | None, ttl_ms: int) -> bool:
-    """Returns whether a value marks a running load. A marker with a longer TTL is only a placeholder."""
+    """Returns whether a cached value is the marker for a load in progress.
+
+    The same marker with a longer TTL is only a placeholder.
+    """
     return value == LOADING and 0 < ttl_ms <= 2 * CLAIM_MS
 
 
 def jittered(ttl_ms: int, key: bytes, jitter: float) -> int:
-    """Adds jitter that depends only on the key, so that a reader can compute a value's age from its TTL."""
+    """Returns the TTL with jitter that depends only on the key, so that readers can compute a value's age."""
     return max(10, round(ttl_ms * (1 + jitter * (zlib.crc32(key) / 2**31 - 1))))

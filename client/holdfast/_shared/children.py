@@ -1,4 +1,4 @@
-"""Keeps child processes running, and ends them: for `holdfast dev` and for the nodes of one host.
+"""Supervises and stops child processes, for `holdfast dev` and for the nodes of one host.
 
 A child that dies is restarted immediately. If it dies again soon, a pause comes first, which doubles from one
 death to the next.

@@ -1,4 +1,4 @@
-"""The limits of a consumer's settings and the refusals that name consumers, for nodes and clients."""
+"""Validates a consumer's settings and words the errors about consumers, for nodes and clients."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ def named_in(uri: str) -> tuple[str, str]:
 
 
 class SignedToken(NamedTuple):
-    """The token of one device. The access table has a row for its key, and none for the token."""
+    """A signed API token for one device. The access table stores the signer's public key, not the token."""
 
     public_key: bytes
     signature: bytes

@@ -15,7 +15,7 @@ GONE_AFTER_S: Final = 60.0
 
 
 class Origin(NamedTuple):
-    """Identifies a cluster. Incarnations are numbered by the wall clock."""
+    """A cluster's name and incarnation, which identify it. Incarnation numbers come from the wall clock."""
 
     cluster_id: str
     incarnation: int

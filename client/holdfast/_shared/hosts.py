@@ -154,7 +154,7 @@ class HostRule:
         return len(nodes) if permitted == possible[0] else permitted
 
     def with_capacity(self, chosen: Iterable[int], candidates: Iterable[int], count: int) -> list[int]:
-        """Returns the unchosen candidates whose host may hold another of `count` replicas."""
+        """Returns the remaining candidate nodes whose host may hold another of a group's `count` replicas."""
         taken = set(chosen)
         counts, limit = self.counts(taken), self.limit(count)
         return [node for node in candidates if node not in taken and counts[self._hosts[node]] < limit]
@@ -175,7 +175,9 @@ class HostRule:
         before: Collection[int] = (),
         pick: Pick = _first,
     ) -> tuple[int, ...] | None:
-        """Extends `stays` to `count` nodes from `takers`, or returns None if the rule prevents it.
+        """Chooses `count` nodes for a group by adding nodes from `takers` to `stays`.
+
+        Returns None if the host rule prevents it.
 
         `before` holds the group's current nodes.
         """

@@ -1,4 +1,7 @@
-"""Where jobs are stored. Nodes derive permissions from this layout; see docs/internals/formats.md#jobs."""
+"""The layout of the keys that store jobs.
+
+Nodes derive permissions from this layout; see docs/internals/formats.md#jobs.
+"""
 
 from __future__ import annotations
 

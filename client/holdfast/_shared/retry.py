@@ -434,7 +434,7 @@ class Attempts:
         return self._stalled_ms
 
     def record(self, failure: HoldfastError) -> None:
-        """Records a failure that needs no decision, such as the end of the call's time."""
+        """Records a failure, such as an expired deadline, without deciding whether to retry."""
         self.last = failure = failure if self._is_write else failure.under(Outcome.REFUSED)
         self.in_doubt |= failure.outcome is Outcome.UNKNOWN
         self._best_error = more_informative(self._best_error, failure)

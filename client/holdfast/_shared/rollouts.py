@@ -29,7 +29,7 @@ class Goal(StrEnum):
 
 
 class Action(StrEnum):
-    """What a step does. WITHDRAW is UNDO for the devices that may not have received the change."""
+    """What a rollout step does to a device. WITHDRAW is UNDO for devices that may have missed the change."""
 
     GIVE = "give"
     WITHDRAW = "withdraw"
@@ -74,7 +74,7 @@ def verdict_of(outcome: str, state: str, *, is_bad: bool = False) -> str:
 
 
 def verdicts_of(counts: Mapping[str, int], state: str, kept_bad: int = 0) -> dict[str, int]:
-    """Converts counts by outcome to the counts by verdict of Rollout.verdicts.
+    """Converts a rollout's device counts by outcome to counts by verdict, for Rollout.verdicts.
 
     `kept_bad` is the field of that name in RolloutsSurveyResponse.
     """

@@ -1,4 +1,4 @@
-"""What `Cached` and a write-behind job must agree on: keys, and marks that give the meaning of a JSON value.
+"""The key format and the JSON value marks that `Cached` and write-behind jobs must agree on.
 
 A mark is white space next to the value, so every other reader sees plain JSON.
 """
@@ -35,7 +35,10 @@ def joined_key(parts: list[bytes]) -> bytes:
 
 
 def defaults_in(data: bytes) -> list[FieldPath]:
-    """Returns the paths of the fields that have the mark `DEFAULT`. Raises ValueError for bad JSON."""
+    """Returns the paths of the JSON fields that are marked as possibly holding only a default value.
+
+    Raises ValueError for bad JSON.
+    """
     return list(_flagged(json.loads(data.replace(b'":' + DEFAULT, rb'\u0000":')))) if DEFAULT in data else []
 
 
@@ -59,7 +62,7 @@ def with_zone(data: bytes, zone: str) -> bytes:
 
 
 def split_zone(value: bytes) -> tuple[bytes, str | None]:
-    """Splits a value into its data and the zone that `with_zone` added, or None if it has no zone."""
+    """Splits a value into its data and the time zone that `with_zone` appended (None if it has none)."""
     if value.endswith(b"\r\n"):
         data = value[: value.rfind(b"\r\n", 0, -2)]
         if match := _ZONE.fullmatch(value, len(data)):

@@ -1,4 +1,4 @@
-"""What the SDK and a node ask of the operating system, apart from their event loop: time, ids and ports.
+"""The clocks, random ids and ports that the SDK and nodes get from the operating system.
 
 A cluster in virtual time (docs/internals/testing.md) replaces this module's variables, so that a seed
 replays. So call them as `system.monotonic()`, and do not import them by name. Each holds the standard
@@ -62,5 +62,8 @@ def elapsed_ms() -> float:
 
 
 def wall_ahead_ms() -> float:
-    """Returns the wall clock minus `elapsed_ms`, which estimates a group's clock until it answers."""
+    """Returns how far the wall clock is ahead of `elapsed_ms`.
+
+    Until a Raft group has answered, this offset is used to estimate the group's clock.
+    """
     return 1000 * wall() - elapsed_ms()

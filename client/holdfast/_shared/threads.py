@@ -1,4 +1,4 @@
-"""Runs a call that blocks, such as a query of a database, beside the event loop."""
+"""Runs a blocking call, such as a database query, in a thread so that the event loop keeps running."""
 
 from __future__ import annotations
 

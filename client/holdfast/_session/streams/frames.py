@@ -39,7 +39,10 @@ class PackedCalls:
         self.frame = frame
 
     def errors(self, result: Any) -> Iterable[Any]:
-        """Returns the errors of the calls that `settle` left. Calls without one are resent individually."""
+        """Returns the errors for the calls that `settle` did not complete.
+
+        A call that gets no error is resent individually.
+        """
         if not result.HasField("error"):
             return cast("Iterable[Any]", result.many.errors)
         return (
@@ -49,7 +52,7 @@ class PackedCalls:
         )
 
     def settle(self, many: Any, served: Served) -> list[Call | HedgedRead]:
-        """Ends the calls that ManyResults answers, and returns the others."""
+        """Completes the calls that have a result in this ManyResults message, and returns the others."""
         calls, revisions = cast("list[Call]", self.calls), many.revisions[:]  # a HedgedRead is always done
         left = self.calls[len(revisions) :]
         if calls[0].level:

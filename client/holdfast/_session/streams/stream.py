@@ -61,7 +61,7 @@ class StreamListener(Protocol):
         """Handles the node's first message. Raising an exception rejects the node."""
 
     def on_stored(self, stored: Any) -> None:
-        """Handles the node's announcement of the prefixes that consumers now store."""
+        """Handles the node's announcement of the key prefixes that consumers now write to a database."""
 
     def on_throttled(self, pause_ms: float) -> None:
         """Records that a rate limit is delaying calls at the node, after a pause of `pause_ms`."""
@@ -109,7 +109,7 @@ class StreamListener(Protocol):
         """Returns the token that these reads need, and `answered_below`, for the next frame."""
 
     def count_claims(self) -> int:
-        """Returns the session's current `Claims.count`."""
+        """Returns how many claims the session has made so far (`Claims.count`)."""
 
 
 class NodeStream(Link):
@@ -173,7 +173,7 @@ class NodeStream(Link):
                 self._wake_up()
 
     def _queue_delay(self, queue: list[Call], now: float) -> float:
-        """Returns how long the node has delayed the queue, excluding time when this process did not run."""
+        """Returns how long the oldest queued call has waited, not counting pauses of this process."""
         awake_since = self.liveness.awake_since(now)
         return now - max(queue[0].queued_at, awake_since) if queue else 0.0
 

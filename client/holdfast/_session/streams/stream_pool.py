@@ -119,7 +119,7 @@ class StreamPool:
         self._missed_welcomes[address] += 1
 
     def dial(self, node: int, address: str) -> NodeStream | None:
-        """Returns a stream like `stream_to`, or None rather than reconnect to a node that just failed."""
+        """Returns a stream to the node, connecting if necessary, or None if the node has just failed."""
         if node not in self.by_node and self._router.is_suspect(node, self._loop.time()):
             return None
         return self.stream_to(node, address)
@@ -145,7 +145,7 @@ class StreamPool:
         return stream
 
     def stop_awaiting(self, stream: NodeStream) -> None:
-        """Lets callers stop waiting for the stream if another stream is ready."""
+        """Marks a slow stream, so that callers stop waiting for it to connect if another one is ready."""
         stream.is_awaited = False
         self._changed.set()
 
@@ -203,7 +203,7 @@ class StreamPool:
         return [stream for stream in self.by_address.values() if stream.ready]
 
     def add_ready(self, stream: NodeStream) -> None:
-        """Records which node answered: the expected one, or another one at its address."""
+        """Registers a stream as ready for the node that answered, which may not be the expected node."""
         self._endpoint_rounds = 0
         del self._missed_welcomes[stream.address]
         self._detach(stream, stream.node)
@@ -262,7 +262,7 @@ class StreamPool:
             self._grace_timer = self._loop.call_later(DEPARTED_GRACE_S, self._close_departed)
 
     def _departed(self) -> tuple[list[NodeStream], set[str]]:
-        """Returns the streams to close, and the addresses whose channels should be closed."""
+        """Returns the streams and channel addresses to close because their nodes have left the shard map."""
         nodes = self._router.nodes()
         streams = [s for s in self.by_address.values() if s.ready and s.node not in nodes]
         if len(streams) == len(self.ready()):

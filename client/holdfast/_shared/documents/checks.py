@@ -32,7 +32,7 @@ def _checked_fields(kind: Any) -> list[str]:
 
 
 def check_request(request: Any) -> None:
-    """Checks the fields that several methods have. Raises INVALID."""
+    """Validates the request fields that several Devices methods share. Raises INVALID."""
     for name in _checked_fields(request.__class__):
         size = len(getattr(request, name).encode())
         if size > _BYTES_MAX[name]:

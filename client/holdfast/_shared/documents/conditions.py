@@ -226,7 +226,7 @@ class Condition:
         return kind == "!=", SIMILAR if self._resembles(value) else CLEAR
 
     def _resembles(self, value: Any) -> bool:
-        """Returns whether the condition's author may have meant this value too, although it is not equal."""
+        """Returns whether an unequal value is so close to the operand that the user may have meant it."""
         if self._has_text and type(value) in (int, float, bool):
             value = patches.dumps(value)
         if type(value) is not str or len(value) > ORDERED_CHARS_MAX:

@@ -19,14 +19,17 @@ SHOWN_CHARS_MAX: Final = 200
 
 
 class Confirmations:
-    """Determines which fields of a document are confirmed. Times are relative to its creation."""
+    """Determines which desired fields the device has confirmed in its reports.
+
+    Times are relative to the creation of the document.
+    """
 
     def __init__(self, record: DeviceRecord) -> None:
         self._record, self._doubts = record, marks.doubted(record)
         self.desired, self._reported = marks.values_of(record.desired), marks.values_of(record.reported)
 
     def objection(self, path: Path, wanted: Any, deleted: Any = None) -> str:
-        """Returns why a field is not confirmed, or "" if it is.
+        """Returns why the device's report does not confirm a field's value, or "" if it does.
 
         Args:
             path: The field.
@@ -62,7 +65,7 @@ class Confirmations:
         return self.reported_ms([path]) <= at_ms or (value is not None and patches.agrees(value, actual))
 
     def reported_ms(self, paths: Iterable[Path]) -> int:
-        """Returns when the report of these fields last changed, or 0 if it has none of them."""
+        """Returns when the reported values of these fields last changed, or 0 if none is reported."""
         stamps = Section("reported", self._record.reported, 0).stamps()
         times_ms = (it.time_ms for path in paths for at, it in stamps.items() if at[: len(path)] == path)
         return max(times_ms, default=0)

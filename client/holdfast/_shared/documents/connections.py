@@ -23,7 +23,7 @@ REJECTION_CHARS_MAX: Final = 200
 
 
 def run_in(value: bytes, home: int) -> int:
-    """Returns the bridge run id that a connection record must carry to be current, or 0 if none is.
+    """Returns the run id that marks a device's connection state as current, or 0 if no bridge is running.
 
     `value` is the value of `BRIDGE_KEY`.
     """

@@ -40,7 +40,7 @@ def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
 
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
-    """Returns the rollout fields that preceded a crash or restart, unless the device has stayed up since."""
+    """Returns the fields that rollouts sent before a device crashed or restarted, unless it recovered."""
     paths = []
     age_ms = now_ms - record.created_ms
     for mark in record.marks[:]:
@@ -97,7 +97,7 @@ def _record_in_trial(record: DeviceRecord, mark: Mark, event: Event, at_ms: int,
 
 
 def record_return(record: DeviceRecord, now_ms: int) -> bool:
-    """Records a device's return in case the bridge missed it, and returns whether it was away."""
+    """Records that a device is back online, in case the bridge missed that. Returns whether it was away."""
     away = [mark.trial for mark in record.marks[:] if mark.trial.away]
     for trial in away:
         trial.away = False

@@ -1,4 +1,4 @@
-"""A device's document as one value of a key (device_record.proto): sections, points and receipts."""
+"""Defines `Document`, the editable form of a device's stored record (device_record.proto)."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ A document that reaches it refuses changes, because a device would ignore a lowe
 
 
 def _version_at(age_ms: int, first: int) -> int:
-    """Returns a version above any that a document of this age has used, including earlier leaps.
+    """Derives from a document's age a version that is higher than any it has used or derived before.
 
     It rises by hundreds each second in the first hour, and still by one after 8 years, and fits 31 bits for
     139 years. No constant rate does both. The first version counts as the age at which it is reached.
@@ -66,7 +66,7 @@ def receipt_id(request_id: str) -> int:
 
 
 class Document(StoredDocument):
-    """A document that was read at `now_ms`. To store changes, write the result of `encoded`.
+    """An editable device document, read at `now_ms`. To store changes, write the result of `encoded`.
 
     Attributes:
         key_revision: The revision of its key, or 0 if the document does not exist yet. Set it after a write.
@@ -104,7 +104,7 @@ class Document(StoredDocument):
             receipts[-1].answer = key_revision + 1
 
     def _adopt(self, home: Home) -> None:
-        """Sets up the version and flags of a document that lacks this key's seal.
+        """Sets up the version and flags of a document whose seal does not show it was written at this key.
 
         Such a document is new, is a copy, or dates from before feature level 4.
         """
@@ -302,7 +302,7 @@ class Document(StoredDocument):
             self.must_be_stored = True
 
     def set_row_version(self, version: int) -> None:
-        """Records that `desired` now equals this version of a row."""
+        """Records that `desired` now equals this version of the device's database row."""
         record = self.record
         if self._has_changed or version != record.row_version or not record.HasField("row_version"):
             record.row_version, record.row_revision, self.must_be_stored = version, 0, True
@@ -317,7 +317,7 @@ class Document(StoredDocument):
         return self._revisions[name]
 
     def copy_all(self, to: pb.DeviceDocument, *, with_fields: bool) -> None:
-        """Fills in everything but the connection."""
+        """Copies the document into the response message `to`, except for the device's connection state."""
         record = self.record
         self.copy_values(to)
         for name in SECTIONS if with_fields else ():
@@ -337,7 +337,7 @@ class Document(StoredDocument):
         return self._point_at(name, self._revisions[name])
 
     def _revision_at(self, name: str, since: str, point: str) -> int:
-        """Returns the revision in the point `since`, or -1 if it is not a point of this section.
+        """Returns the revision in the resume point `since`, or -1 if that is not a point of this section.
 
         `point` is the section's current point.
         """
@@ -348,7 +348,7 @@ class Document(StoredDocument):
         return revision if match[2] == expected.partition(".")[2] else -1
 
     def changes(self, name: str, since: str) -> dict[str, Any]:
-        """Returns the changes since a point, as the `patch`, `point`, `full` and `version` of a response."""
+        """Returns the changes since a resume point, as a response's patch, point, full and version."""
         if since == (point := self.point(name)):
             return {"point": point}
         fields: dict[str, Any] = {"point": point, "version": self.key_revision and self.version}
@@ -364,7 +364,7 @@ class Document(StoredDocument):
         return fields
 
     def _is_mixed(self, since: str) -> bool:
-        """Returns whether a device with this point has settings from another document."""
+        """Returns whether a device's resume point shows that it has settings from another document."""
         if not _ISSUED_POINT.fullmatch(since):
             return False
         twin = copy.copy(self)
@@ -372,7 +372,7 @@ class Document(StoredDocument):
         return since.partition(".")[2] not in [it.point("desired").partition(".")[2] for it in (self, twin)]
 
     def _overlay(self, since: str, point: str) -> dict[str, Any]:
-        """Returns the changes like `changes`, but always as a patch and never as a full replacement.
+        """Returns the changes to `desired` since a resume point as a patch, never as a full replacement.
 
         The returned point triggers a full sync once the whole of `desired` has been given.
         """
@@ -386,7 +386,7 @@ class Document(StoredDocument):
         return {"point": point + MIXED, "version": self.version, "patch": patches.dumps(patch)}
 
     def confirm(self, since: str) -> None:
-        """Drops the history before this point, which the device has applied."""
+        """Drops the history of `desired` before the resume point `since`, which the device has applied."""
         if len(self._stored["desired"].trail) > TRAIL_MIN:
             since = since.removesuffix(MIXED)
             self.section("desired").confirm(self._revision_at("desired", since, self.point("desired")))
@@ -394,7 +394,7 @@ class Document(StoredDocument):
     # ---- the device's contact ----
 
     def record_contact(self) -> bool:
-        """Records a contact of the device. Returns whether the contact alone requires a write."""
+        """Records that the device was heard from now. Returns whether that alone requires a write."""
         record = self.record
         is_due = self._age_ms - record.heard_ms >= HEARD_EVERY_MS or not record.HasField("heard_ms")
         record.heard_ms = self._age_ms
@@ -428,7 +428,10 @@ class Document(StoredDocument):
         return receipt_id(request_id) in map(_ID, self.record.receipts[:])
 
     def earlier(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> DeviceRecord.Receipt | None:
-        """Returns the stored receipt of an earlier attempt, if any. Raises TOO_LATE if it may be gone."""
+        """Returns the receipt that an earlier attempt of this request left in the document, if any.
+
+        Raises TOO_LATE if that receipt may have been dropped.
+        """
         if not waited_ms and receipt.id.to_bytes(8, "little") not in self._data:
             return None
         receipts = self.record.receipts[:]

@@ -167,7 +167,10 @@ class Imported:
         return is_whole and document.record.is_partial and not document.is_unknown("desired")
 
     def apply(self, document: Document) -> None:
-        """Replaces the given sections. A time in the future counts as now."""
+        """Replaces the document's sections with the imported ones.
+
+        A field time in the future counts as now.
+        """
         untried = confirmation.untried(document.record)
         for name, values in self.values.items():
             times_ms = {

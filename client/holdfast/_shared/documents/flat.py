@@ -37,7 +37,7 @@ def _is_flat(stored: DeviceRecord.Section, text: str, count: int) -> bool:
 
 
 def changes_since(stored: DeviceRecord.Section, revision: int) -> str | None:
-    """Returns the JSON patch from an earlier revision to the current one, or None if it cannot."""
+    """Returns a flat section's JSON patch since a revision, or None if this fast path does not apply."""
     text, used = stored.json, stored.stamps[:]
     if not _is_flat(stored, text, len(used)) or revision not in accumulate(stored.trail[:], operator.sub):
         return None
@@ -47,7 +47,10 @@ def changes_since(stored: DeviceRecord.Section, revision: int) -> str | None:
 
 
 def patch(section: str, stored: DeviceRecord.Section, given: patches.Json, age_ms: int) -> bool | None:
-    """Applies a patch. Returns whether anything changed. Raises INVALID if the result exceeds a limit."""
+    """Patches a flat section, and returns whether it changed, or None if this fast path does not apply.
+
+    Raises INVALID if the result exceeds a limit.
+    """
     if len(given) > PATCH_FIELDS_MAX:
         return None
     text, used, revisions, times_ms = stored.json, stored.stamps[:], stored.revisions[:], stored.times_ms[:]

@@ -1,4 +1,4 @@
-"""A device's history by field: compares the versions of its document that the shard still has."""
+"""Builds a device's per-field history by comparing the document versions that the shard still has."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Stamped = tuple[dict[str, Any], Mapping[str, Stamp]]
 
 
 class Write(NamedTuple):
-    """A change from Cache.History. If `is_touch` is set, its values are ignored."""
+    """One write to a device's key, from Cache.History. If `is_touch` is set, its values are ignored."""
 
     revision: int
     author: str
@@ -59,7 +59,7 @@ def _of_write(device: str, write: Write) -> Iterator[Row]:
 
 
 def _rollouts(before: Document, after: Document) -> dict[patches.Path, Row]:
-    """Returns the rollout behind the change at each path. A field changed by hand has none."""
+    """Returns, for each field path, the rollout that changed it. Fields changed by hand are omitted."""
     if before.record.desired.json == after.record.desired.json:
         return {}
     withdrawn = {mark.id for mark in after.record.marks if mark.withdrawn}
@@ -71,7 +71,7 @@ def _rollouts(before: Document, after: Document) -> dict[patches.Path, Row]:
 
 
 def _of_stamps(current: Mapping[str, Stamped], before: int) -> list[Row]:
-    """Returns the fields last set before a revision. Their authors and previous values are unknown."""
+    """Returns history rows, without authors or previous values, for the fields last set before a revision."""
     fields = []
     for name, (values, stamps) in current.items():
         for path, value in patches.fields(values).items():

@@ -1,4 +1,4 @@
-"""Distinguishes a document that Devices has written at its key from a copy of its bytes.
+"""Tells a document that the Devices service wrote at its key from one that was copied there as bytes.
 
 A stored document ends with its *seal*: a number for its home and name, and the revision of its key, which the
 shard fills in. Any other way of writing the bytes changes one of the two. See docs/internals/devices.md.
@@ -18,7 +18,7 @@ LOW_BITS: Final = 2**32 - 1
 
 
 class Home(NamedTuple):
-    """A namespace in one incarnation of a cluster.
+    """Identifies where a document is stored: one namespace in one incarnation of a cluster.
 
     Attributes:
         number: A number that distinguishes this home from all others.
@@ -38,7 +38,7 @@ class Home(NamedTuple):
     is_plain: bool = False
 
     def seal(self, device: str, key_revision: int) -> bytes:
-        """Returns the seal for a device's document at a revision.
+        """Returns the seal, the trailer that ties a stored document to this home, device and revision.
 
         The seal covers the name, because a key in another shard can get the same revision.
         """
@@ -54,6 +54,9 @@ def home_of(
     is_stored: bool = False,
     is_plain: bool = False,
 ) -> Home:
-    """Returns the home of a namespace. `namespace_home` is the value of `Namespace.home`."""
+    """Builds the `Home` that identifies a namespace in one incarnation of a cluster.
+
+    `namespace_home` is the value of `Namespace.home`.
+    """
     number = zlib.crc32(f"{incarnation} {namespace_home} {namespace}".encode())
     return Home(number, seals, not namespace_home, is_stored=is_stored, is_plain=is_plain)

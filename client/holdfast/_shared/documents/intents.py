@@ -1,4 +1,4 @@
-"""Records what a write means for a database row, where the document's fields cannot show it.
+"""Records deletions and replacements for write-behind, which cannot infer them from a document's fields.
 
 A row may have settings that its document lacks. Deleting one of them changes no field, and a replacement
 looks like a patch. See docs/internals/write-behind.md#devices.
@@ -17,7 +17,7 @@ BYTES_MAX: Final = 16 << 10
 
 
 def complete(intents: DeviceRecord.Intents, key_revision: int, *, is_copy: bool) -> None:
-    """Assigns the key's revision to entries that have none yet.
+    """Assigns the key's revision to the write-behind intents that have no revision yet.
 
     In a copy it replaces all revisions, because they come from elsewhere.
     """
@@ -40,7 +40,10 @@ def erased(
 
 
 def record(intents: DeviceRecord.Intents, paths: Sequence[str], *, has_changed: bool) -> bool:
-    """Records erased paths, and returns whether it did. It skips a write that only repeats others."""
+    """Records the paths that a write erases, for write-behind, and returns whether it did.
+
+    It skips a write that changes nothing and whose paths are all recorded already.
+    """
     known = {each.path: each.revision for each in intents.erasures}
     if not paths or (not has_changed and known.keys() >= set(paths)):
         return False

@@ -1,4 +1,7 @@
-"""What a document records about rollouts: who holds a field, its predecessor, and the device's contacts.
+"""Maintains a document's *marks*, the records of the rollouts that have changed it.
+
+A mark says who holds each field, the field's previous value (its predecessor), and when the device made
+contact.
 
 Invariants:
 - A value and its predecessor are stored in the same write.
@@ -26,7 +29,7 @@ EVERYTHING: Final[Path] = ()
 
 
 class Marked(Protocol):
-    """The part of a `Document` that this module uses."""
+    """The interface that the functions for rollout marks need from a `Document`."""
 
     record: DeviceRecord
     now_ms: int
@@ -63,7 +66,7 @@ class Field(NamedTuple):
 
 
 class Restored(NamedTuple):
-    """A field that was taken back from a device that had fetched it.
+    """A field whose rollout value was undone after the device had fetched it.
 
     Attributes:
         value: The value that the device should return to, or None if it is not known.
@@ -110,7 +113,7 @@ def restored_of(mark: Mark) -> list[Restored]:
 
 
 def has_fallback(document: Marked, path: Path, value: Any) -> bool:
-    """Returns whether this desired value is only a fallback that an undo took from a report."""
+    """Returns whether a desired value was copied from the device's report when a rollout was undone."""
     restored = (each for mark in document.record.marks[:] for each in restored_of(mark))
     return any(
         it.is_fallback and it.path == path and patches.is_identical(it.value, value) for it in restored
@@ -122,7 +125,7 @@ def paths_of(mark: Mark, holder: Holder = Holder.ROLLOUT) -> list[Path]:
 
 
 def holders(record: DeviceRecord) -> dict[Path, Mark]:
-    """Returns the fields that rollouts hold, each with the mark of the latest such rollout."""
+    """Maps each field that a rollout controls to the mark of the latest such rollout."""
     return {path: mark for mark in record.marks[:] for path in paths_of(mark)}
 
 
@@ -131,7 +134,7 @@ def find(document: Marked, rollout_id: int) -> Mark | None:
 
 
 def add(document: Marked, new: Mark) -> None:
-    """Appends a mark, replacing any earlier one of its rollout and evicting old marks if necessary."""
+    """Adds a rollout's mark to a document, replacing its earlier mark and evicting old ones if necessary."""
     marks = document.record.marks
     if (earlier := find(document, new.id)) is not None:
         marks.remove(earlier)
@@ -146,7 +149,7 @@ def add(document: Marked, new: Mark) -> None:
 
 
 def hand_up(mark: Mark, later: list[Mark]) -> list[Mark]:
-    """Transfers this mark's undo values to later marks that have replaced its group defaults.
+    """Passes a rollout's undo values to the later rollouts that have replaced its group defaults.
 
     An undo then never restores a replaced default. Returns the later marks that received values.
     """
@@ -209,7 +212,7 @@ def take_over_unfetched(document: Marked, paths: Collection[Path]) -> None:
 
 
 def _lose(marks: list[Mark], paths: Collection[Path]) -> bool:
-    """Takes these fields away from the rollouts, including earlier rollouts that they had overridden.
+    """Marks these fields as set by hand in the given rollouts, and in the earlier ones that those overrode.
 
     Returns whether any mark changed.
     """
@@ -240,7 +243,10 @@ def assign(values: Json, path: Path, value: Any) -> None:
 
 
 def restore(values: Json, field: Field) -> None:
-    """Restores a field's predecessor, and removes the objects created for it if they are now empty."""
+    """Restores the value that a field had before a rollout.
+
+    Parent objects that were created for the field are removed if they are now empty.
+    """
     path = field.path
     while len(path) > field.depth:
         assign(values, path, None)
@@ -267,7 +273,7 @@ def doubted(record: DeviceRecord) -> list[Path]:
 
 
 def trusted_report(record: DeviceRecord, more: Collection[Path] = ()) -> Json:
-    """Returns the reported values without the fields that a mark doubts or that are in `more`.
+    """Returns the device's reported values, without fields that are marked unconfirmed or are in `more`.
 
     The device may have applied a rollout's value without reporting it, and must then learn the next one, even
     if its old report agrees with that.
@@ -295,7 +301,7 @@ def fetched_values(record: DeviceRecord) -> Json:
 
 
 def sent_ms(mark: Mark) -> int:
-    """Returns when the device fetched the values, or when they were taken back."""
+    """Returns when the device fetched a rollout's values or, if they were withdrawn, when that happened."""
     return mark.restored_ms if mark.withdrawn else mark.fetched_ms
 
 
@@ -304,7 +310,7 @@ def sent_paths(mark: Mark) -> list[Path]:
 
 
 def may_have_missed(mark: Mark) -> bool:
-    """Returns whether a bridge has pushed the values unrequested, and nothing shows that they arrived."""
+    """Returns whether a bridge pushed a rollout's values unrequested, and nothing shows that they arrived."""
     return mark.trial.unasked and not (mark.answered or mark.trial.grave or mark.withdrawn)
 
 
@@ -324,7 +330,7 @@ def is_down(mark: Mark) -> bool:
 
 
 def record_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
-    """Records that the device gets its settings. Returns whether that requires a write.
+    """Records in the rollout marks that the device fetched its settings. Returns whether a write is needed.
 
     If a bridge pushes the settings without a request, `unasked_by` is the run of that bridge.
     """
@@ -339,7 +345,10 @@ def record_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
 
 
 def _record_receipt(record: DeviceRecord, age_ms: int) -> bool:
-    """Starts the deadline for values that the device may have missed. Returns whether there were any."""
+    """Records that the device received rollout values that it may have missed, which starts their deadline.
+
+    Returns whether there were any such values.
+    """
     missed = [mark.trial for mark in record.marks[:] if may_have_missed(mark)]
     for trial in missed:
         trial.unasked, trial.received_ms = False, max(trial.received_ms, age_ms)
@@ -347,7 +356,7 @@ def _record_receipt(record: DeviceRecord, age_ms: int) -> bool:
 
 
 def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_current: bool = False) -> bool:
-    """Records a sync, or a report that has been applied. Returns whether that requires a write.
+    """Updates the rollout marks after a device's sync or applied report. Returns whether a write is needed.
 
     `reported` is the report's patch. `is_current` means that the device reports having applied all of
     `desired`.
@@ -380,7 +389,7 @@ def _is_reported(record: DeviceRecord, mark: Mark) -> bool:
 
 
 def _confirm(mark: Mark, report: Json | None, age_ms: int) -> bool:
-    """Clears one doubt for each field in the report, or all doubts if `report` is None.
+    """Removes one UNCONFIRMED entry from a mark for each reported field, or all if `report` is None.
 
     Returns whether it cleared any.
     """

@@ -53,7 +53,7 @@ It makes the first settings arrive in full.
 async def _read_for_response(
     store: Store, device: str, *, is_fetch: bool, is_unasked: bool = False
 ) -> Document:
-    """Reads a document, and stores a copy's new version or a rollout fetch before returning it.
+    """Reads a document for a response, first storing any rollout fetch or a copied document's new version.
 
     Set `is_fetch` if the read is for the device itself, so that its rollouts learn of the fetch before the
     device gets their values. `is_unasked` corresponds to `DevicesGetRequest.unasked`.

@@ -168,7 +168,7 @@ def _scalar(value: Any, path: tuple[object, ...]) -> Any:
 
 
 def within_size(text: str, section: str, verb: str = "has") -> str:
-    """Checks the size of a text, and returns the text."""
+    """Returns a section's JSON text unchanged, or raises INVALID if it exceeds `BYTES_MAX`."""
     if (size := len(text.encode())) > BYTES_MAX:
         raise invalid(section, f"{verb} {size} bytes, at most {BYTES_MAX} are allowed")
     return text

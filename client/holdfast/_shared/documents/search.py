@@ -43,7 +43,10 @@ def _plain(value: Any) -> Any:
 
 
 def _group_text(value: Any) -> str:
-    """Returns JSON that is identical for equal values, such as 1 and 1.0, or "" if it is too long."""
+    """Returns the JSON text by which a value is grouped in a count, or "" if it is too long.
+
+    Equal values, such as 1 and 1.0, get the same text.
+    """
     text = encode_basestring(value) if type(value) is str else patches.dumps(value)
     if len(text) > VALUE_BYTES_MAX or (not text.isascii() and len(text.encode()) > VALUE_BYTES_MAX):
         return ""

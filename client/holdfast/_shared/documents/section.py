@@ -59,7 +59,7 @@ def _indexes(tree: Tree) -> list[int]:
 
 
 def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
-    """Returns the fields whose stamp index is at least `first`."""
+    """Returns the fields that were set at or after the stamp with the index `first`, as a patch."""
     fields: Json = {}
     for name, each in tree.items():
         if type(each) is dict:
@@ -71,7 +71,7 @@ def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
 
 
 def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, replace: bool) -> Tree:
-    """Returns the tree after a patch, with `index` for changed fields.
+    """Returns the tree of stamp indexes after a patch, in which each changed field has `index`.
 
     It visits only the fields that the patch names.
     """
@@ -90,7 +90,7 @@ def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, r
 
 
 def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
-    """Returns the paths that are no longer fields, in order."""
+    """Returns the paths of the fields that `before` has and `after` no longer has, in order."""
     paths: list[Path] = []
     for name, old in before.items():
         if (new := after.get(name)) is old:
@@ -105,7 +105,7 @@ def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
 def store_stamps(
     stored: DeviceRecord.Section, used: list[int], revisions: list[int], times_ms: list[int]
 ) -> None:
-    """Stores the stamps that are in use, and the last one.
+    """Writes the field stamps (revision and time) to a stored section, dropping unused ones but the last.
 
     `used` holds each field's index into `revisions` and `times_ms`.
     """
@@ -120,7 +120,9 @@ def store_stamps(
 
 
 class Section:
-    """Decodes a stored section. `patch` and `confirm` write it back.
+    """The decoded form of one section of a document: desired, reported or labels.
+
+    `patch` and `confirm` write their changes back to the stored record.
 
     Inside, a stamp is an index of `_revisions` and `_times_ms`, as it is stored. Revisions ascend.
     """
@@ -138,7 +140,7 @@ class Section:
         self._trail = list(accumulate(stored.trail[:], operator.sub))  # newest first
 
     def stamps(self) -> dict[Path, Stamp]:
-        """Returns the stamp of each field, in order."""
+        """Returns the revision and time at which each field was last set, by path and in order."""
         return {
             path: Stamp(self._revisions[index], self._created_ms + self._times_ms[index])
             for path, index in patches.fields(self._tree).items()
@@ -160,7 +162,7 @@ class Section:
         return patch
 
     def overlay_since(self, revision: int, unsent: Collection[int]) -> Json:
-        """Returns the patch since a revision, for a device that has settings beyond this document.
+        """Returns the patch since a revision, for a device that has settings which this document lacks.
 
         For an unknown revision, the patch has everything that is known. `unsent` lists revisions whose next
         change deleted only values that the device never got. Those deletions are skipped, so the device keeps
@@ -176,7 +178,7 @@ class Section:
         return patch
 
     def _missing_part(self, path: Path) -> Path:
-        """Returns the path up to its first missing name, or () if a newer value has replaced it."""
+        """Returns the shortest missing prefix of a deleted path, or () if a newer value has replaced it."""
         value = self.values
         for depth, name in enumerate(path, 1):
             if name not in value:
@@ -229,7 +231,7 @@ class Section:
         return True
 
     def _backdate(self, tree: Tree, index: int, times_ms: Mapping[Path, int], now_ms: int) -> None:
-        """Gives the fields stamped `index` a new stamp with their time from `times_ms`, if they have one."""
+        """Gives the fields just changed (stamp `index`) their change time from `times_ms`, if it has one."""
         indexes = {now_ms: index}
         for path in [path for path, each in patches.fields(tree).items() if each == index]:
             above = (path[:depth] for depth in range(len(path), -1, -1))
@@ -239,12 +241,15 @@ class Section:
         self._times_ms += [time_ms - self._created_ms for time_ms in indexes]
 
     def confirm(self, revision: int) -> None:
-        """Drops the revisions before this one, which the device has applied."""
+        """Drops the section's history before `revision`, because the device has applied that revision."""
         if revision in self._revisions[-1:] or revision in self._trail:
             self._store(_indexes(self._tree), max(TRAIL_MIN, sum(each >= revision for each in self._trail)))
 
     def _store(self, used: list[int], trail_max: int) -> None:
-        """Stores everything except the values. `used` holds the stamp index of each field."""
+        """Writes the section's stamps, revision history and deletions back to the stored record.
+
+        `used` holds the stamp index of each field.
+        """
         stored, revisions, trail = self._stored, self._revisions, self._trail[:trail_max]
         if self._deleted:
             floor = self._forgotten_at()
@@ -259,7 +264,7 @@ class Section:
         stored.trail[:] = [*trail[:1], *map(operator.sub, trail, trail[1:])]
 
     def _forgotten_at(self) -> int:
-        """Returns the revision of the newest deletion that no longer fits, or 0 if all of them fit."""
+        """Returns the revision of the newest deletion that does not fit in `DELETED_BYTES_MAX`, or 0."""
         bytes_left = DELETED_BYTES_MAX
         for path, index in reversed(self._deleted.items()):
             if (bytes_left := bytes_left - len(patches.dumps(path).encode())) < 0:

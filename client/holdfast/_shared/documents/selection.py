@@ -86,7 +86,7 @@ def reader_of(path: patches.Path, run: int = 0) -> Callable[[DeviceRecord], Any]
 
 
 class Selection:
-    """A validated selection.
+    """A validated `DeviceSelection`: a filter on devices by name prefix, labels and conditions.
 
     Attributes:
         is_open: Whether it has no condition other than the prefix.
@@ -120,7 +120,9 @@ class Selection:
             return False
 
     def judge(self, record: DeviceRecord, now_ms: int) -> tuple[bool, Doubts]:
-        """Returns whether a record matches, ignoring the prefix, and the doubts that may have decided it.
+        """Returns whether a device's record matches, and the uncertain comparisons that may have decided it.
+
+        The selection's name prefix is ignored.
 
         Raises one of `DAMAGE` if the record is damaged.
         """

@@ -30,7 +30,10 @@ FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
 
 
 class Store(Protocol):
-    """The keys of the namespace, for one call. Methods raise HoldfastError, at the latest at its deadline."""
+    """The interface through which one Devices call reads and writes the keys of its namespace.
+
+    Methods raise HoldfastError if they fail, at the latest at the call's deadline.
+    """
 
     now_ms: int
     """The cluster's time at the last answer."""
@@ -42,7 +45,7 @@ class Store(Protocol):
 
     @property
     def has_queues(self) -> bool:
-        """Whether the cluster has the feature level of change queues."""
+        """Whether the cluster's feature level supports change queues."""
 
     @property
     def searches_at_shards(self) -> bool:
@@ -50,11 +53,11 @@ class Store(Protocol):
 
     @property
     def has_connections(self) -> bool:
-        """Whether all nodes know `DeviceRecord.connection`."""
+        """Whether all nodes support storing a device's connection state (`DeviceRecord.connection`)."""
 
     @property
     def has_trials(self) -> bool:
-        """Whether all nodes know `DeviceRecord.Trial`."""
+        """Whether all nodes support recording crash signals during a rollout (`DeviceRecord.Trial`)."""
 
     @property
     def has_tombstones(self) -> bool:
@@ -62,7 +65,7 @@ class Store(Protocol):
 
     @property
     def has_rows(self) -> bool:
-        """Whether all nodes know `DeviceRecord.row_version`."""
+        """Whether all nodes support storing a database row's version (`DeviceRecord.row_version`)."""
 
     @property
     def elapsed_ms(self) -> int:
@@ -75,10 +78,10 @@ class Store(Protocol):
         """Executes a write or a linearizable scan."""
 
     async def schema(self) -> str:
-        """Returns the text stored at `SCHEMA_KEY`."""
+        """Returns the text of the namespace's JSON Schema, which is stored at `SCHEMA_KEY`."""
 
     async def bridge_run(self) -> int:
-        """Returns a recent result of `read_bridge_run`, or 0 if there is none."""
+        """Returns the MQTT bridge's run id from a recent `read_bridge_run`, or 0 if there is none."""
 
     async def take_turn(self) -> None:
         """Lets other work run before a long computation."""
@@ -158,7 +161,7 @@ async def keep_version(store: Store, document: Document) -> None:
 
 
 async def deleted_version(store: Store, device: str) -> int:
-    """Returns the version that `keep_version` stored, or 0 if there is none."""
+    """Returns the last version of a deleted document, as saved by `keep_version`, or 0 if there is none."""
     value, _ = await store.read(DELETED_PREFIX + device.encode())
     return int(value[:10]) if value.isdigit() else 0
 

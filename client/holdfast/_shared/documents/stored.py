@@ -38,7 +38,7 @@ def unpacked(value: bytes) -> bytes:
 
 
 class StoredDocument:
-    """A document as its key holds it.
+    """A read-only device document, decoded from the value of its key.
 
     Attributes:
         key_revision: The revision of its key, or 0 if the document does not exist.
@@ -109,7 +109,7 @@ class StoredDocument:
         return last if 0 < (last := revisions[-1]) < self.key_revision else self.key_revision
 
     def _point_at(self, name: str, revision: int) -> str:
-        """Returns the point for a section's revision.
+        """Returns the resume point for a revision of the named section.
 
         Its tag matches no other section, device or home, and no deleted document.
         """

@@ -24,7 +24,10 @@ _NOT_WITH_ROW: Final = (*SECTIONS, "connection", "from_device", "replace_paths")
 
 
 class Update(writing.Write):
-    """An update with patches or a row. Set `rules` to the namespace's schema, if `texts` has `desired`."""
+    """A Devices.Update request, which applies patches or a database row to a device's document.
+
+    If `texts` includes `desired`, set `rules` to the namespace's schema.
+    """
 
     def __init__(self, request: pb.DevicesUpdateRequest) -> None:
         """Parses and validates the request. Raises INVALID if it is malformed."""
@@ -71,7 +74,7 @@ class Update(writing.Write):
         return has_changed
 
     def response(self, draft: writing.Draft) -> pb.DevicesUpdateResponse:
-        """Returns the response for the latest draft, without its `current` field."""
+        """Builds the Update response from the latest attempt's result, without its `current` field."""
         if draft.earlier is None:
             response = self._response
         else:

@@ -27,7 +27,7 @@ def needs_bridge_run(document: Document, view: int) -> bool:
 
 
 def copied(document: StoredDocument, view: int) -> pb.DevicesGetResponse | None:
-    """Returns the response if it can be copied from the stored record, or else None.
+    """Builds a Get response by copying from the stored record, or returns None if that is not enough.
 
     After None, call `response`. Raises WRONG_TYPE if the document is damaged.
     """

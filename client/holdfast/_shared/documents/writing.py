@@ -21,7 +21,7 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 
 @dataclass(slots=True)
 class Draft:
-    """A document with the changes of a request.
+    """A document to which a request has been applied in memory, and the outcome of that request.
 
     Attributes:
         unchanged_revision: The revision for the response if nothing has changed.
@@ -40,12 +40,12 @@ class Draft:
 
     @property
     def revision(self) -> int:
-        """The revision to answer with, after the write."""
+        """The revision to put in the response. Read it only after the document has been written."""
         return self.document.key_revision if self.has_changed else self.unchanged_revision
 
 
 class Write(ABC):
-    """An Update or a Sync.
+    """The base class for the requests that write a device's document: Update and Sync.
 
     Attributes:
         request: The request message, which names the device and describes its retries.
@@ -65,7 +65,7 @@ class Write(ABC):
         """Changes the document, and returns whether anything changed. It runs again after a conflict."""
 
     async def run(self, store: Store) -> Draft:
-        """Reads the document, changes it and writes it, until no other write comes between."""
+        """Reads, changes and writes back the document, and starts over after a conflicting write."""
         while True:
             document = await read_or_begin(store, self.request.device)
             draft = self.draft(document, store.elapsed_ms, is_primary=not store.age_ms)
@@ -115,7 +115,7 @@ class Write(ABC):
 
 
 def _record_contact(document: Document, request: Any) -> bool:
-    """Records a sync or report. Returns whether the contact alone requires a write."""
+    """Records that the device has synced or reported. Returns whether that alone requires a write."""
     is_sync = type(request) is pb.DevicesSyncRequest
     if not is_sync and request.unheard:
         return False

@@ -45,7 +45,10 @@ class PageRequest(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The response for a path. A body that takes long to make is awaited, so that the loop can run."""
+    """An HTTP response.
+
+    A body that is slow to build is an awaitable, so that the event loop keeps running.
+    """
 
     status: int
     content_type: str
@@ -58,7 +61,7 @@ def text(status: int, body: str) -> Page:
 
 
 class PageServer:
-    """Answers the connections that its owner accepts."""
+    """A small HTTP server for probes and metrics, which serves connections that its owner has accepted."""
 
     def __init__(
         self, page_of: Callable[[PageRequest], Page], connections_max: int, request_s: float
@@ -70,11 +73,11 @@ class PageServer:
         self._tasks: dict[asyncio.Task[None], None] = {}  # one for each connection, oldest first
 
     def serve_streams(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Takes over a connection, as the callback of `asyncio.start_server`."""
+        """Starts serving HTTP on a new connection. Use it as the callback of `asyncio.start_server`."""
         self._start(self._serve(reader, writer), writer.close)
 
     def serve_socket(self, accepted: socket.socket, tls: ssl.SSLContext | None) -> None:
-        """Takes over a connection from which nothing has been read."""
+        """Starts serving HTTP on an accepted socket from which nothing has been read."""
         self._start(self._open(accepted, tls), accepted.close)
 
     async def close(self) -> None:

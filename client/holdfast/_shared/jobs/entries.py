@@ -76,7 +76,10 @@ class Entry(NamedTuple):
         return list(map(str, unsafe)) if isinstance(unsafe, list) else []
 
     def changed(self, **fields: Any) -> dict[str, Any]:
-        """Returns the next definition with `fields` changed, as a dict that keeps newer releases' fields."""
+        """Returns the job's definition with `fields` changed and its generation incremented.
+
+        The result is a dict, so that it keeps the fields of newer releases.
+        """
         stored = msgspec.json.decode(self.definition, type=dict[str, Any])
         return stored | fields | {"generation": self.job.generation + 1}
 
@@ -100,7 +103,7 @@ def entries_in(items: Iterable[Any]) -> Iterator[Entry]:
 
 
 def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, lease: bytes | None) -> Entry:
-    """Decodes the values of one job's keys."""
+    """Builds a job's `Entry` from its stored definition, status and lease."""
     namespace, _, name = path.partition("/")
     try:
         job = msgspec.json.decode(definition, type=Job)

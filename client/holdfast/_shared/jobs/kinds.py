@@ -1,4 +1,4 @@
-"""The table of the kinds of job. A kind's module loads when its first job starts."""
+"""The registry of job kinds. A kind's module is imported when its first job starts."""
 
 from __future__ import annotations
 

@@ -55,7 +55,7 @@ class Job(Struct, frozen=True, kw_only=True):
 
     @property
     def path(self) -> str:
-        """The suffix of the job's keys, which is also its name in messages."""
+        """The job's NAMESPACE/NAME, which ends each of its keys and identifies it in messages."""
         return f"{self.namespace}/{self.name}"
 
 
@@ -80,7 +80,7 @@ class Progress(Struct, frozen=True, kw_only=True):
 
 
 class Status(Struct, frozen=True, kw_only=True):
-    """What the latest holder of a job has written about it.
+    """The status of a job, as written by the worker that ran it last.
 
     Attributes:
         phase: One of starting, running, retrying, stopped or done.

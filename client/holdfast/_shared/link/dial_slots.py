@@ -76,7 +76,7 @@ _slots: Final[weakref.WeakValueDictionary[tuple[int, str], DialSlots]] = weakref
 
 
 def slots_of(address: str) -> DialSlots:
-    """Returns the slots of an address, which the whole process shares.
+    """Returns the process-wide semaphore that limits concurrent connection attempts to an address.
 
     A forked process gets new slots, because the inherited ones may never be released.
     """

@@ -17,12 +17,12 @@ class GroupClocks:
     __slots__ = ("_ahead", "_guess")
 
     def __init__(self, guess: float = 0.0) -> None:
-        """Uses `guess`, the wall clock's lead over the local clock, until a group has answered."""
+        """Starts with `guess`, the wall clock minus the local clock, as the offset until a group answers."""
         self._ahead: dict[int, float] = {}
         self._guess = guess
 
     def learn(self, group: int, stamp_ms: int, now_ms: float) -> None:
-        """Records the group's time as an answer has just reported it."""
+        """Updates a Raft group's clock offset from the stamp in a response that has just arrived."""
         self._ahead[group] = stamp_ms - now_ms
 
     def stamp_at(self, group: int, at_ms: float) -> float:
@@ -31,7 +31,7 @@ class GroupClocks:
         return at_ms + (max(self._ahead.values(), default=self._guess) if ahead is None else ahead)
 
     def replace_groups(self, new: Iterable[int], living: Container[int]) -> None:
-        """Starts new groups at the latest known clock, and drops the groups that are not in `living`."""
+        """Gives new Raft groups the largest known clock offset, and forgets the groups not in `living`."""
         latest = max(self._ahead.values(), default=None)
         if latest is not None:
             for group in new:

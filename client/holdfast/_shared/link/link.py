@@ -115,11 +115,11 @@ class Link(ABC):
 
     @abstractmethod
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
-        """Passes on the answers, and calls `_frame_answered` for each frame that is complete."""
+        """Delivers a response's results, and calls `_frame_answered` for each fully answered frame."""
 
     @abstractmethod
     def _on_goodbye(self) -> None:
-        """Handles a goodbye, after which nothing may be sent but answers still arrive."""
+        """Handles the node's shutdown notice, after which nothing may be sent but answers still arrive."""
 
     def _on_unresponsive(self) -> None:  # noqa: B027 - only the SDK sends reads to a second node
         """Handles a node that has outstanding answers and has sent none for a while."""
@@ -211,7 +211,7 @@ class Link(ABC):
             self._rpc.cancel()
 
     def retire(self) -> None:
-        """Sends nothing more, as after a goodbye, and ends the link when its frames are answered."""
+        """Stops sending on the link, and closes it once all frames in flight have been answered."""
         self.ready, self.is_retired = False, True
         self._why = self._why or "the connection was replaced"
         self._on_goodbye()
@@ -319,7 +319,10 @@ class Link(ABC):
     # ---- liveness ----
 
     def probe(self) -> None:
-        """Pings the node for a watch, which has its own stream. Does nothing while the node owes answers."""
+        """Pings an idle node on behalf of a watch, which has its own stream.
+
+        Does nothing while answers are outstanding.
+        """
         now = self._loop.time()
         if not self.was_welcomed and self.has_served_watch and now - self._accepted_at > PROBED_WELCOME_S:
             self.is_unreachable = True

@@ -39,7 +39,7 @@ TRANSFER_S_MAX: Final = 16.0  # enough for the largest value at 100 kB/s
 
 
 class LivenessAction(NamedTuple):
-    """What to do after a check.
+    """The actions that a liveness check of a node calls for.
 
     Attributes:
         hedge: Whether to also send reads to other replicas that can serve them.
@@ -53,7 +53,7 @@ class LivenessAction(NamedTuple):
 
 
 class PeerLiveness:
-    """Liveness of the node at the other end of one connection."""
+    """Tracks whether the node on one connection still responds, and decides when to ping or abandon it."""
 
     def __init__(self) -> None:
         self.can_ping = False
@@ -104,14 +104,14 @@ class PeerLiveness:
                 self._requested_at = None
 
     def continue_after(self, given_up: PeerLiveness) -> None:
-        """Carries over the longest gap, including the final silence, from an abandoned connection.
+        """Inherits an abandoned connection's longest gap between messages, including its last silence.
 
         Otherwise a node that is busy with a large answer would be given up at the same point of each retry.
         """
         self._longest_gap = given_up._longest_gap
 
     def allow_for(self, call: object, silences: int, now: float) -> None:
-        """Tolerates more silence for a call that has already lost `silences` connections that way.
+        """Lets the node stay silent for longer, for a call that has lost `silences` connections to silence.
 
         Call `end_allowance` when the call ends.
         """

@@ -23,7 +23,10 @@ With fewer, the wait would end before a busy node has answered.
 
 
 def pause_s(one_shard_s: float, shards: int) -> float:
-    """Returns the longest pause while `shards` shards have yet to answer, given the pause for one."""
+    """Returns how long to collect operations for the next frame while `shards` shards have yet to answer.
+
+    The result is an upper limit, and `one_shard_s` is that limit for a single shard.
+    """
     if shards <= 1:
         return one_shard_s
     return max(one_shard_s, min(one_shard_s * (1 + FURTHER_SHARD_PAUSES * (shards - 1)), PAUSE_S_MAX))

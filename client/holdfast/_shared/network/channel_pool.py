@@ -62,7 +62,7 @@ ChannelFactory = Callable[[str, Credentials | None, Lookups, Timeouts], Channel]
 
 
 class _OpenChannel(NamedTuple):
-    """A channel, and what it was made with."""
+    """A pooled channel, and the credentials that it was created with."""
 
     channel: Channel
     credentials: Credentials | None

@@ -29,7 +29,7 @@ class Race:
     """
 
     def __init__(self, protocol: asyncio.Protocol, greeting: bytes, step_s: float) -> None:
-        """Prepares a race that allows `step_s` for each dial, and again for the answer."""
+        """Prepares a connection race that allows `step_s` for each dial, and again for the peer's answer."""
         self.protocol = protocol
         self.greeting = greeting
         self.winner: _Attempt | None = None
@@ -77,7 +77,7 @@ class Race:
 
 
 class _Attempt(asyncio.Protocol):
-    """One connection in a race. Once it has won, it passes all events on to the race's protocol."""
+    """One of several competing connection attempts. The winner passes its events to the race's protocol."""
 
     def __init__(self, race: Race, dial: Dial) -> None:
         self.is_decided = asyncio.Event()

@@ -85,7 +85,7 @@ def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -
 
 
 def _words(text: str) -> list[str]:
-    """Splits at white space, except in the path of a socket."""
+    """Splits a list of endpoints at white space, unless it is the path of a Unix socket."""
     return [text] if text.startswith("unix:") else text.split()
 
 

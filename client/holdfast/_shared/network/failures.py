@@ -109,7 +109,10 @@ async def speaks_tls(dial: Dial, host: str) -> bool:
 
 
 class _Probe(asyncio.Protocol):
-    """Ends its connection as soon as it is made, so a cancelled caller leaves no socket behind."""
+    """A protocol that records a successful connection and closes it at once.
+
+    A cancelled caller therefore leaves no socket behind.
+    """
 
     has_connected = False
 

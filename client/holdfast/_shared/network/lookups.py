@@ -85,7 +85,7 @@ def _system_addresses(host: str) -> tuple[str, ...]:
 
 
 class _Name:
-    """The addresses of one name. Only the thread of its lookup changes the results."""
+    """The cached IP addresses of one host name. Only the lookup thread changes the results."""
 
     def __init__(self, host: str, server: str) -> None:
         self.addresses: tuple[str, ...] = ()
@@ -170,7 +170,7 @@ class Lookups:
                 await self.addresses(address.rpartition(":")[0])
 
     def fallback(self, host: str) -> tuple[str, ...]:
-        """Returns the last known addresses while lookups are slow or failing, and otherwise none.
+        """Returns the host's last known IP addresses while DNS is slow or failing, or else an empty tuple.
 
         This is for callers that normally resolve names themselves.
         """
@@ -178,7 +178,7 @@ class Lookups:
         return name.addresses if name is not None and name.is_unreliable else ()
 
     def prepare(self, addresses: Iterable[str]) -> None:
-        """Looks up the new hosts among these HOST:PORT, in case name servers fail before they are needed."""
+        """Resolves the new hosts among these HOST:PORT addresses in advance, in case DNS fails later."""
         for host in {address.rpartition(":")[0] for address in addresses} - self._names.keys():
             self._refreshed(host)
 

@@ -100,7 +100,7 @@ class _PlainHeaders:
 
 
 class _Http2(H2Connection):
-    """Lets calls finish after a GOAWAY. `h2` itself accepts nothing after one."""
+    """An HTTP/2 connection that lets calls finish after a GOAWAY, which `h2` itself does not allow."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -378,7 +378,7 @@ class _Connection(asyncio.Protocol):
             self.waiting.popitem(last=False)[0].begin()
 
     def flush(self) -> None:
-        """Sends what `h2` has produced."""
+        """Writes the pending HTTP/2 bytes to the socket."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(self.h2.data_to_send())
 
@@ -578,7 +578,7 @@ class _Call:
         self._unacknowledged_bytes = 0
 
     def receive(self, event: events.Event) -> None:
-        """Handles an event of its stream."""
+        """Handles an HTTP/2 event on this call's stream: headers, data, the end or a reset."""
         if isinstance(event, events.ResponseReceived | events.TrailersReceived):
             self._received_headers.update(event.headers)
         elif isinstance(event, events.DataReceived):
@@ -626,7 +626,7 @@ class _Call:
 
 
 def trust_connection_of(call: object) -> None:
-    """Skips the check of a Cache.Stream's connection, because the caller has accepted the welcome."""
+    """Marks a Cache.Stream's connection as verified, because the caller has accepted the node's welcome."""
     if isinstance(call, _Call):
         call._connection.trust()
 

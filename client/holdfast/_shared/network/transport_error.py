@@ -1,4 +1,4 @@
-"""The failure of a gRPC call on any kind of channel, and the error that it means for the caller.
+"""Defines `TransportError` for failed gRPC calls, and converts it to the error that the caller sees.
 
 Invariant: `was_sent` is false only if the peer cannot have acted on the request. In doubt it is true.
 """
@@ -62,7 +62,7 @@ class TransportError(Exception):
         return cls(failure.code(), failure.details() or "", trailers=trailers, cause=failure)
 
     def unsent(self) -> Self:
-        """Returns the same failure for a call that was still waiting to be sent."""
+        """Returns a copy of this error with `was_sent` false, for a call that was still queued."""
         return type(self)(self.status, self.details, trailers=self.trailers, cause=self.cause, was_sent=False)
 
     @property

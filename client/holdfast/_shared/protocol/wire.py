@@ -80,7 +80,7 @@ def encoded(kind: Kind) -> bytes:
 
 
 def kind_name(kind: Kind) -> str:
-    """Returns the name of the kind's field in Operation."""
+    """Returns the name of an encoded operation's type, such as "get", which is its field in Operation."""
     return (
         OperationMessage.DESCRIPTOR.fields_by_number[kind[0] >> 3].name if isinstance(kind, bytes) else "put"
     )
@@ -441,7 +441,7 @@ def failure(message: types_pb2.Error, revision: int = 0) -> HoldfastError:
 
 
 def token_entry(message: types_pb2.TokenEntry) -> TokenEntry:
-    """Converts a response's token entry, which says what the session has seen by receiving it."""
+    """Converts a response's token entry (key range, Raft group and log index) from protobuf."""
     return tuple.__new__(TokenEntry, (message.start, message.end, message.group, message.index))
 
 
@@ -455,7 +455,7 @@ def token_bytes(token: Token) -> bytes:
 
 
 def token_from_bytes(data: bytes) -> Token:
-    """Decodes the bytes of `token_bytes`. Raises BadTokenError."""
+    """Decodes a session token that `token_bytes` encoded. Raises BadTokenError."""
     try:
         message = types_pb2.Token.FromString(data)
     except Exception as exc:  # the module of protobuf's DecodeError depends on the implementation

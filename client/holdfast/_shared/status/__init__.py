@@ -1,1 +1,1 @@
-"""The problems of a cluster, and its rates. Nodes and the command line both compute them here."""
+"""Computes a cluster's health findings and operation rates, for both nodes and the command line."""

@@ -51,23 +51,23 @@ class Layout(NamedTuple):
 
 
 class Cluster(Protocol):
-    """How a cordon reads and changes the cluster. Every method can raise HoldfastError."""
+    """The interface that the cordon check needs from a cluster. Every method can raise HoldfastError."""
 
     async def layout(self) -> Layout:
-        """Reads the layout, including every change that was committed before the call."""
+        """Reads the cluster's nodes and groups, including every change committed before the call."""
 
     async def survey(self) -> Overview:
         """Asks all nodes for the state of their replicas and disks."""
 
     async def set_cordon(self, node: int, cordon_ms: int | None, *, dry_run: bool) -> pb.Node:
-        """Cordons a node without a check, and returns it.
+        """Cordons a node without checking that this is safe, and returns the node.
 
         A `cordon_ms` of 0 ends the cordon, and None changes nothing.
         """
 
 
 def planned_groups(plans: Iterable[pb.Plan]) -> list[Shard]:
-    """Returns the groups that these open plans have not put into the map yet."""
+    """Returns the Raft groups that these unfinished plans are about to add to the shard map."""
     return [shard_of(group) for plan in plans if plan.phase != plan.PHASE_RETIRE for group in plan.targets]
 
 
@@ -134,7 +134,7 @@ class _MajorityCheck:
         self._overview: Overview | None = None
 
     async def survey(self, cluster: Cluster, layout: Layout) -> None:
-        """Finds the replicas that are down or behind. Until then, the check considers only cordons."""
+        """Asks the nodes which replicas are down or behind. Before this runs, only cordons are considered."""
         deadline = system.monotonic() + CATCH_UP_S
         while True:
             self._overview = await cluster.survey()
@@ -204,7 +204,7 @@ class _MajorityCheck:
         return [replica.node for replica in group.replicas if replica.node not in self.stopping]
 
     def _always_needs_host(self, group: Shard) -> bool:
-        """Returns whether the group can never do without the host, as with a single-replica shard."""
+        """Returns whether the group can never have a majority without the host, as with a single replica."""
         return not _is_majority(len(self._remaining(group)), group)
 
 

@@ -1,4 +1,4 @@
-"""Compares replicas during writes: equal states at the same log index have equal digests.
+"""Checks that a group's replicas agree while writes continue, by comparing digests at one log index.
 
 Two readings show how fast the logs grow, and give an index that all replicas reach soon. Each node takes its
 digest at that index. `holdfast cluster check` and the nodes decide which groups to compare, and when.
@@ -29,7 +29,7 @@ class Comparison(NamedTuple):
 
 
 def compare_replicas(shard: Shard, seen: Iterable[NodeReplica]) -> Comparison:
-    """Compares the digests seen so far. Only digests at the same index are comparable."""
+    """Compares the state digests of a shard's replicas. Only digests at the same log index are comparable."""
     at: dict[int, dict[int, str]] = {}
     for entry in seen:
         if entry.group == shard.group and entry.status.digest:
@@ -48,7 +48,7 @@ def compare_replicas(shard: Shard, seen: Iterable[NodeReplica]) -> Comparison:
 async def indexes_ahead(
     read: Callable[[], Awaitable[list[NodeReplica]]],
 ) -> tuple[dict[int, int], list[NodeReplica]]:
-    """Predicts for each group an index that its replicas will reach soon, from two readings.
+    """Predicts for each group a log index that its replicas will reach soon, from two status readings.
 
     Returns the indexes by group, and the second reading.
     """

@@ -1,4 +1,4 @@
-"""The shard map joined with the state of all nodes and replicas, and what the fields of nodes mean.
+"""Defines `Overview`, a snapshot of all shards, nodes and replicas, and helpers that interpret it.
 
 It imports no message class, so a module with a help page may import names from it.
 """
@@ -24,7 +24,7 @@ _ROLES: Final = dict(enumerate(("unspecified", "follower", "candidate", "leader"
 
 
 class NodeReplica(NamedTuple):
-    """A replica and the node that reported it. The message does not name the node."""
+    """A replica's status, paired with the id of the node that reported it, which the status lacks."""
 
     node: int
     status: ReplicaStatus
@@ -46,7 +46,7 @@ class NodeReplica(NamedTuple):
 
     @property
     def is_current(self) -> bool:
-        """Whether the replica has its group's current content. Without a leader, it may lack any part."""
+        """Whether the replica has its group's current data. One without a leader never counts as current."""
         status = self.status
         is_led = self.role == "leader" or status.has_quorum
         return is_led and not (status.is_catching_up or status.stopped_because)
@@ -92,7 +92,7 @@ class Overview:
 
     @cached_property
     def best(self) -> dict[int, NodeReplica]:
-        """The `best_replica` of each group for which any replica has answered."""
+        """The replica that represents each group (see `best_replica`), if any of its replicas answered."""
         return {group: max(own, key=_rank) for group, own in self._by_group.items()}
 
     def current(self, shard: Shard) -> ReplicaStatus | None:

@@ -1,4 +1,4 @@
-"""Finds the problems of a cluster: one sentence for each problem. Works on an overview and asks no node.
+"""Derives a cluster's health findings, one sentence each, from an `Overview`, without calling any node.
 
 Without any problem the cluster serves, and every shard survives the loss of a minority of its nodes.
 `cluster health`, `cluster check` and Cluster.GetStatus run these checks. advice.py has the remedies.

@@ -60,7 +60,7 @@ def _matcher(pattern: str, bytes_max: int) -> Any:
 
 
 def _reading_weight(pattern: str) -> int:
-    """Estimates the cost of parsing a pattern, as the compiled bytes that would take equally long.
+    """Estimates the cost of parsing a regular expression, in equivalent bytes of compiled pattern.
 
     The library parses a pattern before its size limit applies.
     """
@@ -97,7 +97,10 @@ def _measured(pattern: str, where: str) -> Generator[None, None, tuple[Any, int]
 
 
 def _pattern_keyword(matchers: dict[str, Any]) -> type:
-    """Replaces the library's `pattern`, which would compile all patterns of a schema in one call."""
+    """Returns a class that implements the schema keyword `pattern` with precompiled matchers.
+
+    The library's own implementation would compile all patterns of a schema in one call.
+    """
 
     class Pattern:
         def __init__(self, _part: object, pattern: str, _location: object) -> None:
@@ -111,7 +114,7 @@ def _pattern_keyword(matchers: dict[str, Any]) -> type:
 
 
 class _Rules:
-    """A schema, which `advance` compiles step by step.
+    """A JSON Schema and its validator, which `advance` compiles step by step.
 
     Attributes:
         is_ready: Whether compilation has ended, with either a validator or a fault.
@@ -206,7 +209,7 @@ async def prepare(text: str, pause: Pause) -> None:
 
 
 def is_slow(text: str) -> bool:
-    """Returns whether the latest check took so long that other work should run before the next."""
+    """Returns whether this schema's last validation was so slow that other work should run first."""
     return _stored(text).steps > SLOW_STEPS
 
 

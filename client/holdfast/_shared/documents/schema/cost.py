@@ -1,4 +1,4 @@
-"""Bounds the work of a JSON Schema before the library does it, because the library cannot be interrupted.
+"""Estimates the cost of a JSON Schema validation in advance, because the library cannot be interrupted.
 
 `Survey` expands the references, and adds up what the keywords cost at each place of the settings.
 `steps_for` totals that for one document. A step is about 10 ns, if everything takes its worst case.
@@ -60,7 +60,7 @@ _TOKEN: Final = re.compile(r"\\[pPux]\{[^}]*\}|\\.|\[(?:\\.|[^\]\\])*\]|\{[0-9, 
 
 @dataclass(slots=True)
 class Place:
-    """The cost, in steps, of checking a value at one place in the settings.
+    """The cost, in steps, of validating the value at one path of the settings against the schema.
 
     Attributes:
         each: The cost for a value of any type.
@@ -82,7 +82,7 @@ class Place:
 
 
 class _Use(NamedTuple):
-    """How a part of the schema is reached.
+    """The context in which a subschema is applied, which determines its cost.
 
     Attributes:
         place: The place of the values that the part applies to.
@@ -171,7 +171,7 @@ class Survey:
 
 
 def _place_for(word: str, step: Location, place: Place) -> Place:
-    """Returns the place where a subschema of this keyword applies."""
+    """Returns the `Place` for the values that a subschema of this keyword validates."""
     if word in IN_PLACE:
         return place
     if word in DEFINITIONS:
@@ -182,7 +182,7 @@ def _place_for(word: str, step: Location, place: Place) -> Place:
 
 
 def _cost(part: Json) -> Place:
-    """Returns the cost of one part's keywords, excluding their subschemas."""
+    """Returns the validation cost of a schema object's own keywords, excluding their subschemas."""
     cost = Place(numbers="integer" in str(part.get("type")), unique="uniqueItems" in part)
     for word, value in part.items():
         if word in NOTES or word.startswith("x-"):
@@ -219,7 +219,10 @@ def _number_steps(text: str) -> list[int]:
 
 
 def _width(pattern: str) -> int:
-    """Returns how many positions of a pattern can be active at once. Each costs a step per character."""
+    """Returns how many positions of a regular expression can be active at once during a match.
+
+    Each position costs one step per character.
+    """
     tokens = _TOKEN.findall(pattern)
     repeats = [token for token in tokens if token[0] in "*+?{"]
     if tokens[:1] == ["^"] and len(repeats) <= 1 and "|" not in tokens and "(" not in tokens:
@@ -242,7 +245,7 @@ def _width(pattern: str) -> int:
 
 
 def _check_base(part: Json, location: Location) -> None:
-    """Refuses keywords that would make a reference resolve differently than in `_target`."""
+    """Rejects schema keywords that would make a `$ref` resolve differently than `_target` assumes."""
     inner = ("$id", "id") if len(location) > 1 else ()
     for word in ("$dynamicRef", "$recursiveRef", *inner):
         if isinstance(value := part.get(word), str) and not (word in inner and value.startswith("#")):
@@ -279,7 +282,10 @@ def _visits(place: Place, value: Any, path: Location) -> Iterator[tuple[Place, A
 
 
 def steps_for(root: Place, settings: Json, *, explaining: bool = False) -> tuple[int, Location]:
-    """Returns the worst-case cost of checking the settings, and any path where it passes `STEPS_MAX`."""
+    """Returns the worst-case cost of validating the settings, and the path where it exceeds `STEPS_MAX`.
+
+    The path is empty if the cost stays within that limit.
+    """
     steps = 0
     for place, value, path in _visits(root, settings, ("desired",)):
         steps += _VISIT_STEPS + place.each

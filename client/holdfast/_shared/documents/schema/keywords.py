@@ -1,4 +1,4 @@
-"""The keywords of JSON Schema, and the mistakes that the standard tells a validator to ignore.
+"""Finds mistakes in the keywords of a JSON Schema that the standard tells a validator to ignore.
 
 Invariant: in a new schema, each keyword has an effect or is a note such as `title`. Otherwise a typo would
 silently accept everything.
