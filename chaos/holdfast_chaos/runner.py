@@ -254,7 +254,7 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
 
 
 class Users(Protocol):
-    """Programs that run beside the clients."""
+    """The interface for a workload's extra load generators, which run alongside its clients."""
 
     async def run(self) -> None:
         """Generates load until the task is cancelled."""
@@ -282,7 +282,7 @@ def _parts_of(options: RunOptions, cluster: Cluster, recorder: Recorder) -> Part
 
 
 class Run:
-    """One run on a started cluster."""
+    """Drives the workload and the faults of one chaos run on a cluster that is already running."""
 
     def __init__(
         self,

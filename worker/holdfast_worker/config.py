@@ -55,7 +55,7 @@ def flag_table(key: str, given: str) -> tuple[str, dict[str, Any]]:
 
 
 class Config:
-    """The destinations, and the secrets that must not leave this process."""
+    """The worker's configuration: its destinations, and the secrets that it must not reveal."""
 
     def __init__(self, file: Path | None = None, flags: Iterable[tuple[str, dict[str, Any]]] = ()) -> None:
         """Loads the file and the `flags`, which come from `flag_table`, or raises ConfigError."""

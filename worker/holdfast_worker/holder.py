@@ -219,7 +219,7 @@ class Holder:
                 await kind.work(self._run)
 
     def _end_run(self) -> bool:
-        """Collects the results of an attempt, and returns whether it reported any progress."""
+        """Collects the results of a job's finished attempt, and returns whether it reported progress."""
         self._collect_report()
         self._earlier_items, run, self._run = self.items, self._run, None
         return run is not None and run.progress is not None
@@ -274,7 +274,7 @@ class Holder:
             await asyncio.sleep(TICK_S)
 
     async def _publish(self) -> None:
-        """Writes the status if it has changed."""
+        """Writes the job's status to the cluster if it has changed."""
         status = Status(
             phase=self.phase, generation=self.job.generation, worker=self._worker, since_ms=self._since_ms,
             updated_ms=0, problem=self.problem, progress=self.progress,

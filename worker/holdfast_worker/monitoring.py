@@ -1,4 +1,7 @@
-"""The worker's HTTP port: /healthz, /readyz and /metrics. It runs on the event loop, so a stall shows."""
+"""Serves /healthz, /readyz and /metrics on the worker's HTTP port.
+
+The server runs on the event loop, so health probes notice when the loop stalls.
+"""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ class ObstacleError(ProcedureError):
 
 
 class UnfinishedError(ProcedureError):
-    """It is not known how much of the procedure has taken effect."""
+    """Raised when a procedure fails and it is unknown how much of it has taken effect."""
 
 
 class Tracker:

@@ -26,7 +26,10 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 
 class Sums:
-    """Bounds for a sum at any time: additions that certainly counted by then, and those that may have."""
+    """Computes the lowest and highest value that a counter can have at a given time.
+
+    The bounds come from the additions that had certainly taken effect by then, and the ones that may have.
+    """
 
     def __init__(self, adds: Iterable[tuple[Operation, int]]) -> None:
         """Indexes the (operation, amount) pairs by time, ignoring refused operations."""

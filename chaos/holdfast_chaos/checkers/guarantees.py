@@ -119,7 +119,10 @@ class _Acknowledged:
         self._floors: dict[str, list[_Floor]] = {}
 
     def add(self, key: str, end_ns: int, floor: _Floor) -> None:
-        """Records an acknowledged revision. Calls must be made in chronological order."""
+        """Records that a revision of `key` was acknowledged at `end_ns`.
+
+        Calls must be made in chronological order.
+        """
         floors = self._floors.setdefault(key, [])
         if not floors or floor.at > floors[-1].at:
             floors.append(floor)

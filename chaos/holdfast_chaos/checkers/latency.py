@@ -78,7 +78,7 @@ def _percentile_ms(times_ns: Iterable[int]) -> float | None:
 
 
 class Elections:
-    """The election gaps of a record, by group."""
+    """The periods of a run in which each Raft group gave no answers because of an election."""
 
     def __init__(self, operations: Sequence[Operation], notes: Iterable[Event]) -> None:
         self._shards: list[_Shard] = []

@@ -51,7 +51,7 @@ def _steps(operation: Operation) -> Iterator[Any]:
 
 
 def _origin(reader: Operation, read: KeyRead, writers: list[Operation]) -> Iterator[Finding]:
-    """Checks where a value came from."""
+    """Yields a finding if no client's write can have produced the value that was read."""
     if not writers:
         rule, why = "never written", "no client wrote it"
     elif all(writer.outcome is Type.FAIL for writer in writers):

@@ -56,7 +56,7 @@ def gone(notes: Iterable[Event]) -> str:
 
 
 def stuck(notes: Iterable[Event]) -> str:
-    """Returns where the watch that collects the reference got stuck, or an empty string."""
+    """Returns where the watch that collects all real changes got stuck, or "" if it did not."""
     return _text(notes, "changes-stuck")
 
 

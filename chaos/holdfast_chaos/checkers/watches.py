@@ -76,7 +76,10 @@ class Resumed(NamedTuple):
 
 
 class CaughtUp(NamedTuple):
-    """A marker that the snapshot of the point's keys is complete, and that later changes follow."""
+    """Marks that a watch has finished the snapshot of the key range in `point`.
+
+    Later changes to that range follow the marker.
+    """
 
     point: Point
 
@@ -111,7 +114,7 @@ class Watched(NamedTuple):
 
 
 class Reference:
-    """Every change that happened, by span.
+    """The changes that really happened, by key range (span), against which watches are checked.
 
     Attributes:
         spans: the changes of each span, by revision and key; spans are in the order of their keys.
@@ -223,7 +226,7 @@ class _WatchChecker:
                 self._begin_behind(span, point.revision)
 
     def _of(self, point: Point) -> Iterator[int]:
-        """Yields the watched spans that a point covers."""
+        """Yields the indexes of the watched key ranges that a progress point covers."""
         return (span for span in self._reference.spans_in(point.start, point.end) if span in self._seen)
 
     def _begin_behind(self, span: int, revision: int) -> None:
@@ -276,7 +279,7 @@ class _WatchChecker:
         of_key.append(revision)
 
     def _whole(self, span: int, revision: int) -> None:
-        """Checks that all changes of a revision were delivered before the span moves on."""
+        """Checks that a watch delivered all of a revision's changes in a key range before later ones."""
         seen = self._seen[span]
         for change in self._reference.between(span, revision - 1, revision):
             if seen.is_missing(change):

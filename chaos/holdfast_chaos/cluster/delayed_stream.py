@@ -17,7 +17,7 @@ HELD_BYTES_MAX: Final = 4 << 20
 
 
 class DelayedStream:
-    """Carries data from source to target.
+    """Forwards one direction of a proxied connection, subject to its link's cuts and delays.
 
     Attributes:
         source, target: The transports of both sides, once they are connected.

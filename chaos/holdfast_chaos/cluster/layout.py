@@ -64,7 +64,7 @@ class NodeSpec(NamedTuple):
 
     @property
     def public_http_address(self) -> str:
-        """The HTTP address in the list of nodes."""
+        """The node's HTTP address as it appears in the cluster's configuration."""
         return _joined(self.public_host, self.http)
 
     @property
@@ -83,7 +83,7 @@ class NodeSpec(NamedTuple):
 
     @property
     def disk(self) -> Path:
-        """The storage of a disk that the harness controls, for the WAL and the snapshots."""
+        """The folder that holds the WAL and the snapshots when the harness controls the node's disk."""
         return self.folder / "disk"
 
     @property

@@ -151,13 +151,13 @@ class NodeProcess:
             raise TimeoutError(f"{self.role} {self.number} did not end within {within_s:g} s") from None
 
     def pause(self) -> None:
-        """Sends SIGSTOP."""
+        """Pauses the process by sending it SIGSTOP."""
         assert self.process is not None
         self.process.send_signal(signal.SIGSTOP)
         self.is_paused = True
 
     def resume(self) -> None:
-        """Sends SIGCONT."""
+        """Resumes the paused process by sending it SIGCONT."""
         if self.process is not None and self.is_running:
             self.process.send_signal(signal.SIGCONT)
         self.is_paused = False

@@ -1,4 +1,4 @@
-"""Simulates a zoo device with the behaviour in its plan, using only MQTT and AWS's payloads."""
+"""Simulates a device's firmware as its test plan describes, using only MQTT and AWS's payloads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Generates the devices, the rollout and the operator's actions for a zoo seed, without I/O."""
+"""Generates the devices, rollout and operator actions of a `zoo` run from a seed, without I/O."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ class Plan(NamedTuple):
 
 
 def plan_of(seed: int, *, shows_log: bool = True) -> Plan:
-    """Generates the plan for a seed, using only harms that the cluster is able to detect.
+    """Generates a seed's test plan, using only device failures that the cluster is able to detect.
 
     Without the broker's log, only `heard_again` can reveal a crash, and nothing reveals a restart.
     """

@@ -1,4 +1,7 @@
-"""Runs many seeds at a time, as prefixes on one cluster, while bridge, broker and nodes restart."""
+"""Runs many seeded rollout tests at once, while the MQTT bridge, broker and nodes restart.
+
+Each seed has its own key prefix in one shared cluster.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,7 @@ def wave_of(seed: int) -> int:
 
 
 async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> None:
-    """Runs one wave of seeds on a new cluster, and writes the logs to `folder`."""
+    """Runs the scenarios of a batch of seeds on one new cluster, and writes the logs to `folder`."""
     failures: list[str] = []
     left = {
         seed: Observed(plan_of(seed, shows_log=options.shows_log), options.shows_log, failures=failures)
@@ -150,7 +153,7 @@ class _Wave:
 
 
 class _Seed:
-    """A fleet and its operator."""
+    """Runs the scenario of one seed: its simulated devices, and the operator of their rollout."""
 
     def __init__(self, stage: Stage, broker: tuple[str, int], seen: Observed) -> None:
         self._devices, self._rollouts = stage.client.devices, stage.client.rollouts

@@ -40,7 +40,7 @@ class Ending(StrEnum):
 
 
 def ending_of(reply: Event | None) -> Ending:
-    """Returns the ending that a reply stands for, which is UNKNOWN if `reply` is None."""
+    """Classifies how an operation ended from its reply, or returns UNKNOWN if it has none."""
     if reply is None or reply.type is Type.INFO:
         return Ending.UNKNOWN
     if reply.type is Type.OK:

@@ -16,7 +16,7 @@ from holdfast_chaos.history.record import Event, Header, Record, Type, encode_ev
 
 
 class RecordFile:
-    """A record being written. It never continues an existing file."""
+    """Writes the events of a run to a new record file. It never appends to an existing file."""
 
     def __init__(self, path: Path, header: Header) -> None:
         """Creates the file and writes the header. Raises FileExistsError if the file exists."""

@@ -89,7 +89,7 @@ class Part(NamedTuple):
         return self.since is None or operation.start_ns >= self.since
 
     def shows(self, operation: Operation) -> bool:
-        """Returns whether an operation overlaps the window."""
+        """Returns whether an operation overlaps the time window of this part of the history."""
         return operation.start_ns <= self.until and (self.since is None or operation.end_ns >= self.since)
 
 
@@ -240,7 +240,10 @@ def _wrote_what_is_read(write: Operation, shown: Iterable[Operation]) -> bool:
 
 
 def shrink(part: Part, of: Model = REGISTER) -> Part:
-    """Reduces a violation to a smaller part that still fails, within `SHRINK_STEPS_MAX` steps."""
+    """Reduces a non-linearizable history to a smaller part that still fails the check.
+
+    It uses at most `SHRINK_STEPS_MAX` search steps.
+    """
     budget = Budget(SHRINK_STEPS_MAX)
 
     def fails(tried: Part) -> bool:

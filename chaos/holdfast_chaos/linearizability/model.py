@@ -149,7 +149,10 @@ def order_of(op: ModelOp) -> int | None:
 
 
 def step(state: State, op: ModelOp) -> tuple[State, ...]:
-    """Returns every possible next state, or no states if the response is impossible here."""
+    """Applies an operation to the register model, and returns every possible next state.
+
+    The result is empty if the operation's response is impossible in `state`.
+    """
     after = _STEPS[op.f](state, op)
     if not state.perishable or state.value is None:
         return after
@@ -169,7 +172,7 @@ def _holding(state: State, revision: int) -> State | None:
 
 
 def meeting(state: State, expect: int | str | None) -> State | None:
-    """Narrows the state to one where the condition holds, or returns None if it cannot hold."""
+    """Narrows a key's model state so that `expect` holds, or returns None if it cannot hold."""
     if expect is None:
         return state
     if expect == PRESENT:

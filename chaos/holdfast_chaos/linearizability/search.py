@@ -83,7 +83,7 @@ class Budget:
 
 
 class _Orders:
-    """The lowest order number among the required calls that are left."""
+    """Tracks the lowest `Call.order` among the required calls that are not yet linearized."""
 
     __slots__ = ("_at", "_left", "_values")
 
@@ -163,7 +163,7 @@ class _Search:
         return SearchResult.VIOLATION
 
     def _choices(self, state: Hashable) -> list[tuple[int, Hashable]]:
-        """Returns the calls that may be picked next, each with its resulting state.
+        """Returns the calls that the search may linearize next, each with the resulting model state.
 
         The last one is tried first.
         """
@@ -200,7 +200,7 @@ class _Search:
                 self._orders.mark_picked(call.order)
 
     def _give_back(self, i: int) -> int:
-        """Undoes the last `_pick`; returns the bit of the call."""
+        """Backtracks by undoing the last `_pick`, and returns the bit mask of that call."""
         call = self._calls[i]
         if call.required:
             if call.order is not None:

@@ -125,7 +125,10 @@ def order_of(op: UnitOp) -> int | None:
 
 
 def step(state: UnitState, op: UnitOp) -> tuple[UnitState, ...]:
-    """Returns every possible next state, or no states if the response is impossible here."""
+    """Applies a transaction or scan to a unit's model, and returns every possible next state.
+
+    The result is empty if the operation's response is impossible in `state`.
+    """
     if op.is_scan:
         named = {key for key, _ in op.then}
         others = ((key, ModelOp("get", None)) for key, _ in state.keys if key not in named)

@@ -293,7 +293,7 @@ async def _clock(fault: FaultContext, node: NodeProcess, **arguments: float) -> 
 async def _ended(
     fault: FaultContext, node: NodeProcess, proofs: dict[int, str], within_s: float = ENDS_WITHIN_S
 ) -> None:
-    """Waits for the process to end by itself. Its exit status is the proof."""
+    """Waits for a node to exit by itself, and records an expected exit status as the fault's proof."""
     loop = asyncio.get_running_loop()
     end = loop.time() + within_s
     # Another process' state can only be polled.

@@ -1,4 +1,7 @@
-"""Interrupted moves: the node that receives a replica ends, or a leader is cut off together with it."""
+"""Nemeses that interrupt the move of a replica.
+
+Either the receiving node exits, or it is cut off from the network together with a leader.
+"""
 
 from __future__ import annotations
 

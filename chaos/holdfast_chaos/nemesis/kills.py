@@ -55,7 +55,7 @@ async def kill_until_end(fault: FaultContext, numbers: Iterable[int]) -> None:
 
 
 def kill_nodes(fault: FaultContext, nodes: Iterable[NodeProcess]) -> None:
-    """Kills these nodes at the same moment. Their exit status is the proof."""
+    """Kills these nodes at the same moment, and records their exit status as proof of the fault."""
     for node in [node for node in nodes if node.kill()]:
         if node.status == -signal.SIGKILL:
             fault.prove(f"node {node.number} ended by signal {int(signal.SIGKILL)}")

@@ -1,4 +1,4 @@
-"""Messages that arrive when they are obsolete: a link that is cut in one direction holds them until then.
+"""Nemeses that delay messages until they are obsolete, by cutting a link in one direction.
 
 By chance such a sequence of events occurs once in hours. Here each step waits for the one before.
 """

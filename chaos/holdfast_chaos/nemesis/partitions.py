@@ -1,6 +1,7 @@
-"""Network partitions: each kind cuts a set of directions between nodes.
+"""Nemeses that partition the network by cutting one-way links between nodes.
 
-Pure functions choose the directions. The proof comes from the links: bytes that had to wait.
+Pure functions choose the links to cut. The bytes that a cut link held back prove that the fault had an
+effect.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def one_way(node: int, nodes: Collection[int], *, deaf: bool) -> Pairs:
 
 
 async def cut(fault: FaultContext, pairs: Pairs) -> None:
-    """Cuts these directions until the fault ends. Bytes that had to wait are the proof."""
+    """Cuts these one-way links until the fault ends, and records the held-back bytes as its proof."""
     links = fault.cluster.links
     before = links.held
     links.cut(pairs)

@@ -117,7 +117,7 @@ class _Server(socketserver.ThreadingUnixStreamServer):
 
 
 def serve(port: int, control: Control) -> Callable[[], None]:
-    """Starts to serve in a separate thread; returns a function that stops it."""
+    """Starts the control server in a separate thread, and returns a function that stops it."""
     server = _Server(name_of(port), control)
     threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.1}, daemon=True).start()
 

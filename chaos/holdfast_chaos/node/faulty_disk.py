@@ -136,7 +136,7 @@ class FaultyDisk:
     # ---- faults ----
 
     def before(self, operation: str, path: str) -> None:
-        """Applies faults before an operation. Raises OSError if it is to fail."""
+        """Injects the active faults before a disk operation, and raises OSError if it must fail."""
         faults = self.faults
         self._at("before", operation, path)
         if operation == "sync" and faults.slow_s:
@@ -153,7 +153,7 @@ class FaultyDisk:
             raise OSError(error, os.strerror(error), path)
 
     def after(self, operation: str, path: str) -> None:
-        """Applies faults after an operation."""
+        """Triggers the armed failpoint if it is set to fire after this disk operation."""
         self._at("after", operation, path)
 
     def _at(self, moment: str, operation: str, path: str) -> None:
@@ -218,7 +218,7 @@ class SkewedTime:
         return self._offset_ns + (now - self._since_ns) * self._drift
 
     def change(self, *, jump_ms: float = 0.0, drift: float = 0.0) -> None:
-        """Adds jump_ms to the offset, and gains `drift` seconds per second from now on."""
+        """Shifts the clock by `jump_ms`, and makes it gain `drift` seconds per second from now on."""
         now = self._real()
         self._offset_ns = self._off_ns(now) + jump_ms * 1e6
         self._drift = drift
@@ -231,5 +231,5 @@ class SkewedTime:
 
     @property
     def offset_ms(self) -> float:
-        """The current difference from the real time."""
+        """How far the skewed clock is currently ahead of the real time."""
         return self._off_ns(self._real()) / 1e6

@@ -224,7 +224,7 @@ class UnsyncedDisk:
             raise OSError(errno.EIO, "the power is off")
 
     def strike(self, operation: str, path: str) -> Fault | None:
-        """Counts a call against the pending faults, and returns the fault that it triggers, if any."""
+        """Counts a disk call against the pending faults, and returns the fault that it triggers, if any."""
         self.check()
         for fault in self.faults:
             if fault.operation == operation and fault.path in path:

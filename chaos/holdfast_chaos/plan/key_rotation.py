@@ -48,7 +48,7 @@ class KeyRotation:
         return key
 
     def pick(self, rng: random.Random, part: int) -> str:
-        """Picks a random key in a part, and counts one operation against its limit."""
+        """Picks a random key in one part of the key space, and counts an operation against its limit."""
         at = part + PARTS * rng.randrange(len(self._in_use) // PARTS)
         key = self._in_use[at]
         self._operation_counts[key] += 1
@@ -69,7 +69,7 @@ class KeyRotation:
         self._in_use[at] = self._fresh(at % PARTS)
 
     def in_use(self, part: int) -> tuple[str, ...]:
-        """Returns the keys of a part that are currently in use."""
+        """Returns the keys that are currently in use in one part of the key space."""
         return tuple(self._in_use[part::PARTS])
 
     @property

@@ -33,7 +33,7 @@ assert PARTS < 10, "one digit, so that parts sort like their numbers"
 
 
 def named(prefix: str, part: int, number: int) -> str:
-    """Returns the name of an object, such as `k2.17`."""
+    """Builds a workload key, such as `k2.17`, from a prefix, a part of the key space and a number."""
     return f"{prefix}{part}.{number}"
 
 

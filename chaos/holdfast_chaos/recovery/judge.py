@@ -45,7 +45,7 @@ class Miss(NamedTuple):
 
 
 class Token(NamedTuple):
-    """A fencing token of a lock at some time."""
+    """A lock's fencing token, with the time at which it was granted or used."""
 
     lock: str
     token: int

@@ -38,7 +38,7 @@ MAJORITY_OF: Final = {(True, False): "shards", (False, True): "placement", (True
 
 
 class Choices(NamedTuple):
-    """The choices that a seed makes before the run.
+    """The parameters of a recovery run that are derived from its seed.
 
     `restart` kills a survivor before `plan`, and `interrupt` kills one during `apply`.
     """

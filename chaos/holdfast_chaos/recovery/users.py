@@ -129,7 +129,7 @@ class Users:
         return key
 
     async def use_every_range(self) -> None:
-        """Waits until every slot has served a write and a linearizable read to an existing client."""
+        """Waits until an existing client has made a write and a linearizable read in every key range."""
 
         async def use(slot: str) -> None:
             await self._client.get(await self._put(self._client, slot, PATIENT_S), timeout_s=PATIENT_S)
@@ -214,7 +214,10 @@ class Users:
     # ---- locks and devices ----
 
     async def _lock(self, name: str) -> None:
-        """Holds a lock briefly, and attempts fenced writes with this lease and a random one of this lock."""
+        """Holds a lock briefly, and attempts two fenced writes.
+
+        One uses the current lease, and the other uses a random lease that was ever granted for this lock.
+        """
         async with Lock(self._client, name, ttl=CALL_S).hold(wait=0) as lease:
             self._seen.grants.append(Token(name, lease.token, now_ms()))
             self._fences[name].append(lease)

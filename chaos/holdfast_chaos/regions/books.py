@@ -1,4 +1,4 @@
-"""A namespace whose write-behind jobs move between the regions, and the one database that they write.
+"""Tests write-behind jobs that fail over between two regions while writing to one database.
 
 At each promotion the table `ahead` has writes that the mirror lacks, and `behind` lacks writes that it has.
 Both are judged by a plain record of what the program wrote.
@@ -28,7 +28,7 @@ Connect = Callable[[str], Awaitable[holdfast.Client]]
 
 
 class Books:
-    """The steps that move the write-behind jobs from eu to us and back.
+    """Moves write-behind jobs from the region `eu` to the region `us` and back.
 
     The workers of both regions must have the SQLite file as their destination `db`.
     """
@@ -56,7 +56,7 @@ class Books:
         await self._write("eu", "ahead", changed="v2", removed=None, added="v2")
 
     async def promote(self) -> None:
-        """Promotes us after the loss of eu, recreates the jobs there, and checks the tables."""
+        """Promotes the region `us` after `eu` is lost, recreates the jobs there, and checks the tables."""
         await self._run("us", f"mirror promote {NAMESPACE} --force --timeout 2s")
         await self._create("us", "ahead")
         await self._write("us", "ahead", later="v3")
@@ -68,7 +68,10 @@ class Books:
         await self._judge("us", "after the loss of eu")
 
     async def go_back(self) -> None:
-        """Fails back to eu once it has returned, with or without its data, and checks the tables."""
+        """Fails back to the region `eu`, and checks the database tables.
+
+        The region must have returned, with or without its data.
+        """
         await self._run("eu", f"mirror reverse {NAMESPACE} --from us --save {self._file.parent}")
         await self._pause("us", "behind")
         await self._write("us", "behind", is_stored=False, changed="v4", last=None)
@@ -83,7 +86,10 @@ class Books:
         await self._judge("eu", "after the way back")
 
     async def delete_old_jobs(self) -> None:
-        """Deletes the stale jobs in eu. Call this before `go_back` if eu has kept its data."""
+        """Deletes the stale write-behind jobs in the region `eu`.
+
+        Call this before `go_back` if that region has kept its data.
+        """
         for table in TABLES:
             await self._run("eu", f"job delete {NAMESPACE}/{table} --confirm {table}")
 

@@ -66,7 +66,7 @@ class Observed:
     failures: list[str] = field(default_factory=list)
 
     def compare(self, name: str, one: Mapping[str, object], other: Mapping[str, object]) -> int:
-        """Records how two copies differ, and returns the number of keys that differ."""
+        """Records how two copies of the data differ, and returns the number of differing keys."""
         keys = sorted(key for key in one.keys() | other.keys() if one.get(key) != other.get(key))
         self.differences[name] = [f"{key} is {one.get(key)} and {other.get(key)}" for key in keys]
         return len(keys)

@@ -71,7 +71,7 @@ class Distance:
         return min(within(self.network.namespace(HOSTS[1]), handshake) for _ in range(3))
 
     def close(self) -> None:
-        """Ends the relay."""
+        """Kills the process that relays packets between the regions."""
         if self._relay is not None:
             with self._relay:
                 self._relay.kill()
@@ -80,7 +80,10 @@ class Distance:
 
 @contextmanager
 def distance(folder: Path, delay_s: float) -> Iterator[Distance]:
-    """Makes both hosts, and connects them with this delay in each direction."""
+    """Creates a host for each region, and yields the link between them.
+
+    The link delays packets by `delay_s` in each direction.
+    """
     network = HostNetwork(folder / "etc", HOSTS, "ipv4")
     try:
         network.open()

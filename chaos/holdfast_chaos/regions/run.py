@@ -1,4 +1,6 @@
-"""The operator's steps, as in docs/operations/regions.md. Prints each step and its command.
+"""Runs a region failover and failback as an operator would, printing each step and command.
+
+The steps follow docs/operations/regions.md:
 
 two regions -> a mirror -> load -> the first region is lost -> promote -> users change over
 -> the first region returns -> reverse -> planned promotion -> users change back

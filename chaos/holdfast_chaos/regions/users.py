@@ -44,7 +44,7 @@ class _Device:
 
 
 class Users:
-    """The writers, the devices and the mirror's reader.
+    """The clients of a failover run: writers, devices, and a reader of the mirror.
 
     `newest_arrived_ms` is the start time of the first write to the newest key that the reader has seen.
     """

@@ -325,7 +325,7 @@ def _by_fault(results: Sequence[CheckResult]) -> Iterator[str]:
 
 
 def _answers(operations: Sequence[Operation]) -> str:
-    """Counts operations by kind and ending, and explains the endings that occur."""
+    """Renders an HTML table that counts operations by kind and outcome, with a legend."""
     ends = Counter(
         (o.f, o.ending, "" if o.ending is Ending.CONDITION_NOT_MET else o.error or "") for o in operations
     )

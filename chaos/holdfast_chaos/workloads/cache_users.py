@@ -1,4 +1,6 @@
-"""Services that share a database and cache its rows, with near caches, beside the other clients of a run.
+"""Simulates services that cache a shared database's rows in the cluster and in near caches.
+
+They run alongside the other clients of a run.
 
 The database is a version for each row, in this process. `checkers/services/cache.py` describes the notes.
 """

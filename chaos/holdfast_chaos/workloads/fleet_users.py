@@ -34,7 +34,7 @@ class _Device:
 
     @property
     def revision(self) -> int | None:
-        """The revision in the device's point.
+        """The revision in the device's sync point, or None if the device has no point yet.
 
         Real programs must not parse a point, but the checker needs to.
         """

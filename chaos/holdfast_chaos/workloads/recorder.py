@@ -1,4 +1,4 @@
-"""Writes the record during a run, with one clock.
+"""Writes the events of a run to its record file, timestamping all of them with one clock.
 
 It also counts how operations end, to report progress.
 """

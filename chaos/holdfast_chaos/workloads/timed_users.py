@@ -62,7 +62,7 @@ class TimedUsers:
         ]
 
     async def run(self) -> None:
-        """Follows keys and competes for locks until the task is cancelled."""
+        """Probes expiring keys and competes for locks until the task is cancelled."""
         try:
             await self._open()
             async with asyncio.TaskGroup() as tasks:

@@ -90,7 +90,7 @@ class Watcher:
         self._flush(watch)
 
     def _flush(self, watch: holdfast.Watch) -> None:
-        """Writes the events whose revisions have been shown completely."""
+        """Records the buffered watch events whose revisions the watch has delivered completely."""
         left: list[Event] = []
         for event in self._pending:
             point = next((p for p in watch.points if _covers(p, event.key)), None)

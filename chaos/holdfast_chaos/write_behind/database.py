@@ -61,7 +61,7 @@ class Database:
         self._server.start(_SETTINGS)
 
     def restart(self) -> None:
-        """Restarts the server from any state."""
+        """Restarts the database server, whether it is running, paused or stopped."""
         self.resume()
         self._server.stop()
         self.start()
@@ -74,7 +74,7 @@ class Database:
         self._signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Ends a pause, if there is one."""
+        """Resumes the database server's processes if they are paused."""
         self._signal(signal.SIGCONT)
         self._paused = []
 

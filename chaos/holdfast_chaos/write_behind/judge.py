@@ -40,7 +40,7 @@ class Wait(NamedTuple):
 
 
 class Read(NamedTuple):
-    """What `Cached` returned to the key's writer, after the write at this position and before the next."""
+    """A value that a key's writer read through `Cached`, between its write at `position` and the next."""
 
     key: str
     position: int

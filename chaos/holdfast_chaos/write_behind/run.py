@@ -296,7 +296,7 @@ class _Run:
     # ---- progress ----
 
     async def _rows_are_stored(self) -> None:
-        """Waits for a commit after this call."""
+        """Waits until the write-behind job commits another change to the database."""
         marks: set[int] = set()
 
         def has_grown() -> bool:

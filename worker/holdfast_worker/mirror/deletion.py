@@ -17,7 +17,7 @@ from holdfast_worker.procedures import ProcedureError, RequestError
 
 
 class Deleted(NamedTuple):
-    """A mirror that has ended."""
+    """The result of deleting a mirror."""
 
     namespace: str
     source: str

@@ -113,13 +113,16 @@ class _Job:
                 await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _watch(self, source: Side, pages: Pages, pace: Pace) -> Pace | None:
-        """Checks both sides until the pace changes, and returns the new pace, or None after a promotion."""
+        """Checks the source and the mirror periodically, until the polling pace has to change.
+
+        Returns the new pace, or None after a promotion.
+        """
         while (wanted := await self._check(source, pages)) == pace:  # noqa: ASYNC110 - nodes announce nothing
             await asyncio.sleep(max(CHECK_S, CHECK_BEATS * pace.beat_s))
         return wanted
 
     async def _check(self, source: Side, pages: Pages) -> Pace | None:
-        """Compares both sides, copies the source's settings, and reports progress.
+        """Checks the mirror against its source, copies the source's settings, and reports progress.
 
         Returns the pace at which to follow, or None if the mirror was promoted.
         """

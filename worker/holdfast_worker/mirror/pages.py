@@ -56,7 +56,7 @@ class Pace(NamedTuple):
 
     @classmethod
     def of(cls, source: placement_pb2.Namespace) -> Pace:
-        """Returns the pace for a namespace.
+        """Returns the polling intervals that suit the source namespace's number of shards.
 
         The shard count is rounded up to a power of two, so that the pace seldom changes.
         """

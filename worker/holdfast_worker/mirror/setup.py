@@ -58,7 +58,10 @@ class MirrorOptions(NamedTuple):
 
 
 class _Pair(NamedTuple):
-    """A namespace on both sides, as it was found. `ours` is None if it does not exist here."""
+    """The state of one namespace in the source cluster (`theirs`) and in this cluster (`ours`).
+
+    `ours` is None if the namespace does not exist here.
+    """
 
     source: Side
     here: Side
@@ -83,7 +86,7 @@ class _Pair(NamedTuple):
 
     @property
     def old_consumer(self) -> Consumer | None:
-        """The consumer here through which the source has followed this cluster."""
+        """The local queue consumer through which the source used to mirror this cluster, if any."""
         consumers = (
             each for each in (self.ours.consumers if self.ours else ()) if each.name.startswith(KIND)
         )
@@ -269,7 +272,7 @@ async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
 
 
 async def _fence_and_save(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save) -> None:
-    """Stops the writes here, and saves what the copy will replace."""
+    """Stops writes to the local namespace, and saves the values that mirroring will overwrite."""
     here, name = pair.here, pair.here.namespace
     if ours.mirror.role not in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
         await here.set_successor(pair.source.peer, timeout_s=here.at_least(STEP_S))

@@ -72,7 +72,10 @@ class Side:
         return max(seconds, self.client.timeout_s)
 
     def is_same_cluster(self, other: Side) -> bool:
-        """Compares both cluster id and incarnation, because two clusters may have the same name."""
+        """Returns whether both sides of a mirror are in the same cluster.
+
+        It compares the incarnation as well as the cluster id, because two clusters may have the same name.
+        """
         return (self.cluster_id, self.incarnation) == (other.cluster_id, other.incarnation)
 
     @property
@@ -96,7 +99,7 @@ class Side:
         namespace.uncompressed &= level >= COMPRESSION_LEVEL
 
     async def cuts(self) -> list[bytes]:
-        """Returns the start of every shard except the first."""
+        """Returns the boundaries between the namespace's shards, in ascending order."""
         response = await self.admin.get_map(placement_pb2.GetMapRequest(namespace=self.namespace))
         return sorted(shard.start for shard in response.map.shards if shard.start)
 
@@ -121,7 +124,7 @@ class Side:
         await self.admin.mirrors_set_successor(request, timeout_s=timeout_s)
 
     async def apply(self, page: ChangePage, requested_ms: int) -> int:
-        """Applies a page of the source. Returns the mirror's clock."""
+        """Applies a page of the source's changes to the mirror, and returns the mirror's time in ms."""
         request = mirrors_pb2.MirrorsApplyRequest(
             namespace=self.namespace, page=page.message, asked_ms=requested_ms
         )
@@ -131,7 +134,7 @@ class Side:
 
 
 def lag_s(status: mirrors_pb2.MirrorsStatusResponse) -> float | None:
-    """Returns the greatest age of any range, or None if the first copy is not complete."""
+    """Returns the lag of the mirror's stalest key range, or None until the first copy is complete."""
     if not status.ranges or not all(each.is_copied for each in status.ranges):
         return None
     return max(each.age_ms for each in status.ranges) / 1000

@@ -1,4 +1,7 @@
-"""Waits until the databases behind a source have its writes. Their queues do not move with a handover."""
+"""Waits until a mirror's source has stored its queued writes in its databases.
+
+This is needed because the queues do not move to the mirror in a handover.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,10 @@ STORE_S: Final = 30.0
 
 
 async def unstored(source: Side, *, is_fenced: bool = False) -> str:
-    """Waits for the source's databases, and returns why one lacks writes, or an empty string.
+    """Waits until the databases behind a mirror's source have stored its queued writes.
 
-    Before the fence, a consumer only has to keep up.
+    Returns why one of them still lacks writes, or an empty string. Until the source is fenced, a consumer
+    only has to keep up.
     """
     for consumer in await source.client.changes.list():
         if consumer.stores and (why := await _unstored(source, consumer, is_fenced=is_fenced)):
@@ -75,7 +79,10 @@ async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str
 
 
 async def _keeps_up(source: Side, first: ChangePage) -> bool:
-    """Returns whether the changes in `first` are stored by now, for a consumer that reports no time."""
+    """Returns whether a consumer has stored the changes of the queue page `first` by now.
+
+    This is the check for a consumer that reports no time.
+    """
     try:
         for change in first.changes:
             await source.client.changes.wait(change.key, change.revision, timeout_s=1)

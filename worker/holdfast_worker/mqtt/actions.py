@@ -226,7 +226,7 @@ class Actions:
     async def _write_update(
         self, document: Document, request: Request, state: Json, is_doubted: bool
     ) -> _Stored | None:
-        """Has a node apply the update. Returns None if another write came first."""
+        """Sends a shadow update to a node, and returns None if another write came first."""
         update = pb.DevicesUpdateRequest(
             device=document.device,
             desired=patches.dumps(state["desired"] or {}) if "desired" in state else "",

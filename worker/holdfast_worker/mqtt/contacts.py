@@ -45,9 +45,10 @@ def may_be_will(document: Document, report: Json) -> bool:
 
 
 def _awaits_contact(document: Document, mark: marks.Mark) -> bool:
-    """Returns whether a `heard_again` rollout still needs a contact long enough after the report.
+    """Returns whether a `heard_again` rollout is still waiting to hear from the device again.
 
-    A will may arrive at any time during that wait.
+    The contact must come long enough after the device's report. A last will may arrive at any time during
+    that wait.
     """
     if not mark.listen_ms:
         return False
@@ -64,7 +65,7 @@ class Contacts:
         self._doubted: OrderedDict[str, tuple[str, int]] = OrderedDict()  # by thing: device and time
 
     def hear(self, thing: str, document: Document, report: str = "", *, is_present: bool = True) -> bool:
-        """Records a sign of life in the document, and returns whether that alone requires a write.
+        """Records a contact from the device in its document, and returns whether that requires a write.
 
         `is_present` is False if the contact lies in the past.
         """
@@ -76,7 +77,10 @@ class Contacts:
         return is_due
 
     def doubt(self, thing: str, document: Document) -> None:
-        """Remembers a report that was stored without a contact, until it proves not to be a will."""
+        """Remembers a device report that may be an MQTT last will, until it proves not to be one.
+
+        Such a report was stored without counting as a contact from the device.
+        """
         report = document.device, document.now_ms
         keep(self._doubted, thing, report)
         if self._fetches.is_connected(thing) is not None:
@@ -92,12 +96,18 @@ class Contacts:
             await self.confirm(thing)
 
     async def confirm(self, thing: str) -> None:
-        """Records the thing's suspected last will, if any, as a contact, because the thing is still alive."""
+        """Counts a report that was suspected of being a last will as a real contact from the device.
+
+        Call it when the device has proved to be still alive.
+        """
         if report := self._doubted.pop(thing, None):
             await self.record(thing, *report)
 
     async def record(self, thing: str, device: str, at_ms: int = 0) -> None:
-        """Stores a contact at `at_ms`, or now if that is 0. A contact that cannot be stored is dropped."""
+        """Stores in a device's document that it made contact at `at_ms`, or now if that is 0.
+
+        A contact that cannot be stored is dropped.
+        """
         with suppress(HoldfastError):
             while records.is_sealed(document := await self._records.read(device, at_ms=at_ms)):
                 age_ms = document.now_ms - document.record.created_ms

@@ -32,7 +32,10 @@ log = logging.getLogger(__name__)
 
 
 class Deletions:
-    """Checks many removals at once, so that emptying a namespace does not hold up the watch."""
+    """Checks whether removed device documents were deleted on purpose or merely lost.
+
+    Many checks run at once, so that emptying a namespace does not hold up the watch.
+    """
 
     def __init__(self, client: Client, home: int) -> None:
         self._client, self._records = client, Records(client, home)
@@ -46,12 +49,18 @@ class Deletions:
         await self._start(device, partial(self._check, device, version, announce))
 
     async def continue_version(self, device: str, resend: Callable[[str], Awaitable[object]]) -> None:
-        """If the document replaces a lost one, raises its version in the background, then calls `resend`."""
+        """Raises a recreated document's version above that of the lost one, and then calls `resend`.
+
+        The work runs in the background. Nothing happens if the device has not lost a document.
+        """
         if device in self._lost_versions:
             await self._start(device, partial(self._raise_version, device, resend))
 
     async def until_checked(self, device: str) -> None:
-        """Waits for the device's pending check, so that its next change cannot overtake its deletion."""
+        """Waits until the pending check of a device's deletion has finished, if there is one.
+
+        This keeps the device's next change from overtaking its deletion.
+        """
         if check := self._checks.get(device):
             await check
 
@@ -73,7 +82,7 @@ class Deletions:
             del self._checks[device]
 
     async def _check(self, device: str, version: int, announce: Callable[[], object]) -> None:
-        """Announces the deletion if its version or its tombstone was kept.
+        """Calls `announce` if a kept version or a tombstone shows that a document was deleted on purpose.
 
         Either is enough, because a new document removes the tombstone and a full namespace keeps no version.
         """

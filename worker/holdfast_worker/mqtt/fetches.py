@@ -45,7 +45,7 @@ _LINE: Final = re.compile(
 
 
 class _Line(NamedTuple):
-    """The latest log entry about a thing.
+    """The latest connection event that the broker has logged for an MQTT client (a thing).
 
     `timeout_s` is how long the broker tolerates a silent connection.
     """
@@ -61,7 +61,7 @@ class _Line(NamedTuple):
 
 
 class Fetches:
-    """Tracks which things are connected, by the broker's log, and queues the changes to send to them."""
+    """Tracks connected MQTT clients from the broker's log, and queues the changes to send to them."""
 
     def __init__(self, settings: Settings, presence: Presence) -> None:
         self._settings, self._presence = settings, presence
@@ -136,7 +136,7 @@ class Fetches:
     # ---- what it knows ----
 
     def is_connected(self, thing: str) -> bool | None:
-        """Returns whether the thing is connected, or None if the log has not mentioned it."""
+        """Returns whether an MQTT client is connected, or None if the broker's log has not mentioned it."""
         return line.is_connected if (line := self._log.get(thing)) else None
 
     def is_lost(self, thing: str) -> bool:
@@ -161,12 +161,12 @@ class Fetches:
     # ---- offers ----
 
     def hold(self, device: str) -> None:
-        """Holds a device's change back until its thing reconnects or sends anything."""
+        """Holds a device's change back until its MQTT client reconnects or sends a message."""
         thing = self._settings.thing_of(device)
         keep(self._held, thing, self._held.get(thing, set()) | {device})
 
     def release(self, thing: str, but: str = "") -> None:
-        """Queues the thing's held-back changes for sending.
+        """Queues for sending the changes that were held back for an MQTT client's devices.
 
         The device `but` is skipped, because its own request already covers its change.
         """

@@ -1,4 +1,4 @@
-"""Runs a bridge: one connection to the broker, with requests coming in and notices going out."""
+"""Runs an MQTT bridge, which serves device requests and publishes changes on one connection."""
 
 from __future__ import annotations
 
@@ -148,7 +148,10 @@ class _Bridge:
         await run.save({"broker": "connected"})
 
     async def _keep_versions(self) -> None:
-        """Lets versions continue after a deletion, because firmware drops a delta with a lower one."""
+        """Writes the marker key that makes a device's version numbers continue after a deletion.
+
+        This is needed because firmware drops a delta with a lower version than it has seen.
+        """
         while True:
             with contextlib.suppress(HoldfastError):  # a mirror or a full namespace is still served
                 await self._run.client.put(DELETED_PREFIX, b"")

@@ -103,7 +103,7 @@ class Notices:
         revocations: Revocations,
         home: int = 0,
     ) -> None:
-        """Opens the watch. `home` is the job's `Job.home`."""
+        """Opens a watch on the namespace's device documents. `home` is the job's `Job.home`."""
         self._client, self._settings, self._connection, self._fetches = client, settings, connection, fetches
         self._revocations, self._deletions = revocations, Deletions(client, home)
         self._watch = self._open()
@@ -144,7 +144,10 @@ class Notices:
         self._remember((device, -version), None)
 
     def expect_value(self, value: bytes, token: str | None, change: Change) -> asyncio.Future[None]:
-        """Registers a write by its value, like `expect`, so that the watch event need not be decoded."""
+        """Registers a device's write, so that its watch event can be recognized by the value.
+
+        It works like `expect`, but the event need not be decoded.
+        """
         return self._remember((change.current.device, value[:-REVISION_BYTES]), token, change)
 
     def _remember(
@@ -376,7 +379,10 @@ class Notices:
             await last
 
     async def fill_gaps(self, again_after_s: Sequence[float]) -> None:
-        """Resends all deltas now, after each of these pauses, and whenever the watch has fallen behind."""
+        """Resends every device's delta at startup, and whenever the watch has fallen behind.
+
+        It also resends them after each of the pauses in `again_after_s`.
+        """
         for pause_s in itertools.chain(again_after_s, itertools.repeat(None)):
             self.is_resending = True
             await self._resend_all()

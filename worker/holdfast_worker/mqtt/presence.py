@@ -71,7 +71,9 @@ class _Device:
 
 
 def _shortened(events: _Events) -> _Events:
-    """Drops events from the middle of a long list, keeping the first ones, which show what was unusual.
+    """Shortens a long list of connection events by dropping some from the middle.
+
+    The first events are kept, because they show what was unusual.
 
     The later events are extended back over the gap, so that a node does not mistake the gap for a calm soak
     time.
@@ -138,7 +140,7 @@ class Presence:
         return self._devices.get(name)
 
     def follow(self, name: str) -> None:
-        """Lets a named shadow share the connection of its thing."""
+        """Makes a named shadow take its connection state from the thing that owns it."""
         if not self._has_shadows or (thing_name := self._settings.thing_of(name)) == name:
             return
         thing = self._find(thing_name)

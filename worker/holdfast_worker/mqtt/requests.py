@@ -140,7 +140,7 @@ class Requests:
             self._reject_now(oldest.message, oldest.address, Rejected(429, "Too Many Requests", detail))
 
     def _account(self, queue: _Queue, waiting: _Waiting, change: int) -> None:
-        """Counts a request that has entered (1) or left (-1)."""
+        """Updates the request and byte counts when a request joins (+1) or leaves (-1) a queue."""
         size = change * len(waiting.message.payload)
         self._count += change
         self._bytes += size

@@ -42,11 +42,11 @@ class Revocations:
         self._version = self._incarnation = 0
 
     async def load(self) -> None:
-        """Loads the list for the first time. Call it before handling the first message."""
+        """Loads the revocation list for the first time. Call it before handling the first message."""
         await self._update()
 
     async def follow(self, on_return: Callable[[], None]) -> None:
-        """Keeps the list up to date until it is cancelled.
+        """Keeps the revocation list up to date until the task is cancelled.
 
         `on_return` is called when a thing is no longer revoked.
         """
@@ -60,7 +60,7 @@ class Revocations:
         return bool(self._keys) and revocation_key(thing) in self._keys
 
     async def _update(self) -> bool:
-        """Refreshes the list, and returns whether the node will wait for a change on the next call."""
+        """Refreshes the revocation list, and returns whether the node will long-poll the next request."""
         if (incarnation := cluster_of(self._run.client).incarnation) != self._incarnation:
             self._version, self._incarnation = 0, incarnation  # a recovery may set the version back
         response = await self._fetch()

@@ -1,4 +1,4 @@
-"""Creates or changes the job of a bridge, and follows it until it works. See procedures.py."""
+"""Creates or changes an MQTT bridge job, and waits until it is running. See procedures.py."""
 
 from __future__ import annotations
 

@@ -125,7 +125,7 @@ def _state_of(body: Json) -> dict[str, Json | None]:
 
 
 def is_acknowledgement(patch: Json | None, desired: Json) -> bool:
-    """Returns whether a patch of `desired` only deletes values or repeats them."""
+    """Returns whether a patch only deletes desired values, or sets them to what they already are."""
     return all(
         value is None or ((wanted := patches.at(desired, path)) is not None and patches.agrees(wanted, value))
         for path, value in patches.fields(patch or {}).items()
@@ -151,7 +151,7 @@ class View(NamedTuple):
 
 
 def visible(version: int, hidden_versions: int) -> int:
-    """Returns the version that a device sees."""
+    """Returns the document version that a device sees, which excludes the hidden versions."""
     return (version - hidden_versions) % (1 << 32)
 
 
@@ -235,14 +235,14 @@ def snapshot(view: View, differing: Json | None = None) -> str:
 
 
 def documents(previous: View | None, current: View) -> str:
-    """Builds the body of update/documents."""
+    """Builds the message body for a shadow's `update/documents` topic."""
     return (
         f'"previous":{{{snapshot(previous)}}},' if previous else ""
     ) + f'"current":{{{snapshot(current)}}}'
 
 
 def delta(view: View, differing: Json) -> str:
-    """Builds the body of update/delta."""
+    """Builds the message body for a shadow's `update/delta` topic."""
     text, times = view.sections.get("desired", ("{}", ()))
     known = dict(zip(patches.fields(patches.loads(text)), times, strict=False))
     metadata = _times(differing, (known.get(path, 0) for path in patches.fields(differing)))
@@ -250,7 +250,7 @@ def delta(view: View, differing: Json) -> str:
 
 
 def accepted(state: Json, version: int) -> str:
-    """Builds the body of update/accepted, in which `state` holds the patches of the update."""
+    """Builds the message body for `update/accepted`. `state` holds the patches of the update."""
     return (
         f'"state":{patches.dumps(state)},"metadata":{_one_time(state, int(time.time()))},"version":{version}'
     )

@@ -175,7 +175,10 @@ class Rollout:
         return await self._admin.rollouts_survey(request, timeout_s=CALL_S)
 
     async def _step(self, action: Action, devices: list[str]) -> Mapping[str, int]:
-        """Saves and runs one step on these devices, and returns the counts of their new outcomes."""
+        """Applies a rollout action to a batch of devices, and returns the counts of their new outcomes.
+
+        The step is saved before it runs.
+        """
         state = self._state
         if action is Action.GIVE:
             await asyncio.sleep(self._give_at - self._clock())

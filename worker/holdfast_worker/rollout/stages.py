@@ -86,11 +86,11 @@ class State(Struct, kw_only=True):
 
     @property
     def capacity(self) -> int:
-        """How many more devices this stage may take."""
+        """How many more devices may receive the change in the rollout's current stage."""
         return max(0, self.limit - self.given) if self.search < SEARCHES else 0
 
     def next_search(self, settings: Settings) -> int:
-        """Returns the highest rank that the next search selects.
+        """Returns the highest device rank to select in the stage's next search for devices.
 
         A stage that is large enough for all devices skips to the last search.
         """
@@ -137,7 +137,7 @@ class Tally(NamedTuple):
 
 
 def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
-    """Lets the rollout abort, grow, end or wait, by changing its state."""
+    """Decides whether the rollout aborts, grows, ends or waits, and updates `state` accordingly."""
     if plan.standing:  # it deletes nothing, so kept devices have left its group
         del tally.counts[Outcome.KEPT]
     state.given, state.problem = max(state.given, tally.have_it), ""  # a restore may have set it back

@@ -1,14 +1,14 @@
-"""Stores the pages of a job's queue, and tries the rows again that were put off.
+"""Stores the pages of a job's queue in its table, and retries the rows that were postponed.
 
 Invariants:
 - The changes of a key reach the table in their order: `follow` hands out one page of a range at a time, and
-  put-off changes are taken and stored while nothing else is stored.
-- A refused change is not tried again, until an operator turns it into one that is put off.
+  postponed changes are taken and stored while nothing else is stored.
+- A refused change is not tried again, until an operator turns it into one that is postponed.
 - A key that differs from its row is invalidated before its change is confirmed, so before `wait` ends.
 - Without changes, the database is left alone.
 - A mark is forgotten only when no page can have it again.
 
-How long a row is put off is decided in order.py.
+How long a row is postponed is decided in order.py.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ The cap is needed because an outage may have made the last search slow.
 MARKS_MAX, SWEEP_REST = 100, 10
 """From MARKS_MAX marks on, the job searches sooner: it pauses only SWEEP_REST times as long as the search."""
 PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
-"""The bounds of the pause after a pass over the put-off rows, which is twice the pass's duration."""
+"""The bounds of the pause after a pass over the postponed rows, which is twice the pass's duration."""
 DUE_MAX: Final = 16
 """The most removals that a page may have to be stored in revision order.
 
@@ -83,7 +83,7 @@ class Store(Protocol):
 
 
 class Delivery:
-    """Delivers the queue to the table for as long as a claim holds.
+    """Writes a job's queued changes to its table for as long as the job owns that table.
 
     Attributes:
         lock: The lock that a task holds while it uses the table.
@@ -103,7 +103,7 @@ class Delivery:
         self.differences: dict[bytes, str] = {}
         self._has_work, self._is_idle = asyncio.Event(), False
         self._waiting: asyncio.Queue[tuple[ChangePage, asyncio.Future[Refusals]]] = asyncio.Queue()
-        self._knows_all = False  # whether `order` has seen all rows that are put off
+        self._knows_all = False  # whether `order` has seen all rows that are postponed
 
     # ---- pages ----
 
@@ -166,7 +166,7 @@ class Delivery:
         return []
 
     async def _may_have_put_off_writes(self) -> bool:
-        """Returns whether any write may be put off.
+        """Returns whether the job's queue may contain a postponed write.
 
         It reads the queue, because `order` knows no such writes until the first pass.
         """
@@ -196,9 +196,10 @@ class Delivery:
         return {key: self._peers.advised(each) for key, each in refusals.items()}
 
     async def _add_to_counter(self, change: Change, number: int) -> bool:
-        """Writes the sum of the row and the increments to their key. Returns whether another try follows.
+        """Adds a table row's number to its cached counter, and returns whether the change is retried.
 
-        The row cannot get it directly: the next increment would continue from the key, and replace the sum.
+        The sum cannot go directly to the row, because the next increment would continue from the cached key
+        and overwrite it.
         """
         if change.counted_from:  # the key had a number of its own, and either may be right
             return False
@@ -217,7 +218,7 @@ class Delivery:
         return True
 
     async def _put_sum(self, change: Change, number: int, ttl_ms: int | None) -> None:
-        """Puts the sum of the row's number and the counter, unless another increment has come first."""
+        """Adds the number in a table row to its cached counter, unless another increment came first."""
         key, counted, client = change.key, int(change.value or 0), self._client
         # This brings back a key that has left the cache, from its queued change. After a removal it fails.
         again = Step.increment(key, 0, initial=counted ^ 1, minimum=counted, maximum=counted, ttl_ms=ttl_ms)
@@ -226,7 +227,7 @@ class Delivery:
             await client.txn([Compare.revision(key, 0)], [again])
 
     async def _record_refused_marks(self, changes: Sequence[Change], reasons: Refusals) -> None:
-        """Records the marks of refused changes.
+        """Records in the table's marks which removals and increments were refused.
 
         This must precede the confirmation of the refusal, because a later write of the key inherits the
         marks.
@@ -300,7 +301,7 @@ class Delivery:
                 await asyncio.sleep(IDLE_S)
 
     async def retry_put_off(self) -> None:
-        """Retries put-off rows in passes, whenever there is work, until it is cancelled."""
+        """Keeps retrying the postponed rows whenever there are any, until the task is cancelled."""
         while True:
             self._has_work.clear()
             began, must_go_on = time.monotonic(), True
@@ -319,7 +320,7 @@ class Delivery:
                 await self._has_work.wait()
 
     async def _pass(self) -> bool:
-        """Makes one pass over the put-off rows, and returns whether another is needed."""
+        """Makes one retry pass over the postponed rows, and returns whether another is needed."""
         row, neighbours = self._table.position_row, self._table.neighbours
         if self.order.is_waiting:
             await self._peers.find_unclaimed(neighbours.linked)
@@ -344,7 +345,7 @@ class Delivery:
         return self.order.is_waiting or is_watched
 
     async def look_around(self) -> tuple[int, dict[Name, Position]]:
-        """Returns the database's time and the other jobs' positions.
+        """Returns the database's current time and the position rows of the other jobs.
 
         Raises Unusable if this job is unsafe beside the others.
         """
@@ -355,7 +356,7 @@ class Delivery:
         return now_ms, positions
 
     async def _scan(self) -> None:
-        """Tries the rows that are put off."""
+        """Scans the queue's set-aside changes, and retries the ones that were only postponed."""
         start, stored, left = b"", 0, 0
         while True:
             async with self.lock:  # or a later write of a key could be stored between the take and the store
@@ -379,7 +380,7 @@ class Delivery:
 
 
 def _refused(changes: Sequence[Change], reasons: Refusals) -> list[Change]:
-    """Returns the changes that are refused for good, and not only put off."""
+    """Returns the changes that are permanently refused, rather than only postponed."""
     return [each for each in changes if each.key in reasons and not reasons[each.key].startswith(NOT_YET)]
 
 

@@ -107,7 +107,7 @@ def table_of(text: str) -> tuple[str, str]:
 
 
 def fields_of(texts: Iterable[str]) -> tuple[Source, ...]:
-    """Reads lists of `COLUMN[:TYPE][=FIELD]`. Raises ValueError."""
+    """Parses lists of `COLUMN[:TYPE][=FIELD]`, or raises ValueError."""
     return tuple(
         Source(source.column, source.path or (source.column,), source.type)
         for text in texts
@@ -116,7 +116,7 @@ def fields_of(texts: Iterable[str]) -> tuple[Source, ...]:
 
 
 def column_of(text: str) -> Source:
-    """Reads `COLUMN[:TYPE]`. Raises ValueError."""
+    """Parses one `COLUMN[:TYPE]`, or raises ValueError."""
     first, *others = _sources(text)
     if others or first.path:
         raise ValueError(f"{text!r} is not one COLUMN; {_QUOTING}")
@@ -124,7 +124,7 @@ def column_of(text: str) -> Source:
 
 
 def key_of(text: str) -> Source | tuple[Source, ...]:
-    """Reads a list of `COLUMN[:TYPE]`. Raises ValueError."""
+    """Parses the key columns from a list of `COLUMN[:TYPE]`, or raises ValueError."""
     sources = _sources(text)
     if any(source.path for source in sources):
         raise ValueError(f"{text!r} is not COLUMN,...; {_QUOTING}")

@@ -13,13 +13,16 @@ from holdfast.changes import Change
 
 
 class Mark(NamedTuple):
-    """Identifies a removal, an insert or a series of increments, by `removed_at` or `assumed_at`."""
+    """Identifies a queued removal, insert or series of increments, so that it is not applied twice.
+
+    Its revision comes from `removed_at` or `assumed_at`.
+    """
 
     key: bytes
     revision: int
 
     def refused(self) -> Mark:
-        """Returns the mark that says "refused" instead of "applied".
+        """Returns a copy of this mark that records its change as refused instead of applied.
 
         Position rows store only pairs, so a negative revision encodes that.
         """
@@ -31,12 +34,18 @@ def removed_at(change: Change) -> int:
 
 
 def assumed_at(change: Change) -> int:
-    """Returns the revision of the first write that assumed something about the row, or 0 if none did."""
+    """Returns the revision of a change's first increment or insert, or 0 if it has neither.
+
+    These are the writes that assume something about the table row.
+    """
     return change.counted_at or change.inserted_at
 
 
 def marks_of(changes: Iterable[Change]) -> set[Mark]:
-    """Returns the marks of these changes, each both as applied and as refused."""
+    """Returns the marks that identify the removals, inserts and increments in these changes.
+
+    Each mark is included in both its applied and its refused form.
+    """
     marks = {Mark(each.key, at) for each in changes for at in (removed_at(each), assumed_at(each)) if at}
     return marks | {mark.refused() for mark in marks}
 
@@ -57,13 +66,19 @@ class Sweep:
             self._unseen -= marks_of(changes)
 
     def begin_scan(self, applied: Iterable[Mark], tried_ms: int) -> None:
-        """Begins a scan of the refused changes. `tried_ms` is the time that the rounds have reached."""
+        """Begins a scan of the refused changes, in search of marks that can be forgotten.
+
+        Every queued change from before `tried_ms` has been tried.
+        """
         if not self._unseen:
             self._unseen, self._scanned_ms = set(applied), 0
         self._tried_ms = tried_ms
 
     def end_scan(self, complete_ms: int) -> set[Mark]:
-        """Ends a scan, and returns the marks that are gone. `complete_ms` is the time of the last page."""
+        """Ends a scan of the refused changes, and returns the marks whose changes have left the queue.
+
+        `complete_ms` is the time of the last page.
+        """
         self._scanned_ms = self._scanned_ms or complete_ms
         if self._tried_ms <= self._scanned_ms:
             return set()

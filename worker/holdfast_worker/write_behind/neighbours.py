@@ -1,4 +1,4 @@
-"""Keeps a job's statements from changing rows of any job through foreign keys and triggers.
+"""Keeps a job's SQL from changing other rows in any job's table through foreign keys or triggers.
 
 It predicts nothing, but counts what a statement has done within its transaction. Therefore no row can come
 between the check and the statement, and the worker needs no privileges on the other tables.
@@ -101,7 +101,10 @@ class Neighbours:
         return {*tables} - claimed - {self.own}
 
     def reached(self, *, removes: bool) -> frozenset[Name]:
-        """Returns the tables that may refer to what writes change and, with `removes`, to removed rows."""
+        """Returns the tables that this job's writes may affect through foreign keys.
+
+        If `removes` is true, it includes the tables that may refer to removed rows.
+        """
         return self._of_write.tables.union(self._of_removal.tables if removes else ())
 
     def endangered(self, jobs: Iterable[Name]) -> list[str]:
@@ -110,7 +113,9 @@ class Neighbours:
         return sorted(table for _, table in reached & {self.own, *jobs})
 
     def escaping(self, others: abc.Mapping[Name, Position]) -> dict[Name, tuple[Name, Name]]:
-        """Returns the jobs, including this one, with which a cascade can be missed.
+        """Finds the cascading deletes that rows could miss between this table and any job's table.
+
+        This job itself is included.
 
         Each job's table maps to the parent and the child of that cascade.
         """
@@ -127,7 +132,7 @@ class Neighbours:
         return cascades
 
     def needs(self, verb: Verb) -> frozenset[Name]:
-        """Returns the tables whose changes may let a row succeed that has violated a foreign key."""
+        """Returns the tables whose pending changes may resolve a row's foreign key violation."""
         return self._of_removal.tables if verb == "remove" else self._parents | self._of_write.tables
 
     def early(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
@@ -144,11 +149,17 @@ class Neighbours:
         return {row.key: refusal for row in self._statements.present(connection, fresh)}
 
     def referring_jobs(self) -> frozenset[Name]:
-        """Returns the tables of jobs that may refer to a removed row, as of the last call of `jobs`."""
+        """Returns the jobs' tables whose rows may refer to a row that is deleted from this table.
+
+        The result is as of the last call of `jobs`.
+        """
         return self._of_removal.tables & {*self._claimed, *self.unclaimed}
 
     def holding(self) -> Refusal | None:
-        """Returns why a removal is held after it has run, or None if it cannot cascade into a job's table."""
+        """Returns the refusal that keeps a deleted row absent until earlier child writes are decided.
+
+        Returns None if the deletion cannot cascade into a job's table.
+        """
         tables = sorted({name[1] for name, _ in self._of_removal.events if name in self.referring_jobs()})
         if not tables or self._mapping.accepts is None:
             return None
@@ -156,7 +167,9 @@ class Neighbours:
         return Refusal(reason, True, self._of_removal.tables, is_held=True)
 
     def orphans(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
-        """Finds the rows that must wait for their parents, without a transaction for each.
+        """Returns refusals for the rows whose parent rows are missing or locked.
+
+        This saves trying each row in a transaction of its own.
 
         None of these refusals is final.
         """
@@ -176,7 +189,7 @@ class Neighbours:
         return refusals
 
     def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
-        """Runs `Statements.apply`, and raises Rejected if that has changed any other row of a job."""
+        """Runs the statements for `rows`, and raises Rejected if they change other rows in a job's table."""
         cascades, others = self._watched(connection, verb)
         # Rows that are written after a renewal refer to the new row, but may be stored before it.
         may_cascade = self._mapping.allows("cascades") and not any(row.renews for row in rows)
@@ -213,7 +226,7 @@ class Neighbours:
         raise Rejected(Refusal(f"it {reason}", True, needs, may_cascade))
 
     def _expected_events(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Counter[Event]:
-        """Returns how many events of each kind the statement may cause on its own rows."""
+        """Returns how many inserts, updates and deletes a statement for `rows` may cause in its table."""
         own, present = self.own, len(self._statements.present(connection, rows))
         if verb != "remove":
             return Counter({(own, "UPDATE"): present * (verb != "add"), (own, "INSERT"): len(rows) - present})
@@ -221,7 +234,10 @@ class Neighbours:
         return Counter({(own, "DELETE"): present, (own, "UPDATE"): present * is_soft})
 
     def _watched(self, connection: sql.Connection, verb: Verb) -> tuple[set[Event], set[Event]]:
-        """Returns the events to count in jobs' tables: the cascades, and what else triggers must not do."""
+        """Returns the kinds of row changes to count in jobs' tables while a statement runs.
+
+        These are the cascades, and the other changes that triggers must not make.
+        """
         events = set(
             () if verb == "add" else (self._of_removal if verb == "remove" else self._of_write).events
         )

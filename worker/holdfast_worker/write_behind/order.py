@@ -1,4 +1,4 @@
-"""Decides how long to put off a row that may have failed only because it came too early.
+"""Decides how long to postpone a row that may have failed only because it came too early.
 
 Invariants:
 - A row is refused for its order only when no earlier change can be stored any more, in any job that it needs.
@@ -33,16 +33,16 @@ RETRIED: Final = f"{NOT_YET}it is tried again on request"
 
 
 class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a job reports to the others after each pass through its put-off rows.
+    """What a job reports to other jobs after each retry pass over its postponed rows.
 
     Attributes:
         tried_ms: Every change before this cluster time has been tried.
         passes: Pairs of the start of a pass, by the database's clock, and a cluster time. Since that start,
             no change from before that time was stored, was locked, or waited for a first try of others.
-        needs: The tables that the job's put-off rows wait for.
+        needs: The tables that the job's postponed rows wait for.
         cascading_ms: No change before this time is waiting for its turn to cascade. None if no change at all
             is.
-        writing_ms: No write before this time is put off. None if no write at all is.
+        writing_ms: No write before this time is postponed. None if no write at all is.
         held_ms: All held removals were made before this time. 0 if there are none.
     """
 
@@ -56,7 +56,7 @@ class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(slots=True)
 class _Wait:
-    """A row that is put off.
+    """A table row whose write or removal has been postponed.
 
     Its change was made between `after_ms` and `before_ms`, and `stage` is the stage of its last try.
     """
@@ -73,7 +73,7 @@ class _Wait:
 
 
 class Order:
-    """Tracks the rows that one job has put off, without doing any I/O.
+    """Tracks the rows that one write-behind job has postponed, without doing any I/O.
 
     The job sets `tried_ms`, which `Tries` describes.
     """
@@ -92,11 +92,11 @@ class Order:
         return bool(self._waits)
 
     def needed(self, others: Mapping[Name, Tries]) -> set[Name]:
-        """Returns the tables that put-off rows wait for, directly or through other jobs."""
+        """Returns the tables that postponed rows wait for, directly or through other jobs."""
         return _closure({name for wait in self._waits.values() for name in wait.needs}, others)
 
     def begin_pass(self, name: Name, others: Mapping[Name, Tries], *, is_in_cycle: bool = False) -> None:
-        """Begins a pass for the table `name`, given the reports of the database's other jobs.
+        """Begins a retry pass over the postponed rows of table `name`, given the other jobs' reports.
 
         `is_in_cycle` comes from `Neighbours`.
         """
@@ -106,9 +106,9 @@ class Order:
             wait.is_tried = False
 
     def end_pass(self, began_ms: int) -> Tries:
-        """Ends a pass, and returns this job's report.
+        """Ends a retry pass over the postponed rows, and returns this job's report for other jobs.
 
-        Every row that is set aside as put off must have been tried since `began_ms`, by the database's clock.
+        Every row set aside as postponed must have been tried since `began_ms`, by the database's clock.
         """
         for key, wait in list(self._waits.items()):
             if not wait.is_tried:  # its confirmation is on the way
@@ -134,13 +134,13 @@ class Order:
         return self._own
 
     def stages(self, changes: Iterable[Change]) -> dict[bytes, Stage]:
-        """Returns the stages of the changes that were put off. Ask just before their next try."""
+        """Returns the `Stage` of each postponed change, by key. Call it just before retrying the changes."""
         waits = {each.key: wait for each in changes if (wait := self._wait_of(each))}
         times = {needs: self._times_of(needs) for needs in {wait.needs for wait in waits.values()}}
         return {key: Stage(sum(it.before_ms < ms for ms in times[it.needs])) for key, it in waits.items()}
 
     def is_clear(self, change: Change) -> bool:
-        """Returns whether the jobs that a removal needs have stored or refused all earlier writes."""
+        """Returns whether every job that a removal waits for has stored or refused all earlier writes."""
         if (wait := self._wait_of(change)) is None:
             # At its first try a removal passes only without a row. Then only a hidden write had children.
             return not (change.key in self._waits or change.refusal or change.hides_write)
@@ -157,7 +157,10 @@ class Order:
         return wait if wait and wait.revision == _revision(change) else None
 
     def _times_of(self, needs: frozenset[Name]) -> tuple[int, ...]:
-        """Returns, for each stage after the first, the time before which all changes have reached it."""
+        """Returns the cutoff time for each `Stage` after FRESH, for rows that wait for these tables.
+
+        All changes made before a cutoff have reached that stage.
+        """
         others = self._others
         tried_ms = min([self.tried_ms, *(others[name].tried_ms for name in needs if name in others)])
         jobs = [self._own, *(others[name] for name in _closure(needs | self._own.needs, others))]
@@ -175,7 +178,10 @@ class Order:
         stages: Mapping[bytes, Stage],
         refusals: Mapping[bytes, Refusal],
     ) -> dict[bytes, str]:
-        """Records the outcome of a try, and returns the reasons with which to confirm the page."""
+        """Records the outcome of an attempt to store changes, and returns the refusal reasons by key.
+
+        The caller confirms the queue page with these reasons.
+        """
         reasons = {}
         for change in tried if refusals or self._waits else ():
             key = change.key
@@ -205,7 +211,10 @@ class Order:
         return reasons
 
     def _is_outlived(self, change: Change, wait: _Wait, refusal: Refusal) -> bool:
-        """Returns whether a write lacks its parent while a possibly later removal is being held."""
+        """Returns whether a write's missing parent row may have been removed after the write was made.
+
+        This is the case while a possibly later removal is being held.
+        """
         is_orphan = change.value is not None and bool(refusal.needs) and OF_REMOVAL not in refusal.reason
         return is_orphan and any(job.held_ms > wait.after_ms for job in self._needed_by(wait))
 

@@ -74,7 +74,7 @@ class Peers:
     async def tries(
         self, positions: Mapping[Name, Position], tables: set[Name], now_ms: int
     ) -> dict[Name, Tries]:
-        """Returns the reports of all jobs.
+        """Returns each job's report on which of its changes it has tried to store, by table.
 
         For an idle job of one of these tables, the report is derived from its empty queue. `now_ms` is the
         database's time before this call.
@@ -96,7 +96,7 @@ class Peers:
     async def _idle_ms(self, path: str) -> int:
         """Returns the time before which an idle job has stored or refused all changes.
 
-        Returns 0 if a change is queued or put off.
+        Returns 0 if a change is queued or postponed.
         """
         namespace, _, name = path.partition("/")
         if (entry := await Jobs(self._client).get(namespace, name)) is None:
@@ -116,7 +116,7 @@ class Peers:
         return min(times)
 
     async def check_cascades(self, positions: Mapping[Name, Position]) -> None:
-        """Raises Unusable if a cascade between this job's table and that of a job can be missed."""
+        """Raises Unusable if a row could miss a cascading delete between this table and any job's."""
         await self.ended(positions, self._neighbours.escaping(positions))
         for parent, child in self._neighbours.escaping(positions).values():
             raise Unusable(
@@ -126,7 +126,7 @@ class Peers:
             )
 
     def advised(self, refusal: Refusal) -> Refusal:
-        """Adds advice to a refusal if a job that it needs may never report.
+        """Adds advice to a row's refusal if the row waits for a job that may never report progress.
 
         The advice comes first, because nodes truncate reasons.
         """

@@ -162,14 +162,14 @@ class PositionRow:
         connection.execute(update, {"writer": self._text(self.marks)})
 
     def advance(self, connection: sql.Connection, *, has_rows: bool) -> None:
-        """Verifies that this is still the writer, and advances the position if there are rows.
+        """Verifies that this worker still owns the table, and advances its position if `has_rows`.
 
         It must be the first statement of each transaction. Call `committed` after the commit.
         """
         self._write(connection, self.position, self.position + has_rows, self.marks)
 
     def set_marks(self, connection: sql.Connection, marks: Marks) -> None:
-        """Replaces the marks, in a transaction that has called `advance`."""
+        """Replaces the marks stored in the position row. The transaction must have called `advance`."""
         position, _ = self._written
         self._write(connection, position, position, marks)
 

@@ -17,7 +17,11 @@ START: Final = itemgetter(0)
 
 
 class Part(NamedTuple):
-    """From this place to the next part, the table has all changes up to `low`, and none after `high`."""
+    """The bounds on the revisions that a table has received for one key range.
+
+    The range extends from the place `start` to the next part. In it, the table has all changes up to revision
+    `low`, and none after `high`.
+    """
 
     start: bytes = b""
     low: int = 0
@@ -25,7 +29,7 @@ class Part(NamedTuple):
 
 
 class Heir(NamedTuple):
-    """A queue whose changes the table gets from this position on."""
+    """Identifies the queue that takes over a table, and the table position at which it does so."""
 
     incarnation: int
     consumer_id: int
@@ -59,11 +63,17 @@ class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.parts[bisect_right(self.parts, place, key=START) - 1]
 
     def offered(self, span: KeyRange, revision: int, newest: int) -> Reach:
-        """Returns the reach to record before storing a page whose highest revision is `newest`."""
+        """Returns a copy that records that the table may have revisions up to `newest` in a key range.
+
+        Record it before storing the page whose highest revision is `newest`.
+        """
         return self._with(span, lambda low, high: (low, revision if high == UNBOUNDED else max(high, newest)))
 
     def stored(self, span: KeyRange, revision: int) -> Reach:
-        """Returns the reach to record after storing a page, even an empty one."""
+        """Returns a copy that records that the table has a key range's changes up to `revision`.
+
+        Record it after storing a page, even an empty one.
+        """
         return self._with(
             span, lambda low, high: (max(low, revision), revision if high == UNBOUNDED else high)
         )

@@ -53,7 +53,7 @@ async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
         kept = {
             each.key: each.refusal
             for each in page.changes
-            # A caller that waits for a write that is only put off would believe that it was stored.
+            # A caller that waits for a write that is only postponed would believe that it was stored.
             if each.refusal.startswith(NOT_YET) or (keys is not None and each.key not in keys)
         }
         if len(kept) < len(page.changes):
@@ -76,7 +76,7 @@ async def retry(tracker: Tracker, job: Job) -> dict[str, int]:
         if again := [key for key, reason in kept.items() if not reason.startswith((NOT_YET, OUTLIVED))]:
             await client.changes.confirm(page, kept | dict.fromkeys(again, RETRIED))
             retried.update(again)
-    await tracker.jobs.change(job)  # a job that starts looks for put-off writes
+    await tracker.jobs.change(job)  # a job that starts looks for postponed writes
     clock = asyncio.get_running_loop().time
     deadline = clock() + RETRY_S
     while (entry := await tracker.settled(job)).phase == "running" and clock() < deadline:

@@ -31,7 +31,7 @@ def prefix_text(prefix: bytes) -> str:
 
 
 class Past(msgspec.Struct, frozen=True):
-    """The queue that the table last followed, with the `Settings` and `State` values of that time.
+    """Identifies the queue that last fed the table, with the job's settings and state at that time.
 
     A value of 0 means "unknown".
     """
@@ -95,7 +95,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def options(self) -> dict[str, object]:
-        """What the job's creator has chosen, by the names of the command's options."""
+        """The settings that the job's creator chose, keyed by the names of the command-line options."""
         mapping = self.mapping
         fields = {each.column: ".".join(each.path) for each in mapping.sources}
         chosen = {

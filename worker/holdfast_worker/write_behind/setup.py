@@ -128,7 +128,7 @@ async def resolve(
     tracker: Tracker, job: Job, trust: str, confirm: Callable[[str], None], *, unclear: Winner | None = None,
     takes_over: bool = False,
 ) -> Entry:  # fmt: skip
-    """Begins a new term, after an operator has decided which side is right.
+    """Restarts a job in a new term, once an operator has chosen between the cache and the database.
 
     `trust` is "cache", "database", "both", or "newer" to decide for each key. `confirm` receives a
     description of what will be deleted, and raises an exception to cancel.

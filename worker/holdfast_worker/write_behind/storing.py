@@ -71,7 +71,10 @@ class Storing:
         return await self._store(left, stages, self.is_clear)
 
     async def _store_in_order(self, changes: Sequence[Change], due: Sequence[Change]) -> list[Change]:
-        """Runs each removal after the writes before it, until a write fails. Returns the changes left."""
+        """Stores changes so that each removal in `due` runs after the writes that preceded it.
+
+        It stops when a write fails, and returns the changes that are not stored yet.
+        """
         left = {each.key: each for each in changes}
         for removal in due:
             writes = [each for each in left.values() if each.value is not None and each.key != removal.key]
@@ -105,7 +108,7 @@ class Storing:
     async def _remove_old_rows(
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], is_clear: IsClear
     ) -> dict[bytes, Refusal]:
-        """Runs the removals that writes have replaced, in transactions of their own.
+        """Deletes the old rows of keys that were removed and then rewritten, in separate transactions.
 
         That way a removal holds even if its write is refused, and a deferred foreign key cannot hand the
         children of the old row to the new one.
@@ -186,7 +189,7 @@ class Storing:
     def _rows_of(
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage], refusals: dict[bytes, Refusal]
     ) -> list[Row]:
-        """Converts the changes, and adds those that do not fit the table to `refusals`."""
+        """Converts queued changes to rows, and adds the ones that do not fit the table to `refusals`."""
         rows, builder = [], self.table.rows
         for change in filter(is_data, changes):
             key, value, stage = change.key, change.value, stages.get(change.key, Stage.FRESH)
@@ -240,7 +243,7 @@ class Storing:
         return running.result()
 
     async def close(self) -> None:
-        """Ends a call that still runs, and then the connection."""
+        """Interrupts any running database call, and then closes the connection."""
         running = self._running
         if running is None:
             return

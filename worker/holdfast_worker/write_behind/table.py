@@ -33,7 +33,7 @@ from holdfast_worker.write_behind.position import POSITIONS, Position, PositionR
 from holdfast_worker.write_behind.values.rows import Rows
 
 ROW_LOCK_MS: Final = 200
-"""How long a row waits for another transaction, before it is put off."""
+"""How long a row waits for another transaction, before it is postponed."""
 SUSPECT_LOCK_MS: Final = 2
 """The shorter lock timeout for the rows of a transaction that has already run into a lock."""
 _WRITES: Final = ("write", "update", "add")
@@ -200,7 +200,10 @@ class Table:
             self._prepare(connection)
 
     def _ready(self, connection: sql.Connection, rows: Sequence[Row]) -> tuple[Sequence[Row], Refused]:
-        """Returns the rows with all their cells, and the refusals that need no statement."""
+        """Prepares rows for writing, and returns them with the refusals that are known in advance.
+
+        The cells of a device's row are computed by merging its writes into the stored row.
+        """
         refusals = self.neighbours.early(connection, rows)
         suspects = [row for row in rows if row.key in self._suspects] if self._suspects else []
         self._dialect.limit_lock_waits(connection, SUSPECT_LOCK_MS if suspects else ROW_LOCK_MS)
@@ -242,7 +245,7 @@ class Table:
             raise
 
     def interrupt(self) -> None:
-        """Ends the call that another thread is in, if it can."""
+        """Tries to interrupt the database call that another thread is running."""
         with contextlib.suppress(Exception):  # it may not be connected yet, or no longer
             self._dialect.interrupt(self._driver)
 

@@ -1,1 +1,1 @@
-"""Decides which job owns a table, and whether its rows or the keys are newer."""
+"""Decides which job owns a table, and whether the table's rows or the cached keys are newer."""

@@ -18,7 +18,7 @@ RENUMBERED: Final = 2**31
 
 
 class Current(Flag):
-    """The sides that are known to be at least as new as the other."""
+    """Which of a cached key and its table row is known to be at least as new as the other."""
 
     NEITHER = 0
     KEY = 1
@@ -32,7 +32,9 @@ def are_related(revision: int, other: int) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class Ages:
-    """What is known about the ages of keys and rows. The defaults assume nothing.
+    """The evidence for deciding whether cached keys or their table rows are newer.
+
+    The defaults assume nothing.
 
     Attributes:
         reach: The table's reach, if it uses the same revision numbering as `ranges` or the queue.
@@ -66,7 +68,10 @@ class Ages:
         return Current.ROW if change.revision <= low and self._has(change.key) else Current.NEITHER
 
     def of_key(self, place: bytes, key: Change) -> Current:
-        """Returns which sides are current for a key that has no queued change."""
+        """Returns whether a cached key, its table row, both or neither are known to be up to date.
+
+        It applies to keys that have no queued change.
+        """
         _, low, high = self.reach.at(place)
         if key.revision > self.promoted or (self.is_own and key.revision > low):
             return Current.KEY
@@ -93,7 +98,10 @@ class Ages:
         return self._is_ahead(place) or not (self.is_confirmed or self._has(key))
 
     def may_have_removals(self, span: KeyRange) -> bool:
-        """Returns False only if `may_be_removed` is false for every place in the span."""
+        """Returns whether `may_be_removed` can be true for any place in a key range.
+
+        Only a result of False is certain.
+        """
         starts = [span.start, *map(START, self.ranges), *map(START, self.reach.parts)]
         return self.reach.lacks != () or any(self._is_ahead(start) for start in starts if start in span)
 

@@ -201,7 +201,7 @@ class Claim:
         return is_related and self._is_of(reach, self._settings.incarnation)
 
     async def _ages(self, reach: Reach, position: int) -> Ages:
-        """Works out what is known about the ages of keys and rows.
+        """Gathers the evidence for whether the cached keys or the table's rows are newer.
 
         `position` is the table's position when the former job ended.
         """
@@ -283,7 +283,7 @@ class Claim:
     # ---- the notes ----
 
     async def handle(self, store: Callable[[ChangePage], Awaitable[Refusals]], page: ChangePage) -> Refusals:
-        """Stores a page, which may be empty."""
+        """Stores a queue page, which may be empty, and records which revisions the table has received."""
         assert page.message is not None, "a node has sent it"
         is_fenced = page.message.is_fenced
         refusals: Refusals = {}
@@ -308,7 +308,7 @@ class Claim:
             self._lacks.difference_update(keys)
 
     def record_round(self, complete_ms: int) -> bool:
-        """Records that all ranges have finished a round.
+        """Records that the job has completed a pass over its queue in every key range.
 
         Returns whether the notes and the state must be written now.
         """
@@ -335,7 +335,7 @@ class Claim:
 
 
 def _spans(page: ChangePage) -> list[tuple[KeyRange, int]]:
-    """Returns the ranges that a page covers, each with the revision of its shard."""
+    """Returns the key ranges that a queue page covers, each with the revision of its shard."""
     assert page.message is not None, "a node has sent it"
     skipped = [(KeyRange(each.places.start, each.places.end), each.revision) for each in page.message.skipped]
     return [*skipped, (page.places, page.message.revision)]

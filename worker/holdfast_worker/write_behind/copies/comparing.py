@@ -168,7 +168,10 @@ class Comparison:
         return has_others and self._builds_on_row(change) and self._ages.may_be_removed(place, change.key)
 
     def _builds_on_row(self, change: Change) -> bool:
-        """Returns whether a change is a write on top of its row that no earlier comparison has settled."""
+        """Returns whether a change is a write that builds on its table row and is still unsettled.
+
+        A change is settled if an earlier comparison has already decided it.
+        """
         is_settled = self._is_repeated and (_is_queued(change) or not self._winner)
         return change.value is not None and not (change.removed_at or is_settled)
 
@@ -233,7 +236,7 @@ class Comparison:
         return len(keys) - len(missed)
 
     def to_store(self, changes: Sequence[Change]) -> tuple[Change, ...]:
-        """Returns the changes of a page that may reach the table."""
+        """Returns the changes of a queue page that the comparison allows to be written to the table."""
         return tuple(
             each._replace(copied=False)
             for each in changes

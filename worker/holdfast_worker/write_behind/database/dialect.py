@@ -93,7 +93,7 @@ class Version(NamedTuple):
 
 
 class Dialect(abc.ABC):
-    """One table in one kind of database. Methods with a connection run in its transaction.
+    """The interface for database-specific SQL on one table. Methods with a connection run in its transaction.
 
     Attributes:
         TYPES: The SQL type for each of `mapping.TYPES`.
@@ -149,7 +149,7 @@ class Dialect(abc.ABC):
 
     @abc.abstractmethod
     def schemas_with(self, connection: sql.Connection, table: str) -> list[tuple[str, bool]]:
-        """Returns the schemas that may have such a table, and whether the worker may read it there."""
+        """Returns the schemas that may have a table of this name, and whether the worker may read each."""
 
     # ---- SQL, in which a row's cells are given ----
 
@@ -163,7 +163,7 @@ class Dialect(abc.ABC):
 
     @abc.abstractmethod
     def spelled(self, key: Column, value: str) -> str:
-        """Returns SQL for a value as the key column spells it, which compares byte by byte."""
+        """Returns a SQL expression for a value in the key column's own format, for bytewise comparison."""
 
     @abc.abstractmethod
     def same(self, column: Column, stored: str, cell: str) -> str:

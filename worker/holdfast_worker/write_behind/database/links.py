@@ -79,7 +79,10 @@ def is_in_cycle(links: Sequence[Link], table: Name) -> bool:
 
 
 def reach(links: Sequence[Link], table: Name, columns: Iterable[str] | None) -> Reach:
-    """Returns the effects of updating these columns, or of a deletion if `columns` is None."""
+    """Returns the tables and cascades that updating `columns` can reach through foreign keys.
+
+    If `columns` is None, it returns the ones that deleting a row can reach.
+    """
     tables: set[Name] = set()
     events: set[Event] = set()
     steps = [(table, None if columns is None else frozenset(columns))]

@@ -256,7 +256,10 @@ class Postgresql(Dialect):
     def counting(
         self, connection: sql.Connection, events: Sequence[Event], _keys: Sequence[Column]
     ) -> Iterator[Counter[Event]]:
-        """Reads the statistics of the session, which are exact, and are not reset during a transaction."""
+        """Counts the row changes made inside the `with` block, using the session's statistics.
+
+        These statistics are exact, and are not reset during a transaction.
+        """
         rows = [(*name, event) for name, event in events]
         before = dict(self.select(connection, rows, "true", _COUNT))
         counts: Counter[Event] = Counter()

@@ -1,4 +1,4 @@
-"""Reports what the schema of a table shows to be unsafe, and refuses it unless the job accepts it."""
+"""Reports the risks in a table's schema, and rejects the table unless the job accepts them."""
 
 from __future__ import annotations
 

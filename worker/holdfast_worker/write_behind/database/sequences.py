@@ -33,7 +33,7 @@ _ADVANCE: Final = """
 
 
 class Sequences:
-    """The sequences of the job's columns.
+    """Keeps the PostgreSQL sequences of a job's columns ahead of the ids that the job stores.
 
     `unsafe` holds a warning for each sequence that the worker may not advance.
     """

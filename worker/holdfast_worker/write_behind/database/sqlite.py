@@ -160,7 +160,10 @@ class Sqlite(Dialect):
     def counting(
         self, connection: sql.Connection, events: Sequence[Event], keys: Sequence[Column]
     ) -> Iterator[Counter[Event]]:
-        """Counts with temporary triggers, which no other connection sees. A rollback drops them too."""
+        """Counts the row changes made inside the `with` block, using temporary triggers.
+
+        No other connection sees these triggers, and a rollback drops them too.
+        """
         tables = sql.inspect(connection).get_table_names()  # another job's table may have been dropped
         key = "".join(f", hex(new.{self.quoted(each.name)})" for each in keys)
         events = [((schema, table), event) for (schema, table), event in events if table in tables]

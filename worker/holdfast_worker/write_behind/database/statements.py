@@ -1,4 +1,4 @@
-"""Runs the statements for rows, and finds the rows on which they have not had their effect.
+"""Runs the SQL statements that write and delete rows, and detects rows where they had no effect.
 
 Invariants:
 - A statement touches a row only if the stored key has the same bytes.
@@ -69,7 +69,10 @@ class Row(NamedTuple):
 
 
 class Statements:
-    """The statements for a table, until its schema changes. Methods run in the connection's transaction."""
+    """Builds and runs the SQL statements for one version of a table's schema.
+
+    Methods run in the connection's transaction.
+    """
 
     def __init__(
         self,
@@ -158,7 +161,10 @@ class Statements:
         return {rows[at].key: [None] * count + cells for at, *cells in selected}
 
     def differences(self, connection: sql.Connection, rows: Sequence[Row]) -> dict[bytes, str]:
-        """Checks rows that were just written, and returns by key a column that differs from its field."""
+        """Finds the rows just written that differ from their values, and names one such column for each.
+
+        The result maps each row's key to the column's name.
+        """
         column_by_key = {
             row.key: row.cells.rounded[0] for row in rows if type(row.cells) is Inexact and row.cells.rounded
         }
@@ -241,7 +247,7 @@ class Statements:
     # ---- changes ----
 
     def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
-        """Runs one kind of statement, and returns refusals for the rows on which it missed its effect.
+        """Runs one kind of SQL statement, and returns refusals for the rows where it did not take effect.
 
         Triggers may still have had other effects.
         """
@@ -251,7 +257,7 @@ class Statements:
         return refusals
 
     def narrowed(self, rows: Sequence[Row]) -> Iterator[tuple[Statements, list[Row]]]:
-        """Groups the rows by the columns that they name, each group with statements for just those."""
+        """Groups rows by the columns that they write, and yields each group with its own `Statements`."""
         groups: dict[frozenset[int], list[Row]] = defaultdict(list)
         for row in rows:
             groups[_missing(row)].append(row)

@@ -47,7 +47,7 @@ class Misfit(Exception):
 
 
 class Rounded(Misfit):
-    """A value that fits only if its column has `may_round`."""
+    """Raised when a column would round a value, and the column's `may_round` is not set."""
 
     def __init__(self) -> None:
         super().__init__("would be rounded")
@@ -267,7 +267,7 @@ def _time(value: Any, column: Column, _: Mapping) -> str:
 
 
 def _array(value: Any, column: Column, job: Mapping) -> str:
-    """Returns the array as a literal of PostgreSQL."""
+    """Formats a list as a PostgreSQL array literal."""
     if type(value) is not list:
         raise Misfit("is not an array")
 

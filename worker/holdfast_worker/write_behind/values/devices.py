@@ -123,7 +123,7 @@ def _values(document: Document, with_delta: bool) -> Json:
 
 
 def _revisions(document: Document) -> tuple[dict[Path, int], list[tuple[Path, int]]]:
-    """Returns the revisions of the fields, and of the deleted or replaced paths.
+    """Returns the revision of each field in a device document, and of each deleted or replaced path.
 
     Settings that came from the table are left out.
     """

@@ -1,4 +1,4 @@
-"""Reads and writes JSON without a loss of digits, and with the marks of `row_json`."""
+"""Reads and writes JSON without losing digits, and supports the markers that `row_json` adds."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ class Inexact(list[Any]):
 
 
 class Rows:
-    """Builds the rows of one table, for as long as its columns stay unchanged.
+    """Converts keys and values to rows of one table. It is valid until the table's columns change.
 
     Attributes:
         unsafe: Warnings about the risks that a job runs because it predates `Mapping.accepts`.
@@ -102,7 +102,7 @@ class Rows:
         ]
 
     def key_cells(self, key: bytes) -> list[Any]:
-        """Returns the cells of a key, or raises Misfit if no row can have it.
+        """Converts a key to the values of the key columns, or raises Misfit if no row can have it.
 
         The database checks later that the key keeps its spelling.
         """
@@ -121,7 +121,7 @@ class Rows:
         return self._skipped + (joined_key(parts) if len(parts) > 1 else parts[0])
 
     def cells(self, key: bytes, value: bytes, *, may_be_loaded: bool = False) -> list[Any]:
-        """Returns the cells of the key, followed by one for each source, or raises Misfit."""
+        """Converts a key and its value to a row's cells, with the key columns first, or raises Misfit."""
         cells, missing, rounded = self.key_cells(key), {}, list[str]()
         value, zone = split_zone(value)
         root = _object(value) if self._fields else {}
