@@ -77,7 +77,7 @@ class Connecting(Generic[Connected]):
             raise InvalidTypeError(Reason.INVALID, message)
 
         def __exit__(self, *_: object) -> None:
-            """Exists only because Python looks it up before it calls `__enter__`."""
+            """Does nothing. It exists only because `with` looks it up before calling `__enter__`."""
 
         def __getattr__(self, name: str) -> NoReturn:
             # Called only for missing attributes. hasattr() and copy expect an AttributeError.

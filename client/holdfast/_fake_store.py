@@ -118,7 +118,7 @@ class FakeStore:
             after[key] = record
 
     def _commit(self, after: dict[bytes, Record | None], result: wire.Result, now_ms: int) -> None:
-        """Applies the new records in one revision."""
+        """Writes an operation's changed records to the store, all under one new revision."""
         if not after:
             return
         self.revision += 1

@@ -1,4 +1,4 @@
-"""Converts between the point of Watch.WatchPrefix and the points of a watch's parts.
+"""Converts between the resume point of `Watch.WatchPrefix` and a watch's per-shard resume points.
 
 The format is PrefixPoint of proto/holdfast_node/v1/prefix_point.proto, followed by a checksum. The SDK does
 not have that package, so it describes the fields that it needs itself. All others are kept as they came.
@@ -46,7 +46,7 @@ def _message_class() -> Any:
 
 
 class PrefixPoint:
-    """A decoded point received from a node. `places` is the range of the whole prefix."""
+    """A decoded resume point of a `WatchPrefix` call. `places` is the range of the whole prefix."""
 
     def __init__(self, data: bytes, places: KeyRange) -> None:
         self._message = message = _message_class().FromString(data[:-CRC_BYTES])
@@ -58,13 +58,13 @@ class PrefixPoint:
         ]
 
     def has_units(self, units: Units) -> bool:
-        """Returns whether the point's places were computed with these units."""
+        """Returns whether this resume point was created with the same key hashing settings as `units`."""
         return bool(
             self._message.units == (b"%b%d" % (units.separator, units.parts) if units.hashed else b"")
         )
 
     def moved_to(self, chunks: Sequence[RangePoint], *, with_snapshots: bool) -> bytes:
-        """Encodes this point with its ranges replaced by `chunks`, which must cover the prefix in order."""
+        """Encodes this resume point with `chunks` as its ranges. They must cover the prefix in order."""
         message = self._message
         message.cuts[:] = [chunk.places.start for chunk in chunks[1:]]
         message.groups[:] = [chunk.group for chunk in chunks]

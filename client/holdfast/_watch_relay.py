@@ -44,10 +44,10 @@ class RelayListener(Protocol):
     """The callbacks through which a relay takes over a watch and hands it back."""
 
     def on_relay_start(self, parts: list[WatchPart]) -> None:
-        """Hands these parts over to the relay."""
+        """Stops the direct subscriptions of these watch parts, because the relay now serves them."""
 
     def on_relay_end(self, relay: WatchRelay, watch: Watch, failure: HoldfastError) -> None:
-        """Takes the watch back from a relay that has ended."""
+        """Resumes serving a watch through direct subscriptions after its relay has ended."""
 
 
 def add_unknown(session: Session, namespace: str, places: KeyRange) -> None:
@@ -101,7 +101,7 @@ class WatchRelay:
         self._task.cancel()
 
     def resume(self) -> None:
-        """Wakes the relay after a part has been unpaused."""
+        """Wakes the relay after a paused watch part has become ready for more events."""
         self._resumed.set()
 
     async def _run(self) -> None:
@@ -131,7 +131,7 @@ class WatchRelay:
                     return
 
     async def _responses(self) -> AsyncGenerator[pb.WatchPrefixResponse]:
-        """Calls `WatchPrefix` at a random connected node and yields its responses. Raises HoldfastError."""
+        """Calls `WatchPrefix` on a random connected node and yields its responses. Raises HoldfastError."""
         session, method = self._session, wire.WATCH_PREFIX
         ready = session.streams.ready()
         if not ready:
@@ -161,7 +161,10 @@ class WatchRelay:
     # ---- the start ----
 
     def _take_over(self, first: pb.WatchPrefixResponse) -> bool:
-        """Prepares the request to resume from the parts' points. Returns False if the watch is gone."""
+        """Switches the watch from its direct subscriptions to this relay, keeping its resume points.
+
+        Returns False if the watch no longer exists.
+        """
         listener, watch = self._listener(), self._watch()
         if listener is None or watch is None:
             return False
@@ -197,7 +200,7 @@ class WatchRelay:
         return point
 
     def _parts_in(self, point: PrefixPoint) -> list[tuple[WatchPart, RangePoint]]:
-        """Returns the parts in order, each with the range of `point` that contains it.
+        """Pairs each watch part, in key order, with the range of the resume point that contains it.
 
         A part that spans several ranges is split first.
         """
@@ -250,7 +253,7 @@ class WatchRelay:
             part.paused |= watch.is_full(part)
 
     def _by_part(self, events: list[Event], watch: Watch) -> dict[WatchPart, list[Event]]:
-        """Groups the events by part, and drops events for keys outside the watch."""
+        """Groups the events by the watch part that covers their key, dropping keys outside the watch."""
         starts = [part.keys.start for part in self._parts]
         grouped: dict[WatchPart, list[Event]] = defaultdict(list)
         for event in events:
@@ -275,7 +278,10 @@ def _watch_point(chunk: RangePoint, point: PrefixPoint) -> WatchPoint | None:
 
 
 def _filled_up(own: list[RangePoint], present: list[RangePoint]) -> list[RangePoint]:
-    """Pads the watch's ranges with the ranges of the prefix that lie before and after them."""
+    """Extends a watch's per-range resume points to cover the whole prefix that the relay watches.
+
+    The ranges before and after the watched keys are taken from `present`.
+    """
     start, end = own[0].places.start, own[-1].places.end
 
     def within(places: KeyRange) -> list[RangePoint]:
@@ -290,7 +296,7 @@ def _filled_up(own: list[RangePoint], present: list[RangePoint]) -> list[RangePo
 def _feed(
     watch: Watch, part: WatchPart, events: list[Event], point: WatchPoint | None, *, caught_up: bool
 ) -> None:
-    """Feeds a watch with a response whose events may come from both before and after a split or merge."""
+    """Passes a relayed response's events to a watch, even if they span a shard split or merge."""
     if point is not None and part.point is not None and point.group != part.point.group:
         watch.feed(part, events, None)  # their group is not known, so no point can lie between them
         watch.feed(part, (), point)

@@ -67,7 +67,7 @@ class WatchSubscriptions:
         finalizer.atexit = False
 
     def start(self, watch: Watch) -> None:
-        """Subscribes a part for each shard of the range. Raises HoldfastError if the client is unusable."""
+        """Starts a watch with one subscription per shard. Raises HoldfastError if the client is unusable."""
         self._session.check_usable()
         finalizer = weakref.finalize(watch, _watch_dropped, self._loop, self, watch.parts, watch.keys)
         finalizer.atexit = False
@@ -90,7 +90,10 @@ class WatchSubscriptions:
         self._create_parts(watch, None, 0)
 
     def _create_parts(self, watch: Watch, whole: WatchPart | None, attempts: int) -> None:
-        """Creates and subscribes parts for each shard of `whole`, or of the entire watch if it is None."""
+        """Creates and subscribes watch parts for each shard that the part `whole` spans.
+
+        If `whole` is None, they cover the entire watch.
+        """
         if whole is None:
             watch.units = self._session.map.units_of(watch.namespace)
         keys = (watch.units.places_of(watch.keys) or EVERYWHERE) if whole is None else whole.keys
@@ -113,7 +116,7 @@ class WatchSubscriptions:
                 self._subscribe(part)
 
     def _retry_create_parts(self, watch: Watch, whole: WatchPart | None, attempts: int, since: float) -> None:
-        """Tries again to create the parts.
+        """Retries creating a watch's parts after its namespace was missing from the shard map.
 
         The attempt counts only if a node has responded, because silence does not prove that the namespace is
         missing.
@@ -122,7 +125,7 @@ class WatchSubscriptions:
             self._create_parts(watch, whole, attempts + self._session.has_map_since(since))
 
     def _first_parts(self, watch: Watch, keys: KeyRange, group: int) -> list[WatchPart]:
-        """Returns the parts of a new watch in one shard, starting at the caller's points."""
+        """Creates the parts of a new watch for one shard, starting at the resume points in `from_`."""
         known = self._session.map
         parts = []
         for subrange, point in watch.given(keys, group):
@@ -132,7 +135,7 @@ class WatchSubscriptions:
         return parts
 
     def _subscribe(self, part: WatchPart) -> None:
-        """Subscribes the part at a replica, first splitting it if it now spans several shards."""
+        """Subscribes a watch part at a replica, first splitting the part if it now spans several shards."""
         watch = part.held()
         if watch is None or watch.over or part.paused or part not in watch.parts:
             return
@@ -162,7 +165,7 @@ class WatchSubscriptions:
         stream.add(part)
 
     def _replica_for(self, part: WatchPart, watch: Watch, shard: Shard) -> int:
-        """Chooses the node at which to subscribe a part, and starts a relay if no replica is reachable.
+        """Chooses the node that should serve a watch part, and starts a relay if no replica is reachable.
 
         The part keeps trying replicas until the relay has taken over.
         """
@@ -182,11 +185,11 @@ class WatchSubscriptions:
         return router.reader_of(shard, now)
 
     def on_relay_start(self, parts: list[WatchPart]) -> None:
-        """Cancels the subscriptions of the parts that a relay now serves."""
+        """Cancels the direct subscriptions of the watch parts that a relay now serves."""
         self._unsubscribe(parts)
 
     def on_relay_end(self, relay: WatchRelay, watch: Watch, failure: HoldfastError) -> None:
-        """Subscribes the parts at replicas again, unless the failure is permanent."""
+        """Resubscribes a watch at the replicas after its relay has ended, unless the failure is permanent."""
         if self._relays.get(id(watch.parts)) is not relay:
             return
         del self._relays[id(watch.parts)]
@@ -199,7 +202,7 @@ class WatchSubscriptions:
             watch.fail(failure)
 
     def receive(self, stream: WatchStream, part: WatchPart, response: wire.WatchResponse) -> None:
-        """Passes a node's response to the part's watch."""
+        """Passes the events and resume point in a node's response to the watch that owns `part`."""
         watch = part.held()
         if watch is None:
             return
@@ -256,7 +259,7 @@ class WatchSubscriptions:
         return shard is not None and (shard.group != part.group or not shard.range.covers(part.keys))
 
     def _resubscribe(self, part: WatchPart, watch: Watch, failure: HoldfastError) -> None:
-        """Subscribes a part again, or ends the watch if the error is permanent.
+        """Resubscribes a watch part after a failure, or ends the watch if the error is permanent.
 
         If the keys have moved, it retries immediately. Otherwise it pauses and tries another replica.
         """
@@ -293,7 +296,7 @@ class WatchSubscriptions:
             self._loop.call_later(decision.after_ms / 1000, self._subscribe, part)
 
     def on_stream_end(self, stream: WatchStream, parts: list[WatchPart]) -> None:
-        """Subscribes the stream's parts elsewhere, from their points."""
+        """Resubscribes the watch parts of an ended stream, each from its own resume point."""
         if self._streams.get(stream.node) is stream:
             del self._streams[stream.node]
         if self._session.closed or not parts:
@@ -317,7 +320,7 @@ class WatchSubscriptions:
                 self._resubscribe(part, part.watch, behind)
 
     def resume(self, watch: Watch, part: WatchPart) -> None:
-        """Subscribes a paused part again: the caller has read enough of its buffer."""
+        """Resubscribes a paused watch part once the caller has read enough of its buffered events."""
         del watch
         self._subscribe(part)
 
@@ -351,7 +354,7 @@ class WatchSubscriptions:
 
 
 def _is_new(part: WatchPart) -> bool:
-    """Returns whether the part has no position yet, so that it would miss changes while it waits."""
+    """Returns whether a watch part has no resume point yet, and so would miss changes while waiting."""
     return part.point is None and part.seen is None and not part.in_snapshot and part.refused_at is None
 
 
@@ -404,7 +407,7 @@ def _call_soon(loop: asyncio.AbstractEventLoop, function: Any, *arguments: Any) 
 
 
 class WatchStream:
-    """One stream to one node, shared by all parts that are subscribed there."""
+    """A gRPC watch stream to one node, shared by all watch parts subscribed at that node."""
 
     def __init__(self, address: str, node: int, session: Session, owner: WatchSubscriptions) -> None:
         self.node = node
@@ -428,7 +431,7 @@ class WatchStream:
         return part in self._numbers
 
     def add(self, part: WatchPart) -> None:
-        """Subscribes a part from its point."""
+        """Subscribes a watch part on this stream, starting at the part's resume point."""
         self._last_number += 1
         self._parts[self._last_number] = part
         self._numbers[part] = self._last_number
@@ -481,14 +484,14 @@ class WatchStream:
         return has_changed
 
     def remove(self, part: WatchPart) -> int:
-        """Removes a part and returns its subscription number, or 0 if it was not on this stream."""
+        """Removes a watch part from this stream, and returns its subscription number or 0 if it had none."""
         number = self._numbers.pop(part, 0)
         self._parts.pop(number, None)
         self._first_probed_ms.pop(part, None)
         return number
 
     async def run(self) -> None:
-        """Serves until the stream breaks, the node stops answering or the session closes."""
+        """Runs the watch stream until it breaks, the node stops responding or the session closes."""
         writer: asyncio.Task[None] | None = None
         try:
             await unary.reach(self._session, self.address)

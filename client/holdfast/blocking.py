@@ -60,7 +60,10 @@ T = TypeVar("T")
 def _single(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingClient, P], T]:
-    """Turns a method that awaits only one operation into one that can run in the caller's thread."""
+    """Builds the blocking form of a `Client` method that awaits only one operation.
+
+    Where possible, the method then runs in the caller's thread instead of on the event loop.
+    """
 
     @wraps(method)
     def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -203,7 +206,7 @@ class BlockingClient(Adapter[Client]):
             raise InvalidTypeError(Reason.INVALID, message)
 
         async def __aexit__(self, *_: object) -> None:
-            """Exists only because Python looks it up before it calls `__aenter__`."""
+            """Does nothing. It exists only because `async with` looks it up before calling `__aenter__`."""
 
     def __repr__(self) -> str:
         return f"<BlockingClient {self._client!r}>"

@@ -53,7 +53,7 @@ class Shard(NamedTuple):
         return next((r.address for r in self.replicas if r.node == node), None)
 
     def span(self) -> tuple[bytes, bytes]:
-        """Returns the half-open range of positions that the shard covers."""
+        """Returns the shard's half-open range as cluster-wide positions, which include the namespace."""
         _, last = namespace_span(self.namespace)
         return (
             position(self.namespace, self.range.start),
@@ -83,12 +83,12 @@ class ShardMap:
         return tuple(self._by_namespace)
 
     def hashed_by(self, namespace: str) -> Units | None:
-        """Returns the units of a hashed namespace, or None if it is not hashed or does not exist."""
+        """Returns a hashed namespace's `Units` settings, or None for any other or unknown namespace."""
         layout = self._by_namespace.get(namespace)
         return None if layout is None else layout[2]
 
     def units_of(self, namespace: str) -> Units:
-        """Returns the units of a namespace, or `ORDERED` if it is not hashed or does not exist."""
+        """Returns a hashed namespace's `Units` settings, or `ORDERED` for any other or unknown namespace."""
         return self.hashed_by(namespace) or ORDERED
 
     def locate(self, namespace: str, key: bytes) -> Shard | None:
@@ -118,7 +118,7 @@ class ShardMap:
         return self._by_group.get(group)
 
     def overlaid(self, entries: Iterable[Shard]) -> ShardMap:
-        """Returns a copy of this map with newer entries laid over it. The epoch stays the same.
+        """Returns a copy of this shard map, updated with any newer `entries`. The epoch stays the same.
 
         Group ids only grow over the life of a key, so at every key the greatest group is the latest. Where
         the new entries do not reach, an earlier entry remains: it may become narrower, or be cut in two.
@@ -136,7 +136,7 @@ class ShardMap:
 
 
 def _laid_over(shards: list[Shard], entry: Shard) -> list[Shard]:
-    """Returns a namespace's shards with `entry` replacing earlier groups wherever they overlap it."""
+    """Returns a namespace's shards with the shard `entry` replacing older ones where they overlap it."""
     (start, end), start_of = entry.range, attrgetter("range.start")
     low = bisect_right(shards, start, key=start_of) - 1
     high = bisect_left(shards, end, low, key=start_of) if end else len(shards)

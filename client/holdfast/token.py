@@ -39,7 +39,7 @@ class BadTokenError(ValueError):
 
 
 class TokenEntry(NamedTuple):
-    """The session has seen `group`'s log up to `index` for the positions [start, end)."""
+    """A record that the session has seen `group`'s log up to `index` for the positions [start, end)."""
 
     start: bytes
     end: bytes
@@ -91,7 +91,9 @@ class Token:
         return tuple(self._entries)
 
     def raise_to(self, entry: TokenEntry) -> bool:
-        """Adds an entry. If the token is full, it changes nothing and returns False.
+        """Advances the token to the entry's log position for its key range.
+
+        If the token is full, it changes nothing and returns False.
 
         Raises:
             BadTokenError: The entry's range is empty, or its group or index is invalid.
@@ -111,7 +113,11 @@ class Token:
         return self._splice(entry)
 
     def _follows_all(self, entry: TokenEntry) -> bool:
-        """Returns whether the entry is valid, fits, follows all others and cannot join the last one."""
+        """Returns whether the entry can simply be appended to the token.
+
+        It must be valid, fit within the size limit, come after all other entries, and not be mergeable with
+        the last one.
+        """
         start, end, group, index = entry
         if not (start < end and group > 0 and index >= 0 and 0 < len(self._entries) < ENTRIES_MAX):
             return False
@@ -139,7 +145,7 @@ class Token:
         return all(_covered(entry, self.overlapping(entry.start, entry.end)) for entry in other._entries)
 
     def standing(self, position: bytes, group: int, index: int) -> Standing:
-        """Decides whether a replica of `group` that has applied `index` may serve `position`."""
+        """Decides whether a replica of `group` at log index `index` may serve this session at `position`."""
         at = bisect_right(self._starts, position) - 1
         if at < 0:
             return Standing.SATISFIED
@@ -151,7 +157,7 @@ class Token:
         return Standing.SATISFIED if index >= entry.index else Standing.BEHIND
 
     def needed(self, start: bytes, end: bytes, group: int) -> int | None:
-        """Returns the index that `group` must have applied to serve a range, or 0 if any index will do.
+        """Returns the log index that `group` must have applied to serve a key range, or 0 if any will do.
 
         Returns None if a later group has served part of the range, so that this group must not serve it.
         """
@@ -214,7 +220,7 @@ class Token:
 
 
 def _joined(chunks: list[TokenEntry]) -> list[TokenEntry]:
-    """Joins adjacent entries with the same group and index."""
+    """Merges adjacent token entries that have the same Raft group and log index."""
     joined: list[TokenEntry] = []
     for chunk in chunks:
         if joined and joined[-1].end == chunk.start and joined[-1][2:] == chunk[2:]:

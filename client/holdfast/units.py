@@ -68,7 +68,7 @@ class Units(NamedTuple):
         return not self.parts or cut.count(self.separator) < self.parts or self.unit_of(cut) == cut
 
     def align(self, cut: bytes, places: KeyRange) -> bytes | None:
-        """Returns the nearest allowed cut at or before `cut`, or failing that, after it.
+        """Returns the nearest shard boundary that splits no unit, preferring one at or before `cut`.
 
         Returns None if no such cut lies strictly inside `places`.
         """
@@ -89,7 +89,7 @@ class Units(NamedTuple):
         return hasher.digest() + key
 
     def key_at(self, place: bytes) -> bytes:
-        """Returns the key at a place, which reverses `placed`."""
+        """Returns the key for a place, by removing any hash prefix that `placed` added."""
         return place[HASH_BYTES:] if self.hashed else place
 
     def places_of(self, keys: KeyRange) -> KeyRange | None:
@@ -112,7 +112,7 @@ ORDERED: Final = Units()
 
 
 def is_among(place: bytes, keys: KeyRange) -> bool:
-    """Returns whether the key at a place of a hashed namespace is in `keys`."""
+    """Returns whether a hashed place's key, without its hash prefix, lies in the range `keys`."""
     return place[HASH_BYTES:] in keys
 
 

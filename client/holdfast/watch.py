@@ -75,7 +75,7 @@ class WatchDriver(Protocol):
         """Starts to deliver changes to the watch."""
 
     def resume(self, watch: Watch, part: WatchPart) -> None:
-        """Continues a paused part: the caller has read enough of its buffer."""
+        """Resumes a paused watch part once the caller has read enough of its buffered events."""
 
     def stop(self, watch: Watch) -> None:
         """Stops delivering changes to the watch."""
@@ -107,7 +107,7 @@ class WatchPart:
     def __init__(
         self, watch: Watch, keys: KeyRange, point: WatchPoint | None, *, weakly: bool = False
     ) -> None:
-        """Creates a part that starts at `point`. With `weakly`, it does not keep its watch alive."""
+        """Creates a watch part that starts at `point`. With `weakly`, it does not keep its watch alive."""
         self._watch: Callable[[], Watch | None] = weakref.ref(watch) if weakly else lambda: watch
         self.keys = keys
         self.point = self.seen = None if point is None else self.here(point)
@@ -125,7 +125,7 @@ class WatchPart:
 
     @property
     def watch(self) -> Watch:
-        """The watch. Raises ReferenceError if the program has dropped it."""
+        """The watch that this part belongs to. Raises ReferenceError if it was garbage-collected."""
         watch = self._watch()
         if watch is None:
             raise ReferenceError("the watch no longer exists: the program dropped it without closing it")
@@ -136,18 +136,18 @@ class WatchPart:
         return self._watch()
 
     def here(self, point: WatchPoint) -> WatchPoint:
-        """Returns a copy of the point with this part's range."""
+        """Returns a copy of a resume point, with its key range replaced by this watch part's range."""
         return WatchPoint(point.group, point.revision, *self.keys, point.cluster_id, point.incarnation)
 
     def cut(self, keys: KeyRange) -> WatchPart:
-        """Creates a part for some of the keys. It continues at this part's point."""
+        """Splits off a new watch part for a subrange of the keys, starting at this part's resume point."""
         chunk = WatchPart(self.watch, keys, self.point, weakly=isinstance(self._watch, weakref.ref))
         chunk.seen = None if self.seen is None else chunk.here(self.seen)
         self.pieces.append(chunk)
         return chunk
 
     def has_seen(self, point: WatchPoint) -> None:
-        """Records that the caller has iterated to `point`, in this part and the parts cut from it.
+        """Records that the caller has read up to `point`, in this watch part and those split from it.
 
         A part's buffered events come before the events of the parts cut from it.
         """
@@ -206,9 +206,9 @@ class Watch:
         return tuple(part.seen for part in self.parts if part.seen is not None)
 
     def given(self, keys: KeyRange, group: int) -> list[tuple[KeyRange, WatchPoint | None]]:
-        """Splits a shard's keys into ranges, each paired with the `from_` point at which it resumes.
+        """Splits a shard's keys into ranges, each paired with its resume point from `from_`.
 
-        After a merge the caller has several points for one shard, each for its own keys.
+        After shards have merged, the caller has several points for one shard, each for its own keys.
         """
         bounds = {bound for point in self._given for bound in (point.start, point.end)}
         cuts = sorted(bound for bound in bounds if bound > keys.start and bound in keys)
@@ -221,7 +221,7 @@ class Watch:
         return chunks
 
     def given_point(self, keys: KeyRange, group: int) -> WatchPoint | None:
-        """Returns the latest `from_` point that covers these keys, or None if no point applies.
+        """Returns the latest resume point in `from_` that covers a key range, or None if none applies.
 
         A point without a range covers all keys of its own group. If no point covers the keys, the latest
         point without a range is used, or else the earliest point of this group.
@@ -233,7 +233,7 @@ class Watch:
         return max(covering or bare, key=_order, default=None) or min(same, key=_order, default=None)
 
     def drop_foreign(self, cluster_id: str, incarnation: int = 0) -> bool:
-        """Drops the caller's points if any comes from another cluster, and returns whether it did.
+        """Discards the `from_` resume points if any is from another cluster, and returns whether it did.
 
         Another incarnation counts as another cluster. All points are dropped, because a remaining one would
         be applied to the keys of the others.
@@ -257,7 +257,7 @@ class Watch:
         *,
         caught_up: bool = False,
     ) -> None:
-        """Buffers the content of one response.
+        """Adds the events of one watch response to the buffer that the caller iterates over.
 
         Args:
             part: The part that received the response.
@@ -294,7 +294,10 @@ class Watch:
         self._notify()
 
     def _append(self, part: WatchPart, changes: list[Event], point: WatchPoint | None) -> None:
-        """Buffers changes in order. The last event of a revision carries the point of that revision."""
+        """Adds change events to the watch's buffer in order.
+
+        The last event of each revision carries the resume point for that revision.
+        """
         for at, event in enumerate(changes):
             last = at + 1 == len(changes) or changes[at + 1].revision != event.revision
             seen = None
@@ -391,7 +394,7 @@ class Watch:
             self._misused()
 
         def __exit__(self, *_: object) -> None:
-            """Exists only because Python looks it up before it calls `__enter__`."""
+            """Does nothing. It exists only because `with` looks it up before calling `__enter__`."""
 
         def _misused(self) -> NoReturn:
             message = (
@@ -410,7 +413,7 @@ class Watch:
 
 
 def _is_new(event: Event, at: WatchPoint | None, now: WatchPoint | None) -> bool:
-    """Returns whether the event comes after the last point received.
+    """Returns whether the event is newer than `at`, the last resume point that the watch received.
 
     Revisions of different groups are not comparable, so an event from a later group is always new.
     """
@@ -418,5 +421,5 @@ def _is_new(event: Event, at: WatchPoint | None, now: WatchPoint | None) -> bool
 
 
 def _order(point: WatchPoint | None) -> tuple[int, int]:
-    """Returns the sort key for points that cover the same key."""
+    """Returns a sort key that orders the resume points for one key from oldest to newest."""
     return (0, 0) if point is None else (point.group, point.revision)

@@ -31,7 +31,7 @@ class Adapter(Generic[Inner]):
         self._owner = owner  # keeps the blocking client alive: its loop stops when it is garbage-collected
 
     def _call(self, function: Callable[[], T]) -> T:
-        """Runs a plain function on the loop."""
+        """Runs a plain function on the client's event loop, and returns its result."""
 
         async def work() -> T:
             return function()

@@ -78,7 +78,7 @@ class LoopThread:
                     self._loop.close()
 
     def _wait(self, for_loop: Callable[[], T]) -> T:
-        """Calls `for_loop`, which waits for the loop, with this thread's hold on `turn` released.
+        """Runs the blocking call `for_loop`, releasing the lock `turn` meanwhile if this thread holds it.
 
         A signal handler may use the client while its thread holds that lock, which the loop then needs.
         """

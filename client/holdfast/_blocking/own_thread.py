@@ -37,7 +37,7 @@ RECEIVE_BYTES: Final = 64 << 10
 
 
 class _BlockingConnection:
-    """A blocking connection to the node of a stream. Any exception leaves it useless."""
+    """A blocking socket connection to one node. It must not be reused after any exception."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.socket = connection

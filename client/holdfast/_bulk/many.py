@@ -138,7 +138,7 @@ async def _run_in_order(
     *,
     extend_deadline: bool,
 ) -> list[T | HoldfastError]:
-    """Keeps a window of operations in flight, and returns the outcome of each."""
+    """Runs the operations with a limited number in flight, and returns each result or error."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
     in_flight: deque[asyncio.Future[Answer]] = deque()
@@ -191,7 +191,7 @@ async def _run_in_order(
 def _order_of_sending(
     shards: ShardMap, namespace: str, operations: Sequence[tuple[bytes, Kind]]
 ) -> Sequence[int]:
-    """Returns the operations' positions, grouped into runs for one shard each.
+    """Returns the operations' indexes in sending order, grouped into runs for the same shard.
 
     Operations on the same key keep their order. A frame costs a log entry or a read round for each of its
     shards. Without runs, a frame for 200 shards would pay that for every two or three keys.

@@ -36,7 +36,7 @@ _MAP_CHANGED: Final = frozenset({Reason.WRONG_SHARD, Reason.CROSS_SHARD})
 
 
 class Backend(Protocol):
-    """Executes operations: a `Session`, or the fake of testing.py."""
+    """The interface that executes a client's operations, implemented by `Session` and `FakeBackend`."""
 
     seen: Seen
     has_queues: bool
@@ -187,7 +187,7 @@ class _RangeProgress:
         self._map_changes = 0
 
     def remaining(self) -> KeyRange:
-        """Returns the range of places from the cursor to the end."""
+        """Returns the part of the range that has not been processed yet, as a range of places."""
         known = self._backend.map
         units = known.units_of(self._namespace)
         if self._knows_units and units != self._units:
@@ -203,16 +203,19 @@ class _RangeProgress:
         return rest.intersect(shard.range) if shard is not None else rest
 
     def request_range(self, part: KeyRange) -> tuple[KeyRange, KeyRange | None]:
-        """Returns the keys and places to request for this part. Only hashed namespaces need places."""
+        """Returns the key range and place range to request for a subrange.
+
+        Only hashed namespaces need places.
+        """
         return (self._keys, part) if self._units.hashed else (part, None)
 
     def encode_delete(self, part: KeyRange, *, paged: bool) -> bytes:
-        """Encodes the operation that deletes this part."""
+        """Encodes the operation that deletes the keys in the subrange `part`."""
         keys, places = self.request_range(part)
         return wire.delete_range(keys, paged, places)
 
     def submit(self, part: KeyRange, kind: bytes, level: int) -> Awaitable[Answer]:
-        """Sends an operation to the shard where this part starts."""
+        """Sends an operation to the shard that holds the start of the subrange `part`."""
         left_s = self._left_s()
         return self._backend.submit(self._namespace, part.start, b"", kind, level, left_s, is_place=True)
 
@@ -226,7 +229,7 @@ class _RangeProgress:
         return max(TIMEOUT_S_MIN, self._deadline - asyncio.get_running_loop().time())
 
     async def wait_for_new_map(self, refused: RefusedError) -> None:
-        """Waits until the request can be retried with a newer map. Raises if a retry cannot help."""
+        """Waits until a refused request can be retried with a newer shard map, or raises if it cannot."""
         self._map_changes += 1
         if refused.reason not in _MAP_CHANGED:
             raise refused

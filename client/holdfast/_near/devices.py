@@ -13,7 +13,7 @@ from holdfast.v1 import devices_pb2 as pb
 
 
 class NearDevices(RemoteDevices):
-    """Answers BOUNDED gets from memory."""
+    """A device service that serves `BOUNDED` reads of documents from the near cache."""
 
     def __init__(self, session: NearSession) -> None:
         super().__init__(session)

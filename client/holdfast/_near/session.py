@@ -183,7 +183,10 @@ class NearSession(Session):
 
     @contextmanager
     def reading_device(self, key: bytes, form: int) -> Iterator[Callable[[Reading], None]]:
-        """Wraps a linearizable read, and yields a function that caches its result unless the key changed."""
+        """Yields a function that adds the result of a linearizable device read to the near cache.
+
+        The function does nothing if the key has changed since the block began.
+        """
         load, part = _Load(elapsed_ms(), 0, []), self._part_of(key)  # Without a deadline, no get shares it.
         if part is not None and key not in self._writing and _ALL not in self._writing:
             self._loads.setdefault(key, load)
@@ -276,12 +279,15 @@ class NearSession(Session):
                 call.add_done_callback(self._touched)
 
     def _touched(self, call: asyncio.Future[Answer]) -> None:
-        """Slows down after a failed re-read, because re-reads use up the application's rate limits."""
+        """Throttles the background re-reads of near-cached keys if this re-read failed.
+
+        Re-reads count against the application's rate limits.
+        """
         self._is_throttled |= call.exception() is not None
 
 
 def checked_prefixes(settings: NearCache) -> tuple[bytes, ...]:
-    """Checks all settings, and returns the prefixes. Raises InvalidError."""
+    """Validates the near cache settings and returns their key prefixes. Raises InvalidError."""
     if not isinstance(settings, NearCache):
         raise wrong_type("near_cache", 'holdfast.NearCache(prefixes=["device/"])', settings)
     if whole(settings.max_bytes, "near_cache.max_bytes") < BYTES_MIN:

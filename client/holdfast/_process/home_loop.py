@@ -77,19 +77,19 @@ class HomeLoop:
         return bool(self._to_finish())
 
     async def finish(self, timeout_s: float) -> None:
-        """Waits up to `timeout_s` for the registered tasks, including any that are registered meanwhile."""
+        """Waits up to `timeout_s` for the `finish_before_close` tasks, including any added meanwhile."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while tasks := self._to_finish():
                     await asyncio.wait(tasks)
 
     def log_unfinished(self, why: str) -> None:
-        """Logs what will be lost if the registered tasks do not finish."""
+        """Logs a warning for the unfinished `finish_before_close` tasks, saying what will be lost."""
         for loss in sorted({loss for task, loss in self._to_finish().items() if not task.done()}):
             log.warning("%s: %s", why, loss)
 
     async def close_when_finished(self, timeout_s: float) -> None:
-        """Waits for the registered tasks, closes, and logs any tasks that did not finish."""
+        """Waits for the `finish_before_close` tasks, marks the client closed, and logs unfinished tasks."""
         try:
             await self.finish(timeout_s)
         finally:
@@ -97,7 +97,7 @@ class HomeLoop:
             self.log_unfinished("the client is closed")
 
     def close(self) -> None:
-        """Refuses all later calls."""
+        """Marks the client as closed, so that `check` refuses all later calls."""
         self._is_closed = True
         self.loop = None
 
@@ -122,7 +122,7 @@ class HomeLoop:
 
 
 class NoLoop(HomeLoop):
-    """A stand-in for clients whose coroutines run without an event loop (`_blocking/own_thread.py`)."""
+    """A `HomeLoop` without checks, for clients that run without a loop (`_blocking/own_thread.py`)."""
 
     __slots__ = ()
 

@@ -45,7 +45,7 @@ def set_settings(
     budget_bytes: int | None, replicas: int | None, strict_ttl: bool | None, leases: bool | None,
     compression: bool | None,
 ) -> None:  # fmt: skip
-    """Sets the fields that both message types share, skipping arguments that are None."""
+    """Copies the settings that are not None into a `Namespace` or `SetNamespaceRequest` message."""
     if eviction == NOEVICT:
         message.eviction = pb.Namespace.EVICTION_NOEVICT
     elif eviction is not None:

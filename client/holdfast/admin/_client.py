@@ -411,7 +411,10 @@ class AdminClient:
         return await call_any(endpoints, send, _POLICY, timeout_s, is_write=is_change)
 
     def _follow(self, cluster: Connection | None) -> None:
-        """Moves to a cluster that has replaced the client's. Raises if the call must stay in `cluster`."""
+        """Switches to the new cluster if the client's cluster has been replaced.
+
+        Raises ConditionFailedError if the call was meant for `cluster` and that is no longer current.
+        """
         self._connection = self._connection.successor() or self._connection
         if cluster is not None and cluster is not self._connection:
             old, new = cluster.pin.cluster, self._connection.pin.cluster
@@ -441,7 +444,7 @@ class AdminClient:
         return answer
 
     async def _learn(self, connection: Connection, known: pb.GetMapResponse) -> None:
-        """Adds the nodes of the map to the endpoints."""
+        """Adds the node addresses in a shard map to the connection's endpoints."""
         if not self._settings.addresses[0].startswith("unix:"):  # other nodes do not accept its user
             groups = known.placement, *known.map.shards
             nodes = {each.node: each.address for shard in groups for each in shard.replicas if each.address}

@@ -67,7 +67,7 @@ class _Queue:
 
 
 class FakeChanges:
-    """Implements `_client.Service` for a `FakeBackend`, which runs its operations through `apply`."""
+    """The in-memory change queue service of a `FakeBackend`, which runs its operations through `apply`."""
 
     incarnation = 1
 
@@ -120,7 +120,7 @@ class FakeChanges:
         return result
 
     def _counts(self, steps: Any, at: int) -> Iterator[tuple[_Queue, bytes, int | None, int]]:
-        """Starts a key's first increment from its stored value, or else from its queued value.
+        """Sets the starting number of a key's first increment to its stored, or else queued, value.
 
         Yields the queue, key, `counted_from` and `counted_at` for each change that must be marked.
         """
@@ -216,7 +216,7 @@ class FakeChanges:
         return response
 
     def _described(self, name: str) -> Any:
-        """Returns a consumer's message with its stats filled in."""
+        """Returns the `Consumer` protobuf message for a consumer, with its queue statistics filled in."""
         queue = self._queues[name]
         consumer = deepcopy(queue.consumer)
         stats = consumer.figures
@@ -356,7 +356,10 @@ def _writes_of(key: bytes, steps: Any) -> list[str]:
 
 
 def _hidden_writes(steps: Any) -> Iterator[bytes]:
-    """Yields the keys whose write a later step would hide from a storing consumer."""
+    """Yields the keys whose write would not reach the database because a later step hides it.
+
+    A plain delete or a cache-only write hides an earlier write from a storing consumer.
+    """
     written: dict[bytes, str] = {}
     for step in steps:
         kind = step.WhichOneof("kind")

@@ -44,7 +44,7 @@ _Halves = list[asyncio.Task[int]]
 
 @dataclass
 class Follower:
-    """One run of `follow`, which takes, handles and confirms pages in several ranges concurrently.
+    """One run of `follow`, which fetches, handles and confirms changes in several key ranges at once.
 
     Attributes:
         take: Fetches a page, given a range, a page to confirm first, and whether it may wait for changes.
@@ -72,7 +72,10 @@ class Follower:
         self._renewals: dict[bytes, asyncio.Task[None]] = {}  # by receipt
 
     async def run(self) -> int:
-        """Follows all ranges and returns `Round.all_complete_ms`, or raises the first error of any range."""
+        """Handles the changes of all key ranges, and returns the time up to which all are handled.
+
+        Raises the first error from any range.
+        """
         # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task, here the caller's.
         return await asyncio.create_task(self._run())
 
@@ -114,7 +117,7 @@ class Follower:
 
     @property
     def page_bytes(self) -> int:
-        """The size of a page, which shrinks as tasks are added so that total memory stays constant."""
+        """The byte limit for a page of changes, which shrinks as tasks are added to keep memory constant."""
         return PAGES_BYTES // self._task_count
 
     def _divide(self, places: KeyRange) -> list[KeyRange]:
@@ -127,7 +130,7 @@ class Follower:
         return parts
 
     async def _round(self, places: KeyRange, handled: Handled | None) -> tuple[Handled | None, int]:
-        """Handles all pages in one pass through a range.
+        """Handles all pages of queued changes in one pass through a key range.
 
         Returns the last page, which the next Take confirms, and the time up to which all changes are handled.
         """
@@ -147,7 +150,10 @@ class Follower:
     async def _walk(
         self, places: KeyRange, handled: Handled | None, may_wait: bool, halves: _Halves
     ) -> tuple[Handled | None, int]:
-        """Handles the pages of a range like `_round`, but does not wait for the tasks it adds to `halves`."""
+        """Fetches and handles each page of changes in a key range.
+
+        Unlike `_round`, it does not wait for the tasks that it starts for subranges and adds to `halves`.
+        """
         page = await self._take(places, handled, may_wait)
         handled, complete_ms = None, page.complete_ms
         while page.next:  # the next page travels while this one is handled

@@ -1,4 +1,4 @@
-"""Maintains the leases of one `follow` call.
+"""Maintains the leases that give one `follow` call exclusive use of a change queue.
 
 A reader first leases the place before all keys (the "first place"), so that a second reader waits there. It
 also holds a lease on each unconfirmed page. Safety depends only on the page leases.
@@ -32,7 +32,7 @@ def new_id() -> str:
 
 
 class Reader:
-    """Acquires, renews and releases the leases of one reader.
+    """Acquires, renews and releases the leases that one reader holds on a change queue.
 
     Args:
         call: Sends a request, given a timeout and a place.
@@ -52,7 +52,9 @@ class Reader:
         self._has_first = False
 
     async def acquire(self, timeout_s: float, others: Callable[[], Sequence[bytes]] = list) -> None:
-        """Leases the place before all keys, waiting for a dead reader's lease to expire if necessary.
+        """Acquires the lease that excludes other readers, waiting for a dead reader's lease to expire.
+
+        That lease is on the place before all keys.
 
         Raises BusyError while another reader is alive. `others` returns the starts of the other shards. If
         one of them responds but the first shard does not, this returns early and `keep` acquires the lease
@@ -102,7 +104,10 @@ class Reader:
                     raise
 
     async def check(self, page: ChangePage) -> None:
-        """Renews an ageing lease before its page is handled, in case the page waited or the process froze."""
+        """Renews the lease on a page of changes if more than half of the lease time has passed.
+
+        This runs before the page is handled, in case the page waited or the process froze.
+        """
         if elapsed_ms() / 1000 > page.asked_at + self._lease_s / 2:
             await self._renew(page, max(self._call_s, self._timeout_s))
 

@@ -21,7 +21,7 @@ UPGRADE_PROPAGATION_S: Final = 1.0
 
 
 class RemoteChanges:
-    """Implements `_client.Service` by calling the cluster through a session."""
+    """The change queue service that sends its calls to a real cluster through a session."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

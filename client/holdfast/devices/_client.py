@@ -458,7 +458,10 @@ def _get_request(device: str, level: Level | None, bound_ms: int | None, fetch: 
 
 
 def _make_row(request: pb.DevicesUpdateRequest, version: int) -> None:
-    """Moves `desired` into `row`. No patch may remain: an older node would apply it and ignore the row."""
+    """Turns an update request into a versioned row update, by moving `desired` into `row`.
+
+    No patch may remain, because an older node would apply it and ignore the row.
+    """
     if request.reported or request.labels or request.replace_paths:
         raise invalid("row_version", "cannot be combined with reported, labels or paths to replace")
     if not request.desired:
@@ -504,14 +507,14 @@ def _revision(given: int | None) -> int | None:
 
 
 class BlockingDeviceWatch(WatchAdapter[Changes]):
-    """Iterates over `Changes`. Close it, or use it in a `with` statement."""
+    """A blocking iterator over the changes to one device. Close it, or use it in a `with` statement."""
 
     def __init__(self, client: Adapter[Any], watch: DeviceWatch) -> None:
         super().__init__(client._thread, watch, client)
 
 
 class BlockingFleetWatch(WatchAdapter[FleetChange]):
-    """Iterates over `FleetChange`. Close it, or use it in a `with` statement."""
+    """A blocking iterator over the changes to many devices. Close it, or use it in a `with` statement."""
 
     def __init__(self, client: Adapter[Any], watch: FleetWatch) -> None:
         super().__init__(client._thread, watch, client)

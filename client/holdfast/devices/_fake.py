@@ -23,7 +23,10 @@ _NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", 
 
 
 class FakeDevices:
-    """Implements `_client.Service` and `store.Store` on the keys of a `FakeBackend`."""
+    """The fake device service, which keeps its documents in a `FakeBackend`.
+
+    It implements `_client.Service` and `store.Store`.
+    """
 
     has_queues = has_connections = has_trials = has_tombstones = has_rows = True
     searches_at_shards = found_tombstone = False

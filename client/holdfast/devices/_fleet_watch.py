@@ -1,4 +1,4 @@
-"""The responses of a watch of devices, and the iterator over the changes of a whole fleet."""
+"""Reads the responses of device watches, and provides the iterator over a fleet's changes."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def _mark(change: pb.FleetChange) -> str:
 
 
 def nodes_part(since: str) -> str:
-    """Returns the part of a `FleetWatch.point` that came from a node."""
+    """Returns the node's resume point within a `FleetWatch.point`, without the client's suffix."""
     return since.partition(".")[0]
 
 

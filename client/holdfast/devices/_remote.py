@@ -82,7 +82,7 @@ def _left_s(deadline: float) -> float:
 
 
 class RemoteDevices:
-    """Implements `_client.Service` by calling the cluster through a session."""
+    """The device service that sends its calls to a real cluster through a session."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

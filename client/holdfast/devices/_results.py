@@ -49,7 +49,10 @@ class Desired(dict[str, Any]):
 
 
 class _Aged:
-    """Adds `age_ms` and `version` without making them dataclass fields, which programs store and compare."""
+    """A mixin that adds the `age_ms` and `version` attributes to a result.
+
+    They are not dataclass fields, because programs store and compare those.
+    """
 
     age_ms: int = 0
     version: int = 0
@@ -82,7 +85,7 @@ class Connection:
 
 
 class _FromRow(_Aged):
-    """Adds `row_version` without making it a dataclass field."""
+    """A mixin that adds the `row_version` attribute to a result without making it a dataclass field."""
 
     row_version: int | None = None
 

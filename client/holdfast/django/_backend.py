@@ -157,7 +157,10 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     @property
     def _alias(self) -> Alias:
-        """The alias for this call. A lazy KEY_PREFIX may differ between requests, so it is evaluated anew."""
+        """The shared `Alias` state for this cache's current KEY_PREFIX.
+
+        A lazy KEY_PREFIX may differ between requests, so it is evaluated on every call.
+        """
         if type(self.key_prefix) is str:
             return self._first_alias
         return alias_of(self._options, str(self.key_prefix))

@@ -50,7 +50,7 @@ DELETED: Final = Change(None, 0)
 
 
 class Changes:
-    """The changes that one transaction has made to one store.
+    """The cache changes that one database transaction has buffered for one store.
 
     Attributes:
         added: The keys acquired with `add`. Deleting one releases a lock, so that delete is not repeated.
@@ -83,9 +83,9 @@ class Changes:
         self._bytes -= len(self.by_key.pop(key, DELETED).data or b"")
 
     async def commit(self, cluster: Cluster, store: Store, valid_after_ms: float) -> None:
-        """Applies the changes on the client's loop.
+        """Applies a transaction's buffered cache changes to the cluster. Runs on the client's loop.
 
-        Values from before `valid_after_ms` are deleted instead.
+        If a value was buffered before `valid_after_ms`, its key is deleted instead.
         """
         ranges, deleted, writes = tuple(self.ranges), self.refilled - self.by_key.keys(), []
         for key, change in self.by_key.items():

@@ -181,7 +181,7 @@ class _Reader(Reader):
 
 
 class Loading:
-    """The read-through logic of one store."""
+    """Serves Django's `get_or_set` for one store, loading and caching the values that are missing."""
 
     def __init__(self, store: Store, options: Options) -> None:
         self.settings = settings = Settings(

@@ -1,4 +1,4 @@
-"""The operations of a cache as its caller sees them: with values, and inside its database transactions.
+"""Runs Django cache operations on Python values, taking database transactions into account.
 
 They run in the caller's thread or task; see `callers.py`. A `ttl_ms` of 0 means that the value has expired.
 """
@@ -24,7 +24,7 @@ from holdfast.patterns._outages.shards import WaitPolicy
 
 
 class Operations:
-    """The transaction-aware operations on one store. Any number of threads may use them.
+    """Django cache operations on one `Store` that respect database transactions. They are thread-safe.
 
     FOLLOW_TRANSACTIONS turns on `transactions` (True), `protections` (None) or neither (False).
     """
@@ -223,7 +223,10 @@ class Operations:
         return True
 
     async def incr(self, caller: Caller, key: bytes, delta: Any) -> Any:
-        """Increments a value like `Store.incr`, or in the buffer if the caller's transaction has set it."""
+        """Adds `delta` to a cached value, with the same results as `Store.incr`.
+
+        If the caller's transaction has set the key, the buffered value is incremented instead.
+        """
         if change := self.transactions.find(key):
             if (value := await unpickled(caller, change.current)) is MISSING:
                 return MISSING

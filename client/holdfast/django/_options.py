@@ -1,4 +1,4 @@
-"""Checks the settings of an alias, and finds the client that all aliases with those settings share."""
+"""Validates a Django cache's settings, and shares one client among caches with the same settings."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _clients: dict[tuple[object, ...], BlockingClient] = {}
 
 
 class Options(NamedTuple):
-    """LOCATION, and the OPTIONS in lower case. docs/guide/django.md explains them."""
+    """A Django cache's LOCATION and OPTIONS, with lower-case names. docs/guide/django.md explains them."""
 
     location: str | tuple[str, ...] | None
     namespace: str = DEFAULT_NAMESPACE

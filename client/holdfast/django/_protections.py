@@ -1,4 +1,4 @@
-"""The default handling of database transactions, which buffers no writes.
+"""Protects the Django cache against commits and rollbacks in the default, unbuffered mode.
 
 A delete is repeated after the commit, because others may have cached the old row meanwhile. A rollback
 removes the values that `get_or_set` loaded after the transaction's first database write.
@@ -23,7 +23,7 @@ Matches = Callable[[bytes], object]
 
 
 class Deletes:
-    """The deletes that one transaction has made in one store.
+    """The cache deletes that one database transaction has made in one store, to repeat on commit.
 
     Attributes:
         ranges: The deleted prefixes, each with the matcher of its pattern if it has one.
@@ -38,7 +38,7 @@ class Deletes:
         self.locks: set[bytes] = set()
 
     async def repeat(self, cluster: Cluster, store: Store) -> None:
-        """Repeats the deletes after the commit. Runs on the client's event loop."""
+        """Repeats a transaction's cache deletes after it has committed. Runs on the client's event loop."""
         keys, spared, scopes = set(self.keys), self.stored | self.locks, []
         for prefix, matches in self.ranges:
             must_scan = matches or spared
@@ -52,7 +52,10 @@ class Deletes:
 
 
 class Protections:
-    """Records what a commit or rollback must delete from one store. Methods run in the caller's context."""
+    """Tracks the cache keys to delete when a database transaction commits or rolls back.
+
+    Each instance serves one store, and its methods run in the caller's context.
+    """
 
     def __init__(self, store: Store, *, are_on: bool) -> None:
         self._store, self._are_on = store, are_on
@@ -80,7 +83,10 @@ class Protections:
                 _add(deletes.locks if is_lock else deletes.stored, keys)
 
     def loaded(self, caller: Caller, key: bytes, revision: int) -> None:
-        """Arranges for a rollback to remove a loaded value. `revision` is 0 if it is unknown."""
+        """Arranges to remove a loaded value from the cache if the caller's transaction rolls back.
+
+        `revision` is 0 if it is unknown.
+        """
         remove = partial(self._store.remove, caller.cluster, key, revision)
         for transaction in self.written():
             transaction.at_rollback(partial(from_anywhere, caller.cluster, remove))

@@ -1,4 +1,4 @@
-"""The keys of Django's session engines `cache` and `cached_db`.
+"""Stores the sessions of Django's `cache` and `cached_db` session engines in the cluster.
 
 A deleted session leaves the mark ENDED, which `set` never replaces. So a request that has read the session
 before the logout cannot bring it back. Sessions are never read from the near cache.

@@ -1,4 +1,4 @@
-"""The operations of a cache on the cluster. All but `read` run on the client's event loop.
+"""Runs a Django cache's operations on the cluster. All but `read` run on the client's event loop.
 
 - Every write waits for an election. Reads do not, and neither does storing what a read has loaded.
 - A `set` that fails leaves no old value: it is retried as a delete.
@@ -34,7 +34,7 @@ NOT_AN_INT64: Final = object()
 
 
 class Store:
-    """The keys at one prefix. A `ttl_ms` of None means no expiry."""
+    """Reads and writes a Django cache's keys under one prefix. A `ttl_ms` of None means no expiry."""
 
     wait_policy = WaitPolicy.ELECTION  # how long writes wait for the cluster
     raises_limits = False  # `add` raises if the namespace is full or beyond its rate
@@ -56,7 +56,7 @@ class Store:
         )
 
     async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> int:
-        """Deletes a scope and returns how many keys are known to have existed.
+        """Deletes the keys or prefix in `scope`, and returns how many keys are known to have existed.
 
         May raise InvalidationError.
         """
@@ -100,7 +100,9 @@ class Store:
             is_abandoned = True
 
     async def incr(self, cluster: Cluster, key: bytes, delta: int) -> Any:
-        """Adds `delta`, and returns the sum, `MISSING` for a missing key, or None without a response.
+        """Adds `delta` to a cached integer and returns the sum.
+
+        Returns `MISSING` if the key is missing, or None if the cluster did not respond.
 
         Returns NOT_AN_INT64, and changes nothing, if the value or the sum is not a 64-bit integer.
         """

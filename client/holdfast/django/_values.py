@@ -87,7 +87,7 @@ def dumps(value: Any, key: bytes) -> bytes | None:
 
 
 async def in_django_thread(function: Callable[[], T]) -> T:
-    """Calls a function where Django's own async cache methods run their synchronous forms.
+    """Calls a function in the thread where Django's async cache methods run synchronous code.
 
     That is the thread of the current request, which has its database connections and thread-local state.
     Raises ClientUnusableError if that thread is waiting for the current task.
@@ -126,7 +126,7 @@ def _pickles_in_place(caller: Caller) -> bool:
 
 
 async def dumped(caller: Caller, values: Mapping[bytes, Any]) -> dict[bytes, bytes | None]:
-    """Calls `dumps` for each value, in Django's thread if that may run the application's code."""
+    """Serializes each value, in Django's thread if that may run the application's code."""
 
     def dump() -> dict[bytes, bytes | None]:
         return {key: dumps(value, key) for key, value in values.items()}
@@ -137,7 +137,7 @@ async def dumped(caller: Caller, values: Mapping[bytes, Any]) -> dict[bytes, byt
 
 
 async def unpickled(caller: Caller, data: bytes | None, default: Any = MISSING) -> Any:
-    """Calls `loads`, in Django's thread if that may run the application's code."""
+    """Deserializes a cached value, in Django's thread if that may run the application's code."""
     if _pickles_in_place(caller) or not _may_call_code(data):
         return loads(data, default)
     return await in_django_thread(lambda: loads(data, default))

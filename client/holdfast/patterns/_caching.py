@@ -1,4 +1,6 @@
-"""Keeps merely cached values out of the write-behind database. `holdfast warm` uses it too.
+"""Flags cache-only writes, so that write-behind does not copy them to the database.
+
+`holdfast warm` uses this module too.
 
 Nodes announce to clients which prefixes a consumer stores. Only writes under such a prefix get the flag
 `cached`. So all others stay plain puts, and older nodes never see the flag.
@@ -30,7 +32,10 @@ def caching(client: Client) -> Client:
 
 
 async def is_stored(client: Client, key: bytes) -> bool:
-    """Returns whether a consumer stores the key, once the client has connected. Raises HoldfastError."""
+    """Returns whether a change consumer writes this key to a database.
+
+    It first waits for the client to connect, and so may raise HoldfastError.
+    """
     await client._backend.wait_for_cluster(client.timeout_s)
     return key.startswith(client._backend.stored_prefixes(client.namespace) or ())
 

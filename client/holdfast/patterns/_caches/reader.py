@@ -88,7 +88,7 @@ class Reader:
     async def resolve(
         self, caller: Caller, readings: Readings, loader: Loader, began_ms: float
     ) -> FetchedByKey:
-        """Returns the values for these readings, loading the missing ones or waiting for other loaders."""
+        """Returns the value of each key that was read, loading misses or waiting for others to load them."""
         fetched: FetchedByKey = {}
         limit_s, wait_s = self._settings.timeout_s, self._settings.wait_s
         for attempt in itertools.count():
@@ -116,7 +116,7 @@ class Reader:
     async def hits(
         self, caller: Caller, readings: Readings, loader: Loader, began_ms: float, *, is_first: bool = True
     ) -> FetchedByKey:
-        """Returns the values that these readings can serve, and starts any refreshes that are due."""
+        """Returns the usable cache hits among the read results, and starts any refreshes that are due."""
         entries = {each: entry for each, reading in readings.items() if (entry := entry_of(reading))}
         names = list({tag for entry in entries.values() for tag in entry.tags})
         to_read = [tag for tag in names if not transactions.invalidated(tags.key_of(tag), loader.arguments)]

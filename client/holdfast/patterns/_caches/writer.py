@@ -65,7 +65,10 @@ class Writer:
         return from_anywhere(caller.cluster, partial(self._begin, caller, scope, False))
 
     async def after_block(self, caller: Caller, scope: Scope, exc: BaseException | None) -> None:
-        """Invalidates after code that writes to the database. If it raised, it may still have committed."""
+        """Invalidates the scope's keys after a block of code has written to the database.
+
+        It does so even if the block raised, because the block may still have committed.
+        """
         if exc is None:
             await self.invalidate(caller, scope)
             return

@@ -1,4 +1,4 @@
-"""The content of a key: a serialized value, with a header if readers must know more about it.
+"""The stored format of a cache entry: a serialized value, preceded by a header if it has metadata.
 
     ENTRY, a JSON object, a newline, the value
 
@@ -90,7 +90,10 @@ class Entry(NamedTuple):
 
 
 def entry_of(reading: Reading | None) -> Entry | None:
-    """Parses a reading. Returns None if the key is unavailable, missing, loading or unreadable."""
+    """Parses the result of a read into a cache entry.
+
+    Returns None if the key is unavailable, missing, being loaded or unreadable.
+    """
     if reading is None or reading.value is None or reading.value == LOADING:
         return None
     if not reading.value.startswith(ENTRY):

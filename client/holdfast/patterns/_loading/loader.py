@@ -1,4 +1,4 @@
-"""Calls a user's function: as part of the caller's call if possible, else in a thread of its own."""
+"""Runs a user's function in the caller's thread or task if possible, or else in a new thread."""
 
 from __future__ import annotations
 
@@ -39,17 +39,20 @@ def enclosing(prefix: bytes, keys: frozenset[bytes]) -> Iterator[None]:
 
 
 def enclosing_keys(prefix: bytes) -> list[frozenset[bytes]]:
-    """Returns the keys of each of this cache's loads and stores that enclose the current code."""
+    """Returns the keys of each `load` or `store` call of this cache that the current code runs inside."""
     return [keys for known, keys in _enclosing.get() if known == prefix]
 
 
 def depth() -> int:
-    """Returns how many loads and stores, of any cache, enclose the current code."""
+    """Returns how many `load` and `store` calls, of any cache, the current code is nested in."""
     return len(_enclosing.get())
 
 
 def bound_here(bound_ms: int | None) -> int | None:
-    """Returns `bound_ms`, or None inside a loader, where a stale hit would be cached for another `ttl`."""
+    """Returns the staleness bound for a cache read: `bound_ms`, or None inside a loader.
+
+    A stale hit inside a loader would be cached for another `ttl`.
+    """
     return None if _enclosing.get() else bound_ms
 
 
@@ -85,7 +88,10 @@ def runs_in_caller(caller: Caller, function: object, settings: Settings) -> bool
 
 
 async def call_in_thread(call: Callable[[], Any], cleanup: Callable[[], object] | None) -> Any:
-    """Runs `call` in a new thread, which has no old transaction, and returns its result unawaited."""
+    """Runs `call` in a new thread and returns its result, without awaiting an awaitable result.
+
+    A new thread cannot be inside an old database transaction.
+    """
 
     def job() -> Any:
         try:
@@ -135,14 +141,17 @@ class Loader(NamedTuple):
         return (self.function, *self.args, *self.kwargs.values())
 
     def bound(self, wanted: list[Lookup]) -> Callable[[], Any]:
-        """Returns the function with its arguments bound."""
+        """Returns a callable without arguments that runs the loader for the wanted keys."""
         if self.kind == "call":
             return partial(self.function, *self.args, **self.kwargs)
         names = [each.name for each in wanted]
         return partial(self.function, names if self.kind == "keys" else names[0])
 
     def shared_error(self, error: Exception, key: bytes, settings: Settings) -> Exception | None:
-        """Returns the error that all callers of the key get, or None if it concerns only this caller."""
+        """Returns the error to raise in all callers that wait for a key whose load has failed.
+
+        Returns None if the failure concerns only the caller that ran the load.
+        """
         if isinstance(error, settings.passes):
             return error
         if self.kind == "call":
@@ -165,7 +174,7 @@ class Loader(NamedTuple):
 
 
 class Prepared(NamedTuple):
-    """The value for the caller, the entry for others, and its time to live (0 if it is not stored)."""
+    """A loaded value with its serialized cache entry and time to live (0 if it is not to be stored)."""
 
     value: Any
     entry: Entry | None

@@ -211,7 +211,7 @@ class Loads:
             await asyncio.gather(*renewals, return_exceptions=True)
 
     async def claim_refresh(self, turn: Turn) -> None:
-        """Claims existing values for a refresh, skipping any that changed or are being refreshed.
+        """Takes a refresh lease on each cached value, unless it has changed or is already being refreshed.
 
         The lease is left to expire, so other processes do not retry a failed refresh immediately.
         """
@@ -283,7 +283,10 @@ class Loads:
             ticket.claim = None
 
     def end(self, turn: Turn) -> dict[Ticket, asyncio.Task[None]]:
-        """Starts storing the loaded values and releasing the other claims. May be called more than once."""
+        """Ends a load attempt: starts storing its values and releasing its claims on the other keys.
+
+        It may be called more than once.
+        """
         if turn.is_ended:
             return {}
         turn.is_ended, turn.is_marking = True, False
@@ -414,7 +417,9 @@ def may_be_stored(cluster: Cluster, settings: Settings) -> bool:
 async def wait_until_stored(
     cluster: Cluster, keys: list[bytes], settings: Settings, *, is_refresh: bool = False
 ) -> None:
-    """Waits until the keys' queued changes are stored or finally refused, so that their rows are current.
+    """Waits until write-behind has stored or finally refused the queued changes to these keys.
+
+    Their database rows are then current.
 
     Raises NotStoredError if that cannot be confirmed.
     """

@@ -38,7 +38,7 @@ def placeholder_ms(unchanged_ms: float) -> int:
 
 
 class Ages:
-    """Tracks how long keys are known to have had their revisions."""
+    """Tracks how long each key is known to have been unchanged."""
 
     def __init__(self) -> None:
         self._seen: OrderedDict[tuple[bytes, int], float] = OrderedDict()
@@ -52,6 +52,9 @@ class Ages:
         return since_ms
 
     def read(self, key: bytes, reading: Reading, full_ttl_ms: int) -> float:
-        """Records a reading like `saw`, deriving its age from how much of `full_ttl_ms` has elapsed."""
+        """Returns the earliest known time at which the key had the revision in `reading`.
+
+        It derives the revision's age from how much of `full_ttl_ms` has elapsed, and records it with `saw`.
+        """
         age_ms = full_ttl_ms - reading.ttl_ms - 1 if reading.ttl_ms else 0
         return self.saw(key, reading.revision, max(0, age_ms))

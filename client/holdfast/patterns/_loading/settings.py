@@ -1,4 +1,4 @@
-"""The options of a cache, checked once."""
+"""Defines the options of a cache, and validates them once when the cache is created."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ class Slots:
         return admitted.done() or not self._is_for_all
 
     def let_in(self, holder: object) -> None:
-        """Gives a waiting holder a slot, even if that exceeds the limit."""
+        """Gives a concurrency slot to a waiting caller, even if that exceeds the limit."""
         if holder in self._waiting:
             self._holders.add(holder)
             self._waiting.pop(holder).set_result(None)

@@ -28,7 +28,7 @@ class Shared(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class Ticket:
-    """The state of one missing key in a `Turn`. The caller either loads the key or waits for `awaited`."""
+    """The state of one missing key in a load attempt. The caller loads it or waits for `awaited`."""
 
     wanted: Lookup
     seen: Reading | None  # None if the key was not read or the cluster did not respond
@@ -88,5 +88,5 @@ class Turn:
 
     @property
     def mine(self) -> list[Ticket]:
-        """The tickets that this caller loads itself."""
+        """The tickets of the missing keys that this caller loads itself, rather than waits for."""
         return [ticket for ticket in self.tickets if ticket.awaited is None]

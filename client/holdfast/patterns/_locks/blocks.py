@@ -30,7 +30,7 @@ _collected_at = -math.inf
 
 
 class Block:
-    """The base class of the lock blocks for threads and for tasks."""
+    """The base class for holding a lock during a `with` or `async with` block."""
 
     def __init__(self, caller: Caller, permits: Permits) -> None:
         self.claim = Claim(caller.cluster.client, permits)
@@ -101,7 +101,7 @@ class TaskBlock(Block):
             raise
 
     def continue_here(self) -> None:
-        """Makes the current task the holder of the block."""
+        """Makes the current task the lock's holder, which is cancelled if the lease is lost."""
         task = asyncio.current_task()
         assert task is not None
         if task is not self._holder():
@@ -139,7 +139,10 @@ class TaskBlock(Block):
             self.claim.end()
 
     def _is_leaving(self) -> bool:
-        """Returns whether the holder was cancelled and can still leave the block while the client closes."""
+        """Returns whether the task that holds the lock was cancelled and is about to release it.
+
+        The result is True only if that task can still leave its block while the client closes.
+        """
         holder = self._holder()
         if holder is None or running_loop() is not self._loop or holder is asyncio.current_task():
             return False
@@ -171,7 +174,9 @@ async def _despite_cancellation(task: asyncio.Task[None]) -> None:
 
 
 def _collect_while_held(lease: Lease, after_s: float) -> None:
-    """Collects garbage after this time, and then at growing intervals. Call it on the client's event loop.
+    """Runs the garbage collector after `after_s`, and at growing intervals while the lease is held.
+
+    Call it on the client's event loop.
 
     Starlette leaves the generator of an aborted download in a reference cycle. Only a full collection closes
     it. A quiet process may never make one, and would renew the lease for ever.

@@ -134,7 +134,7 @@ class Claim:
                 self._loop.call_soon_threadsafe(self._start_release)
 
     async def wait_released(self, limit_s: float | None) -> None:
-        """Waits for the release that `end` has started."""
+        """Waits up to `limit_s` for the lock or permit to be released after a call to `end`."""
         await asyncio.wait([self._released], timeout=limit_s)
 
     def _start_release(self) -> None:

@@ -1,4 +1,4 @@
-"""Lets one coroutine serve every kind of caller, in the caller's own thread or task.
+"""Lets the same cache coroutine run in either a plain thread or an asyncio task.
 
 Code that runs user functions is written once, as a coroutine. It reaches the client's event loop only through
 its `Caller`. In a plain thread these methods block instead of suspending, so `run_blocking` can run the
@@ -156,7 +156,10 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
 
 
 async def called_shallow(call: Callable[[], T]) -> T:
-    """Has `run_blocking` make the call, so that recursion does not fill the stack with SDK frames."""
+    """Runs `call` from the stack frame of `run_blocking`, and returns its result.
+
+    This keeps a recursive function from filling the stack with SDK frames.
+    """
     result: T
     result, error = await _suspended(call)
     if error is not None:
@@ -170,7 +173,7 @@ def _suspended(call: Callable[[], Any]) -> Generator[Any, Any, Any]:
 
 
 def from_anywhere(cluster: Cluster, step: Callable[[], Awaitable[object]]) -> Awaitable[None] | None:
-    """Calls a function on the client's loop from any thread or task, and logs its failure.
+    """Calls `step` on the client's event loop from any thread or task, and logs any HoldfastError.
 
     A plain thread waits for its result. Otherwise the function has been called when this returns, and the
     result may be awaited.

@@ -1,4 +1,7 @@
-"""The cluster as a cache sees it: no operation waits long for it, and a failed write leaves no old value."""
+"""Gives caches outage-tolerant access to the cluster.
+
+No operation waits long for the cluster, and a failed write leaves no old value behind.
+"""
 
 from __future__ import annotations
 
@@ -196,7 +199,10 @@ class Cluster:
             return None
 
     def _not_written(self, key: bytes, error: HoldfastError) -> None:
-        """Logs a failed write. It warns about a limit, which unlike an outage has no other warning."""
+        """Logs a failed cache write, with a warning if a namespace limit caused it.
+
+        Unlike an outage, a limit produces no other warning.
+        """
         log.info("%r is not cached: %s", key, error)
         if _names_limit(error):
             self._warn_of_limit("the cache refuses writes", error)
@@ -227,5 +233,5 @@ class Cluster:
         return False
 
     def later(self, delay_s: float, scope: Scope) -> None:
-        """Bypasses keys from now on, and invalidates them after a delay."""
+        """Makes reads bypass the scope's keys now, and invalidates the keys after `delay_s`."""
         self.invalidations.after(self.shards.start_background(asyncio.sleep(delay_s)), scope)

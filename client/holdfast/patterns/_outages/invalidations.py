@@ -73,7 +73,10 @@ class Invalidations:
             self._longest_bound_ms = bound_ms
 
     def bound_of(self, key: bytes, bound_ms: int) -> int | None:
-        """Returns the bound for a read, or None (linearizable) if a replica may lack this client's write."""
+        """Returns the staleness bound to use when reading a key.
+
+        Returns None, for a linearizable read, if a replica may still lack this client's own write.
+        """
         own = self._written_ms
         if not own or key.startswith(self._client._near_prefixes):  # a near cache tracks its own writes
             return bound_ms
@@ -110,7 +113,9 @@ class Invalidations:
         return result
 
     def after(self, earlier: asyncio.Future[Any] | None, scope: Scope) -> None:
-        """Bypasses keys from now on, and deletes them after `earlier`, which may still write them.
+        """Makes reads bypass the scope's keys now, and deletes the keys once the task `earlier` ends.
+
+        Until then, that task may still write them.
 
         Another invalidation of them that is confirmed meanwhile does not end the bypass.
         """

@@ -78,7 +78,10 @@ class _Outage(NamedTuple):
 
 
 class _Silence(NamedTuple):
-    """Identifies a silence timer that callers share. A `group` of None stands for any shard."""
+    """The key of a shared timer that measures how long a shard has been unresponsive.
+
+    A `group` of None stands for any shard.
+    """
 
     group: int | None
     is_write: bool
@@ -217,7 +220,7 @@ class Shards:
             woken.set()
 
     async def _watch(self, key: bytes, silence: _Silence, silent_s: float) -> None:
-        """Measures a shard's silence until the shard counts as down or no caller is waiting for it."""
+        """Marks a shard as down if it stays unresponsive for the whole timeout while callers wait for it."""
         must_ping = self.pings_nodes
         while self._waiting[silence] and not self.is_down(key, is_write=silence.is_write):
             if must_ping and silent_s >= PING_SHARE * silence.limit_s:

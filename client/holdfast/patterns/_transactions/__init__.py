@@ -67,7 +67,10 @@ def _install(library: str) -> None:
 
 
 def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
-    """Returns the sessions and connections that the function can reach, and `View.is_in_arguments`."""
+    """Finds the database sessions and connections that the cached function can reach.
+
+    Returns them, and whether only the caller can run the function (`View.is_in_arguments`).
+    """
     arguments, given = tuple(arguments), None
     readers: list[Reader] = []
     # Another thread may change an object meanwhile, and classes can be odd. The hooks work without a search.
@@ -83,7 +86,10 @@ def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
 
 @contextlib.contextmanager
 def view(arguments: Iterable[object] = ()) -> Iterator[View]:
-    """Yields a view of the transactions that are open now or that the block, its tasks or threads use."""
+    """Yields a `View` of the database transactions that are open now or used inside the block.
+
+    This includes transactions that the block's tasks and threads use.
+    """
     readers, is_in_arguments = _search(arguments)
     with records.viewing(readers) as seen:
         seen.is_in_arguments = is_in_arguments or has_tenant()
@@ -97,7 +103,7 @@ def has_tenant() -> bool:
 
 
 def shares_connection(arguments: Iterable[object]) -> bool:
-    """Returns whether concurrent calls of the function would share a session or connection."""
+    """Returns whether concurrent calls of a loader would share a database session or connection."""
     return any(_search(arguments))
 
 

@@ -1,4 +1,4 @@
-"""Follows the transactions of all Django connections.
+"""Tracks the transactions of all Django database connections.
 
 It wraps public methods of their classes. Django's own hooks fall short: `execute_wrapper` does not reach
 connections that other threads have opened, and `on_commit` is refused with autocommit off, is dropped with a

@@ -21,7 +21,10 @@ _ONLY_READS: Final = (
 
 
 class DriverConnection:
-    """A driver connection during one load. A transaction that the load begins is assumed to be read-only."""
+    """Tracks the transaction state of a plain database driver's connection during one load.
+
+    A transaction that the load itself begins is assumed to be read-only.
+    """
 
     since_ms = math.inf
 

@@ -53,7 +53,7 @@ class Reader(Protocol):
 
 
 class Record:
-    """The invalidations that a connection or session must repeat when it commits.
+    """The cache invalidations that a database connection or session must repeat when it commits.
 
     Attributes:
         began_ms: When the transaction began, or minus infinity if that was before the hooks were installed.
@@ -79,7 +79,7 @@ class Record:
 
     @property
     def matters(self) -> bool:
-        """Whether callers still need to track this record."""
+        """Whether callers still need to track this transaction or session."""
         return self.is_open
 
     def add(self, invalidation: Invalidation) -> None:
@@ -163,7 +163,9 @@ class Transaction(Record):
                 log.exception("A cached value could not be removed after the rollback")
 
     def will_run(self, kind: Kind, savepoint: str = "") -> None:
-        """Records a statement just before it runs, and therefore before the database takes its snapshot.
+        """Updates the transaction's state for an SQL statement that is about to run.
+
+        This therefore happens before the database takes its snapshot.
 
         `savepoint` names the savepoint that the statement sets or rolls back to, if that is known.
         """
@@ -192,7 +194,7 @@ class Transaction(Record):
 
 
 class View:
-    """A live view of the transactions through which a caller reads.
+    """A live summary of the database transactions through which a caller reads rows.
 
     Attributes:
         since_ms: The caller sees every commit that finished before this time. It is infinite without a
@@ -233,7 +235,7 @@ _recent: ContextVar[tuple[Invalidation, ...]] = ContextVar("holdfast_invalidatio
 
 
 def use(record: Record) -> None:
-    """Attaches a record and its related records to the current caller."""
+    """Records that the current caller uses this database transaction or session, and related ones."""
     for each in (record, *record.related):
         if each not in used.get() and each.matters:
             used.set((*(other for other in used.get() if other.matters), each))
@@ -264,7 +266,10 @@ def viewing(readers: Iterable[Reader]) -> Iterator[View]:
 
 
 def remember(invalidation: Invalidation, records: Iterable[Record]) -> None:
-    """Queues an invalidation for the commit of each open transaction, whether given or the caller's."""
+    """Queues an invalidation to be repeated when the caller's open transactions commit.
+
+    The transactions in `records` count as the caller's too.
+    """
     for record in records:
         use(record)
     for record in used.get():

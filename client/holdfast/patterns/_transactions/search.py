@@ -1,4 +1,4 @@
-"""Finds the sessions and connections that a function can reach, without running any code of the program.
+"""Finds the database sessions and connections that a function can reach, without running user code.
 
 It looks at the arguments and their attributes. From there and from the function, it follows the names that
 the code mentions: of globals, attributes, methods and keys. No property or lazy object is evaluated.
@@ -34,7 +34,10 @@ _WRAPPERS = frozenset({"__wrapped__", "__call__", "__getattr__"})
 
 
 def recognize(name: str, finder: Finder) -> None:
-    """Registers a finder for a class, whose `name` has the form `top_level_package.ClassName`."""
+    """Registers the function that finds the transactions of a session or connection class.
+
+    `name` identifies the class, in the form `top_level_package.ClassName`.
+    """
     _finders[name] = finder
     _finder_by_class.cache_clear()
 
@@ -97,7 +100,7 @@ def _connections(readers: Sequence[Reader]) -> set[int]:
 
 
 def _flask_globals() -> list[object]:
-    """Returns the attributes of `g`, where Flask's documentation puts the connection."""
+    """Returns the values in Flask's `g`, where its documentation suggests keeping a database connection."""
     flask = sys.modules.get("flask")
     has_context = getattr(flask, "has_app_context", None)
     return list(vars(flask.g).values()) if flask and has_context and has_context() else []

@@ -1,4 +1,4 @@
-"""Follows the transactions of all SQLAlchemy connections, also those behind sessions and asyncio."""
+"""Tracks the transactions of all SQLAlchemy connections, including session and asyncio connections."""
 
 from __future__ import annotations
 

@@ -18,7 +18,10 @@ from holdfast.patterns._transactions.sqlalchemy_core import transaction_of, wait
 
 
 class _SessionRecord(Record):
-    """The state of a session. It spans transactions, as its objects do with `expire_on_commit=False`."""
+    """The tracked state of an SQLAlchemy session.
+
+    It spans transactions, as the session's objects do with `expire_on_commit=False`.
+    """
 
     def __init__(self, session: Session) -> None:
         super().__init__(-math.inf)

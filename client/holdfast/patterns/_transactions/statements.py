@@ -15,7 +15,7 @@ _TO = re.compile(r"\bTO\b", re.IGNORECASE)
 
 
 class Kind(enum.Enum):
-    """What a statement does."""
+    """The effect of an SQL statement on its transaction."""
 
     BEGIN = enum.auto()
     SAVEPOINT = enum.auto()  # sets or releases one

@@ -47,7 +47,7 @@ def shape_of(arguments: Iterable[object]) -> str:
 
 
 def _traits(parts: Iterable[tuple[object, Any]], above: str) -> Iterator[str]:
-    """Yields the properties of the arguments that the key omits, each with its path."""
+    """Yields the details of a call's arguments that the cache key omits, such as types, with paths."""
     for name, value in parts:
         kind = type(value)
         if kind in SCALARS:
@@ -84,7 +84,7 @@ def _hashed(text: str) -> str:
 
 
 def _fields(record: Any) -> dict[str, Any]:
-    """Returns a record's fields, without cached properties and the record of which fields were set.
+    """Returns a data object's fields, omitting cached properties and the list of explicitly set fields.
 
     Those two can differ between equal records.
     """
@@ -135,7 +135,10 @@ def _as_groups(dotted: re.Match[str]) -> str:
 
 
 def _contents(value: Any) -> str:
-    """Encodes an object for a key. Possible secrets are hashed, because users may be able to list keys."""
+    """Encodes an object as text for a cache key.
+
+    Possible secrets are hashed, because users may be able to list keys.
+    """
     if isinstance(value, IPv6Address | IPv6Network):  # newer Pythons write ::ffff:102:304 as ::ffff:1.2.3.4
         return json.dumps(re.sub(r"(?<=^::ffff:)\d+(\.\d+){3}", _as_groups, str(value)))
     if isinstance(value, PurePath | IPv4Address | IPv4Network):

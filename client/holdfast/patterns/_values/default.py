@@ -1,4 +1,4 @@
-"""The default serializer. A value gets the first of three forms that gives it back unchanged.
+"""The default serializer, which uses the first of three formats that preserves a value exactly.
 
 1. Plain JSON, for values that consist of JSON's types. Other languages and earlier versions read it.
 2. TYPED, a digest of the return type's classes, and JSON that msgspec reads by that type. It is the fastest.
@@ -34,7 +34,7 @@ Other readers see it as white space.
 
 
 class DefaultSerializer:
-    """Serializes each value in the first form that gives it back unchanged.
+    """Serializes each value as plain, typed or tagged JSON, whichever first preserves it exactly.
 
     `may_use_typed` allows the typed form, which requires every reader to have the same return type.
     """

@@ -82,7 +82,7 @@ class ReturnType:
             self._visit(each)
 
     def _visit_class(self, kind: type) -> tuple[Any, ...]:
-        """Records a class and returns the types of its fields."""
+        """Records that the return type refers to this class, and returns the types of its fields."""
         if kind in _JSON_TYPES or kind.__module__ == "collections.abc":
             self.is_json &= not issubclass(kind, collections.abc.Set)
             return ()

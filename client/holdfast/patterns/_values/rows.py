@@ -26,7 +26,10 @@ class _Written:
 
 
 def write(value: Any, unloaded: Sequence[FieldPath] = ()) -> bytes:
-    """Encodes a row, marking the `unloaded` fields, which are listed parents first. May raise anything."""
+    """Encodes a value as the JSON for a database row, marking `unloaded` fields as possible defaults.
+
+    `unloaded` lists parents before their nested fields. This may raise any exception.
+    """
     plain = msgspec.to_builtins(value, builtin_types=(*_BINARY, datetime, _Written), enc_hook=_of_model)
     for *parents, name in reversed(unloaded):
         with contextlib.suppress(LookupError, TypeError, ValueError):  # a Struct may omit it, or be an array
@@ -36,7 +39,7 @@ def write(value: Any, unloaded: Sequence[FieldPath] = ()) -> bytes:
 
 
 def name_of(key: Any) -> str:
-    """Converts a dict key or an index to a path component."""
+    """Converts a dict key or list index to a component of a field path."""
     return key if type(key) is str else str(msgspec.to_builtins(key, enc_hook=str))
 
 
@@ -89,7 +92,10 @@ def _of_model(model: Any) -> Any:
 
 
 def _corrected(written: Any, value: Any, given: Any) -> Any:
-    """Adjusts pydantic's JSON for a row. A None that is not in `given` is omitted, so it clears no column."""
+    """Adjusts the JSON that pydantic wrote for a model, so that it can be stored as a database row.
+
+    A None that is not in `given` is omitted, so that it does not clear a column.
+    """
     if isinstance(written, dict) and isinstance(value, dict) and isinstance(given, dict):
         return {
             name: _corrected(item, value.get(name), given.get(name, item))

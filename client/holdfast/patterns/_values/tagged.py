@@ -74,7 +74,7 @@ class KnownClasses:
         self._declare(returned)
 
     def add(self, kind: type) -> str:
-        """Records a class that the function has returned, and returns its label."""
+        """Registers a class found in the cached function's result, and returns the class's label."""
         label = label_of(kind)
         self._by_label[label] = _cached_here[label] = kind
         return label
@@ -112,7 +112,10 @@ class Tree:
         self.root = self._node(value)
 
     def describes(self, value: Any) -> bool:
-        """Returns whether a value has the same types and contents. Unlike `==`, it tells 1 from True."""
+        """Returns whether `value` has the same types and contents as the value that this tree represents.
+
+        Unlike `==`, it distinguishes 1 from True.
+        """
         return repr(Tree(value).root) == repr(self.root)
 
     def _node(self, value: Any) -> Any:
@@ -154,7 +157,7 @@ class Tagged:
         self._decoder = json.JSONDecoder(object_hook=self._built)
 
     def dumps(self, tree: Tree) -> bytes:
-        """Serializes a tree and registers its classes."""
+        """Serializes a value's `Tree` as tagged JSON, and registers the classes that it uses."""
         self._learn(tree.layouts.values())
         layouts = [(self._classes.add(kind), names) for kind, names in tree.layouts.values()]
         return "\n".join(json.dumps(line, separators=(",", ":")) for line in (tree.root, layouts)).encode()
@@ -183,7 +186,7 @@ def _tag_of(kind: type, names: tuple[str, ...]) -> str:
 
 
 def _parts(value: Any) -> tuple[Any, dict[str, Any]]:
-    """Splits an object into the content of its native base and its attributes."""
+    """Splits an object into the value of its built-in base class and a dict of its attributes."""
     kind = type(value)
     if isinstance(value, Enum):
         return value.value, {}
@@ -200,7 +203,7 @@ def _parts(value: Any) -> tuple[Any, dict[str, Any]]:
 
 
 def _builder(kind: Any, names: tuple[str, ...]) -> Callable[[list[Any]], Any]:
-    """Returns a function that reverses `_parts`, given a list of the content and the attributes."""
+    """Returns a function that rebuilds an object of this class from the values that `_parts` extracted."""
     if issubclass(kind, Enum) or is_url(kind):
         return lambda parts: kind(parts[0])
     if issubclass(kind, msgspec.Struct):

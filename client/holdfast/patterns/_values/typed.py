@@ -19,7 +19,7 @@ _HOOKS: Final = ("__post_init__", "__attrs_attrs__", "__pydantic_validator__", "
 
 
 def reader(returned: ReturnType) -> Callable[[bytes], Any]:
-    """Returns a function that decodes JSON into the type, and raises if the JSON does not fit."""
+    """Returns a function that decodes JSON into the return type, or raises if the JSON does not fit."""
     if returned.annotation in _BINARY:
         return lambda data: (
             msgspec.json.decode(data, type=bytes) if data.startswith(AS_BASE64) else json.loads(data)
@@ -34,7 +34,7 @@ def reader(returned: ReturnType) -> Callable[[bytes], Any]:
 
 
 def converter(returned: ReturnType) -> Callable[[Any], Any]:
-    """Returns a function that converts a database row to the type, and raises if the row does not fit."""
+    """Returns a function that converts a database row to the return type, or raises if it cannot."""
     if returned.is_json:
         return lambda row: row
     with contextlib.suppress(Exception):
@@ -50,7 +50,10 @@ def _has_models(returned: ReturnType) -> bool:
 
 
 def is_passive(returned: ReturnType) -> bool:
-    """Returns whether decoding runs none of the classes' own code, whose result could change over time."""
+    """Returns whether values of the return type can be decoded without running their classes' hooks.
+
+    The result of such a hook could change over time.
+    """
     return not any(hasattr(kind, hook) for kind in returned.classes for hook in _HOOKS)
 
 

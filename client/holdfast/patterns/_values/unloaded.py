@@ -65,7 +65,10 @@ def defaults(value: Any) -> _Defaults:
 
 
 def _unsure(value: Any, data: bytes) -> _Defaults:
-    """Returns the defaults of a cached value that neither its loader nor its writer is known to have set."""
+    """Returns the fields of a cached value that may hold defaults only because nobody set them.
+
+    A field is excluded if the value's loader or writer is known to have set it.
+    """
     is_loaded = data.startswith(RESERVED)
     marked = set(() if is_loaded else defaults_in(data))
     paths = {
