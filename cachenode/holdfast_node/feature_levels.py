@@ -117,7 +117,7 @@ UNCACHED_ROWS_LEVEL: Final = 7
 
 
 def known(level: int) -> int:
-    """Returns the level of an entry or snapshot, or raises ValueError if it is too new."""
+    """Returns `level`, or raises ValueError if that feature level is too new for this release."""
     if level > LEVEL_MAX:
         raise ValueError(f"it needs feature level {level}, and this release knows levels up to {LEVEL_MAX}")
     return level

@@ -19,7 +19,7 @@ STEP_ITEMS = 1000
 
 
 class Freeable(Protocol):
-    """A state that is no longer used."""
+    """The interface of a discarded replica state whose memory can be freed in steps."""
 
     def free(self, count: int) -> bool:
         """Drops about `count` keys, events or session records, and returns whether any are left."""
@@ -29,7 +29,7 @@ class Freeable(Protocol):
 def free_in_steps(
     state: Freeable, monotonic: Callable[[], float], call_later: Callable[[float, Callable[[], None]], None]
 ) -> None:
-    """Empties a state: the first slice runs now, the others by timer."""
+    """Frees a discarded state's memory in time slices, the first now and the rest from timers."""
     run_in_slices(_steps(state), monotonic, call_later)
 
 

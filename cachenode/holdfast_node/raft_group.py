@@ -1,4 +1,4 @@
-"""What a replica on this node uses of holdfast_raft: its group, the driver, and a builder of snapshots.
+"""The interfaces that a replica needs from holdfast_raft: its group, the driver and a snapshot builder.
 
 A state machine (shard/shard.py, placement/replica.py) receives group and driver in `bind`. Everything here is
 synchronous and runs on the node's loop thread; a `done` is called exactly once, possibly before the call
@@ -68,7 +68,7 @@ class RaftGroup(Protocol):
         ...
 
     def want_commits(self, for_s: float) -> None:
-        """Asks to learn of commits promptly for `for_s` seconds, because somebody is waiting for them.
+        """Requests prompt commit notifications for `for_s` seconds, because a caller awaits them.
 
         Afterwards this replica may be a heartbeat behind.
         """
@@ -83,7 +83,7 @@ class RaftGroup(Protocol):
         ...
 
     def refusal_of_growth(self) -> RaftError | None:
-        """Returns an error if the disk accepts only entries that do not grow the state, or else None."""
+        """Returns the error for writes that add data while disk space is short, or else None."""
         ...
 
     def propose(
@@ -95,7 +95,7 @@ class RaftGroup(Protocol):
         *,
         notify_followers_now: bool = False,
     ) -> EntryTimes | None:
-        """Appends an entry. `context` is handed to `apply` on this replica only."""
+        """Proposes `data` as a Raft log entry. `context` is passed to `apply` on this replica only."""
         ...
 
     def barrier(self, deadline: float, done: Callable[[int | RaftError], None]) -> None:
@@ -106,7 +106,7 @@ class RaftGroup(Protocol):
         ...
 
     def join_round(self, waiter: Waiter) -> None:
-        """Joins a read round like `barrier`, but without waking the group or waiting for the index."""
+        """Joins a leader confirmation like `barrier`, without waking the group or awaiting the index."""
         ...
 
     @property
@@ -129,7 +129,10 @@ class RaftGroup(Protocol):
         ...
 
     def age_ms(self) -> int | None:
-        """Returns `staleness_ms`, or else an estimate, which relies on the wall clock across a restart."""
+        """Returns the age of the applied state: `staleness_ms` if known, or else an estimate.
+
+        Across a restart, the estimate relies on the wall clock.
+        """
         ...
 
     def is_recovering(self) -> bool:
@@ -142,7 +145,7 @@ class RaftGroup(Protocol):
 
 
 class Driver(Protocol):
-    """What runs the groups and timers of this node: holdfast_raft.node.driver.Driver."""
+    """The interface of holdfast_raft.node.driver.Driver, which runs this node's groups and timers."""
 
     timing: Timing
 
@@ -164,7 +167,7 @@ class Driver(Protocol):
 
 
 class StateBuilder(Protocol):
-    """Builds a state from its chunks. Both methods raise CorruptImageError."""
+    """Rebuilds a replica's state from snapshot chunks. Both methods may raise CorruptImageError."""
 
     def feed(self, chunk: bytes) -> None: ...
     def finish(self) -> None: ...

@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 
 class Slices:
-    """Decides when work pauses, and for how long. Consecutive short jobs share a slice.
+    """Paces long work by dividing it into time slices. Consecutive short jobs share a slice.
 
     Attributes:
         worked_s: the seconds that all slices have taken together.
@@ -45,7 +45,7 @@ class Slices:
         self._due_at = 0.0  # the end of the last pause
 
     def work(self, steps: Iterator[object]) -> float | None:
-        """Runs steps until the slice is used up.
+        """Runs steps of the work until the current time slice is used up.
 
         Returns the pause to take before `resume`, or None if all steps are done.
         """
@@ -62,13 +62,13 @@ class Slices:
         return pause_s
 
     def resume(self) -> None:
-        """Begins the next slice."""
+        """Begins the next time slice, which may be longer if the pause ended late."""
         late_s = self._monotonic() - self._due_at
         self._allowed_s = max(self._slice_s, CATCH_UP_SHARE * late_s)
         self._used_s = 0.0
 
     async def collect(self, items: Iterable[T]) -> list[T]:
-        """Collects the items into a list in slices, where producing one item is a step."""
+        """Collects the items into a list, yielding to the event loop after each time slice."""
         collected: list[T] = []
         steps = map(collected.append, items)
         while (pause_s := self.work(steps)) is not None:
@@ -88,7 +88,7 @@ def run_in_slices(
     call_later: Callable[[float, Callable[[], None]], None],
     done: Callable[[float], None] = lambda _seconds: None,
 ) -> None:
-    """Runs the steps in slices, the first one now and the rest by timer.
+    """Runs long work in short time slices, the first immediately and the rest from timers.
 
     At the end, `done` receives the seconds that all slices took together.
     """

@@ -38,11 +38,11 @@ _GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE)
 
 
 class DirectoryLostError(Exception):
-    """The data directory, or a part of it, is not what the node has opened."""
+    """Raised when the data directory, or a part of it, was removed or replaced while the node ran."""
 
 
 class DirectoryCheck:
-    """Compares a data directory with what it was at the start. All methods block."""
+    """Detects a data directory that is gone, replaced or unwritable. All methods block."""
 
     def __init__(self, path: Path, identity_file: str) -> None:
         self.path = path

@@ -174,7 +174,7 @@ class HealthReporter:
             await asyncio.sleep(self._interval_s)
 
     def report(self) -> None:
-        """Applies the changes since the last report. A shard that is no longer here becomes unknown."""
+        """Updates the gRPC health statuses. A shard that has left this node becomes unknown."""
         condition = self._condition()
         was_off, self._is_clock_off = self._is_clock_off, abs(condition.clock_offset_ms) > CLOCK_OFFSET_MS_MAX
         if self._is_clock_off and not was_off:

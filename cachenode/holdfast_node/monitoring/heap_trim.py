@@ -57,7 +57,7 @@ def free_bytes() -> int:
 
 
 def trim_soon() -> None:
-    """Starts one trim in another thread."""
+    """Starts returning free heap memory to the operating system, in another thread."""
     if hasattr(_LIBC, "malloc_trim"):
         asyncio.get_running_loop().run_in_executor(None, _LIBC.malloc_trim, 0)
 

@@ -492,7 +492,7 @@ _LABELLED = (
 
 
 class Traffic:
-    """Counters of the services, as plain integers. A node has one instance."""
+    """The node's request counters and latency histograms. Counters are plain integers."""
 
     __slots__ = (
         "calls",
@@ -554,7 +554,7 @@ class GaugeSource(Protocol):
         ...
 
     def node_stats(self) -> Mapping[str, float]:
-        """Returns the node's values, named as in `METRICS` without "holdfast_"."""
+        """Returns the node's metric values, keyed by their names in `METRICS` without "holdfast_"."""
         ...
 
     def labelled_stats(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
@@ -563,7 +563,7 @@ class GaugeSource(Protocol):
 
 
 class _Families(Collector):
-    """Gives finished metrics to the library's encoder."""
+    """Wraps already collected metric families as a collector for the Prometheus encoder."""
 
     def __init__(self, *families: Metric) -> None:
         self._families = families

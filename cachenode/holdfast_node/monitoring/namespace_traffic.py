@@ -71,7 +71,7 @@ class Counts:
 
 
 class NamespaceTraffic(Counts):
-    """The running counters of one namespace, and its sample.
+    """The traffic counters of one namespace, and its sample of key accesses.
 
     Attributes:
         marks: The counts at the last few calls of `Namespaces.mark`, each with its monotonic time.
@@ -94,7 +94,7 @@ class NamespaceTraffic(Counts):
         self.evictions_by_cause[cause] = self.evictions_by_cause.get(cause, 0) + count
 
     def refused(self, reason: int, field: str, count: int = 1) -> None:
-        """Counts failed operations as refusals, unless the reason is a redirect or one of `ANSWERS`."""
+        """Counts refused operations, ignoring redirects and errors of executed operations (`ANSWERS`)."""
         if reason not in _NO_REFUSALS:
             labels = Reason(reason).name, _LIMIT_BY_FIELD.get(field, "")
             self.refusals[labels] = self.refusals.get(labels, 0) + count

@@ -31,7 +31,7 @@ class OtherCluster:
         self._contacts: dict[tuple[str, int], tuple[float, float]] = {}  # address, process -> first, last
 
     def met(self, address: str, process: int) -> None:
-        """Records a contact, and logs an error if that adds to the reported addresses."""
+        """Records contact with a node of the other cluster, and logs an error if `addresses` grows."""
         before, now, key = self.addresses(), self._now(), (address[:ADDRESS_CHARS_MAX], process)
         self._contacts = self._recent()
         if key in self._contacts or len(self._contacts) < CONTACTS_MAX:

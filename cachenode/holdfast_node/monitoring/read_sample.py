@@ -52,7 +52,7 @@ _Use = tuple[int, bytes, int, int]
 
 
 class Content(Protocol):
-    """What a shard holds, and how much it can hold."""
+    """The interface through which sampling reads a shard's size, capacity and revision."""
 
     @property
     def key_count(self) -> int: ...
@@ -70,7 +70,7 @@ def is_sampled(content: Content) -> bool:
 
 
 class SampledShard(NamedTuple):
-    """The state of a shard at the time a chunk first sampled it."""
+    """A shard's size and sampling threshold at the time it first appears in a chunk of the sample."""
 
     threshold: int
     keys: int
@@ -81,7 +81,7 @@ class SampledShard(NamedTuple):
 
 @dataclass(slots=True)
 class Chunk:
-    """A part of the sample, within one minute. See SampleChunk in placement.proto."""
+    """Up to one minute of sampled key accesses. See SampleChunk in placement.proto."""
 
     began_ms: int
     ended_ms: int
@@ -122,7 +122,7 @@ class ReadSample:
             self._record(group, content, now_ms, keys, _reads(ops, results, threshold))
 
     def count(self, now_ms: int, hits: int, misses: int) -> None:
-        """Counts the reads of all shards, sampled or not."""
+        """Adds read hits and misses to the current chunk, whether or not their shard is sampled."""
         chunk = self._chunk_at(now_ms)
         chunk.hits += hits
         chunk.misses += misses
@@ -177,7 +177,7 @@ class ReadSample:
         return threshold
 
     def _record(self, group: int, content: Content, now_ms: int, keys: int, uses: Iterable[_Use]) -> None:
-        """Appends the uses to the current chunk, and charges the work of checking `keys` keys."""
+        """Appends key accesses to the sample, and charges the check of `keys` keys to its work budget."""
         chunk = self.chunks[-1]
         before = len(chunk.events)
         at_ms = (now_ms - chunk.began_ms) & 0xFFFFFFFF

@@ -1,4 +1,4 @@
-"""Notices that the node's event loop often has work but does not run, as on a host without spare CPU.
+"""Detects CPU starvation: the event loop often has work but does not run, as on an overloaded host.
 
 Its load looks low then, because that counts only the CPU time that the node has got.
 """
@@ -16,7 +16,7 @@ STALL_S_MAX: Final = 1.0
 
 
 class Starvation:
-    """The recent stalls of the loop that its own work does not explain."""
+    """Tracks recent event loop stalls that the loop's own CPU use does not explain."""
 
     def __init__(self, monotonic: Callable[[], float], cpu_seconds: Callable[[], float]) -> None:
         self._monotonic = monotonic

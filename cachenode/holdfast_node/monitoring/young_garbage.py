@@ -1,4 +1,4 @@
-"""Starts garbage collections by time, so that each has few objects to scan.
+"""Runs garbage collections on a timer, so that each has few objects to scan.
 
 Python starts one when allocations exceed deallocations by a threshold. Under a steady load each new event of
 a history replaces an old one, so none starts, while every new object waits for its first scan. The collection
@@ -28,7 +28,7 @@ _YOUNG, _MIDDLE, _OLD = range(3)
 
 
 class YoungGarbage:
-    """Collects the youngest generation regularly, and the others when they are due."""
+    """Runs garbage collection on a timer: the youngest generation regularly, the others when due."""
 
     def __init__(self, cpu_seconds: Callable[[], float]) -> None:
         """Creates the collector. `cpu_seconds` returns the CPU time of the calling thread."""
@@ -37,13 +37,13 @@ class YoungGarbage:
         self._until_full_s = FULL_EVERY_S_MIN
 
     async def run(self) -> None:
-        """Collects until it is cancelled."""
+        """Runs garbage collections periodically until cancelled."""
         while True:
             await asyncio.sleep(COLLECT_EVERY_S)
             self.collect()
 
     def collect(self) -> None:
-        """Collects the generation that is due, unless the collector is disabled, as it is at startup."""
+        """Runs the garbage collection that is due, unless `gc` is disabled, as it is at startup."""
         if not gc.isenabled():
             return
         self._until_full_s -= COLLECT_EVERY_S

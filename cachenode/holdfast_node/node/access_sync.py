@@ -1,4 +1,4 @@
-"""Brings the access table from the placement leader to every node, and onto its disk.
+"""Distributes the access table from the placement leader to every node, which stores it on disk.
 
 Each node polls twice a second, and the leader sends each change immediately. An update has only the rows that
 the node lacks, and travels on the control lane unless it is large. An answer also proves that the copy was
@@ -103,7 +103,7 @@ class AccessSync:
         return self._authorizer.table.version if self._authorizer.is_known.is_set() else 0
 
     async def run(self) -> None:
-        """Polls until it is cancelled."""
+        """Polls for access table updates until cancelled."""
         was_stale, quiet_until = False, system.monotonic() + STALE_S
         while True:
             self._poll()
@@ -140,7 +140,7 @@ class AccessSync:
             self._authorizer.trust_until(-math.inf)
 
     def _trust(self) -> None:
-        """Trusts the copy until the next poll is so late that a change may have been missed."""
+        """Trusts the local access table until a poll is so overdue that a change may have been missed."""
         can_miss = self._can_miss and not self._has_given_up
         self._doubted_at = math.inf
         self._authorizer.trust_until(system.monotonic() + SPREAD_S if can_miss else math.inf)
@@ -168,7 +168,9 @@ class AccessSync:
             self._trust()
 
     def peer_connected(self, node: int) -> None:
-        """Polls when a peer connects. If that ends a partition, calls wait until the table is confirmed.
+        """Polls for the access table when a peer connects.
+
+        If the connection ends a partition, calls wait until the table is confirmed.
 
         The peer's shards may bring data written after a revocation that this node has missed.
         """
@@ -179,7 +181,7 @@ class AccessSync:
         self._poll()
 
     def _confirmed(self, when: float) -> None:
-        """Records that the copy contained every change that was committed at time `when`."""
+        """Records that the local access table contains every change committed up to time `when`."""
         self._authorizer.heard_at = max(self._authorizer.heard_at, when)
         is_recent = system.monotonic() - when <= SPREAD_S  # an older answer may have sat through a pause
         if is_recent and (when >= self._doubted_at or self._has_given_up):
@@ -189,7 +191,7 @@ class AccessSync:
     # ---- the copy ----
 
     async def keep_stored(self) -> None:
-        """Stores each new version, until it is cancelled."""
+        """Writes each new version of the access table to disk, until cancelled."""
         has_failed = False
         while await self._unstored.wait():
             self._unstored.clear()
@@ -251,7 +253,7 @@ class AccessSync:
         return self._polls.get(node, _NO_POLL).version
 
     def _tell_others(self, sender: int, update: AccessUpdate) -> None:
-        """Relays an update to the other nodes.
+        """Relays an access table update to the other nodes.
 
         A link may be stalled without anyone noticing, and the update must arrive on it before the entries
         that follow.
@@ -278,7 +280,7 @@ class AccessSync:
             asyncio.get_running_loop().call_soon(self._send_update, node, poll.asked_us)
 
     def _pass_on(self, node: int) -> None:
-        """Sends this node's table and its age to a peer, if that can update or confirm the peer's copy."""
+        """Sends our access table and its age to a peer, if that can update or confirm the peer's copy."""
         poll, table = self._polls[node], self._authorizer.table
         has_news = (
             self._version > poll.version > 0 or self._authorizer.hears_leader
@@ -302,12 +304,12 @@ class AccessSync:
             self._core.send(node, AccessUpdate(base, table.version, rows, asked_us))
 
     def behind(self, version: int) -> list[int]:
-        """Returns the nodes that have not yet reported storing this version."""
+        """Returns the nodes that have not yet reported storing this version of the access table."""
         nodes = (node.id for node in self._core.addresses.nodes())
         return [node for node in nodes if node not in self._polls or self._polls[node].stored < version]
 
     async def spread(self, version: int, within_s: float) -> list[int]:
-        """Sends a change to all nodes, waits for the connected ones, and returns those still behind."""
+        """Sends out an access table version, waits for connected nodes, and returns those still behind."""
         core = self._core
         for node in self.behind(version):
             self._send_update(node, self._polls.get(node, _NO_POLL).asked_us)

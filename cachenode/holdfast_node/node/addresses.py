@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 
 
 class Move(NamedTuple):
-    """A node whose address differs from the one that the placement group publishes.
+    """A change of a node's address that the placement group has not published yet.
 
     Attributes:
         before: The published address, or '' for whichever address the first metadata will contain.
@@ -139,7 +139,7 @@ class AddressBook:
         return address != known
 
     def correct(self, moves: Mapping[int, Move]) -> None:
-        """Applies moves from another source, such as the configuration."""
+        """Overrides published node addresses with changes from elsewhere, such as the configuration."""
         for node, move in moves.items():
             self._moves.pop(node, None)
             if move.before:
@@ -150,7 +150,7 @@ class AddressBook:
     def apply_metadata(
         self, nodes: Iterable[NodeMetadata], placement: Iterable[int], placement_group: int = 0
     ) -> None:
-        """Applies the nodes and the location that the placement group publishes."""
+        """Updates the node addresses and the placement group's location from published metadata."""
         self._nodes = {node.id: node for node in nodes}
         moves, self._moves = self._moves, {}
         for node, move in moves.items():
@@ -160,7 +160,7 @@ class AddressBook:
         self.update_placement(placement_group, placement)
 
     def update_placement(self, group: int, nodes: Iterable[int]) -> None:
-        """Applies a location of the placement group, unless it is an earlier one."""
+        """Records the placement group's id and nodes, unless a newer placement group is already known."""
         if group >= self.placement_group:
             self.placement_group = group
             self.placement = tuple(nodes)

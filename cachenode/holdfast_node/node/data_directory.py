@@ -97,7 +97,7 @@ class OutdatedError(DirectoryRefusedError):
     """The directory is an older copy: the cluster has newer data."""
 
     def __init__(self, node: int, address: str, path: Path) -> None:
-        """Builds the message from the peer that proves the copy outdated, and our directory's path."""
+        """Builds the error message. `node` at `address` is the peer that proves `path` to be outdated."""
         super().__init__(
             f"data directory {path} is an older copy: node {node} at {address} joined the cluster after the"
             " copy was made, and has met this node since. Start this node from its newest data directory. To"
@@ -117,7 +117,7 @@ class RemovedError(DirectoryRefusedError):
 
 
 class ClusterExistsError(DirectoryRefusedError):
-    """This node was to bootstrap a cluster, but one of that name has had a node with its id."""
+    """Raised when an empty node would bootstrap a cluster that already exists and knows its node id."""
 
     def __init__(self, address: str, directory: DataDirectory) -> None:
         """Builds the message. `address` is the peer that proves that the cluster exists."""
@@ -174,7 +174,7 @@ class DataDirectory:
         return has_peers and not self._members and self.hints.read(METADATA) is None
 
     def undo_creation(self) -> None:
-        """Removes a blank node that this process has created, so that it does not start without `init`."""
+        """Empties a new, unused data directory again, so that the node cannot start without `init`."""
         if not (self.is_new and self.is_blank):
             return
         for entry in sorted(_own_entries(self.path), key=lambda entry: entry.name == NODE):
@@ -205,7 +205,7 @@ class DataDirectory:
         check_log(replay, CommittedIndexes.read(disk, replay.wal_id), stored_indexes(disk))
 
     def replicas_made(self, wal_id: str) -> None:
-        """Records that the creation of all first replicas is on disk. No message may be sent before."""
+        """Records that all initial replicas are on disk. The node must send no message before that."""
         self._update(replicas=True, wal=wal_id)
 
     @property
@@ -316,7 +316,7 @@ class DataDirectory:
         replace_durably(self._writable_path(METADATA_COPY), metadata)
 
     def saved_access(self) -> bytes | None:
-        """Returns what `save_access` wrote last, or None if it has written nothing."""
+        """Returns the stored access table in encoded form, or None if there is none."""
         try:
             return (self.path / ACCESS).read_bytes()
         except FileNotFoundError:
@@ -327,19 +327,22 @@ class DataDirectory:
         replace_durably(self._writable_path(ACCESS), table)
 
     def saved_recovery(self) -> bytes:
-        """Returns what `save_recovery` wrote last, or b"" if it has written nothing."""
+        """Returns the stored recovery attempt in encoded form, or b"" if there is none."""
         try:
             return (self.path / RECOVERY).read_bytes()
         except FileNotFoundError:
             return b""
 
     def save_recovery(self, attempt: bytes, level: int) -> None:
-        """Stores a recovery durably. Releases below `level` then refuse the directory. Raises OSError."""
+        """Stores a recovery attempt durably, or raises OSError.
+
+        Releases below feature level `level` then refuse the directory.
+        """
         self._update(level)
         replace_durably(self._writable_path(RECOVERY), attempt)
 
     def store_record(self, name: str, data: bytes | None) -> None:
-        """Durably replaces a file of status/events, or removes it if `data` is None.
+        """Durably replaces one of the event store's files, or removes it if `data` is None.
 
         Call this in a thread. Raises OSError.
         """
@@ -349,7 +352,7 @@ class DataDirectory:
             replace_durably(self._writable_path(name), data)
 
     def set_record_time(self, name: str, ms: int) -> None:
-        """Sets the modification time of a file of status/events, without syncing.
+        """Sets the modification time of one of the event store's files, without syncing.
 
         Call this in a thread. Raises OSError.
         """
@@ -399,7 +402,7 @@ class DataDirectory:
         return directory
 
     def admit(self, node: int, incarnation: int) -> bool:
-        """Returns whether a peer is the one first met under its id, durably recording a new peer first."""
+        """Returns whether a peer's incarnation matches the one on record, durably recording a new peer."""
         known = self._members.get(node)
         if known is not None:
             return known == incarnation

@@ -52,7 +52,7 @@ _IP_ADDRESS: Final = re.compile(r"([0-9.]+|\[.*\]):[0-9]+")
 
 
 class GrpcioChannel:
-    """A channel of grpcio with the methods of `channel_pool.Channel`."""
+    """Implements `channel_pool.Channel` with a grpcio channel."""
 
     def __init__(
         self, address: str, credentials: Credentials | None, lookups: Lookups, timeouts: Timeouts
@@ -159,7 +159,7 @@ class GrpcioChannel:
 
 
 class _Stream:
-    """A streaming call of grpcio. It always counts as sent: the links keep track of their own frames."""
+    """Wraps a grpcio streaming call. It always counts as sent, as peer links track their own frames."""
 
     def __init__(self, channel: GrpcioChannel, call: Any) -> None:
         self._channel = channel

@@ -1,4 +1,4 @@
-"""The files of a data directory that nothing depends on. A node that lacks one learns its content again.
+"""Hint files: the optional files of a data directory, whose content a node can learn again.
 
     cluster.news     the cluster metadata that this node received last
     configured.json  the configured node addresses that the cluster already knew; any other is newer
@@ -38,7 +38,7 @@ DISK_LIMITS: Final = "disk.json"
 
 
 class HintsByNode(Protocol):
-    """The part of `Hints` that a simulated node needs too."""
+    """The interface for hint files with one value per node, which simulated nodes provide too."""
 
     def read_by_node(self, name: str, kind: Callable[[Any], T]) -> dict[int, T]: ...
     def write_by_node(self, name: str, values: Mapping[int, object]) -> None: ...
@@ -66,7 +66,7 @@ class Hints:
             return None
 
     def read_by_node(self, name: str, kind: Callable[[Any], T]) -> dict[int, T]:
-        """Returns what `write_by_node` wrote last, treating an unreadable file as empty."""
+        """Reads a hint file that has one value per node, treating an unreadable file as empty."""
         with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
             return {int(node): kind(value) for node, value in json.loads(self.read(name) or b"{}").items()}
         return {}

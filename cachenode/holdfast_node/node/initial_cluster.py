@@ -40,14 +40,14 @@ class InitialCluster:
 
 
 def as_bootstrapped(config: Config) -> Config:
-    """Adjusts the configuration to yield the first map with which the cluster is bootstrapped."""
+    """Returns the configuration with the addresses over which the initial shards are spread."""
     options = DataDirectory.peek_bootstrap_options(config.data_dir)
     addresses = addresses_to_spread_over(config) if options is None else tuple(options.spread_over)
     return replace(config, spread_over=addresses)
 
 
 def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCluster:
-    """Builds the initial cluster for a configuration, which is empty for a joining node.
+    """Builds the initial cluster state from the configuration, or an empty one for a joining node.
 
     The cluster starts with `level` and `incarnation` if this node is the first to lead the placement group.
     """

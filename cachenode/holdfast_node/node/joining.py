@@ -58,7 +58,7 @@ class JoinRefusedError(Exception):
 
 
 class Joined(NamedTuple):
-    """The answer of the cluster to a node that joins."""
+    """The result of joining a cluster: the node's incarnation and the cluster metadata."""
 
     incarnation: int
     metadata: ClusterMetadata

@@ -17,7 +17,7 @@ class LearnerStateMachine:
     """A holdfast_raft.state_machine.StateMachine that applies entries but serves no requests."""
 
     def __init__(self, state: ReplicaState) -> None:
-        """Wraps an empty state of the same kind as the source's."""
+        """Wraps an empty state of the same kind as the group that will be copied."""
         self.state = state
 
     def state_position(self, index: int, term: int) -> tuple[int, int]:

@@ -33,7 +33,7 @@ class LoadStats:
         spare_cpu: Callable[[float], int | None],
         cpu_seconds: Callable[[], float],
     ) -> None:
-        """Starts measuring. `spare_cpu` takes the time and returns the spare CPU since its last call."""
+        """Starts measuring the load. `spare_cpu(now)` returns the spare CPU since its previous call."""
         self._spare_cpu = spare_cpu
         self._monotonic = monotonic
         self._cpu_seconds = cpu_seconds
@@ -64,7 +64,7 @@ class LoadStats:
             self._spare = self._spare_cpu(now)
 
     def shard_load(self, shard: Shard) -> dict[str, Any]:
-        """Returns operations_per_s, middle, middle_by_load and hot_key for a shard led by this node."""
+        """Returns the operation rate, the split keys and the hot key of a shard that this node leads."""
         now, keys, size = self._monotonic(), shard.state.key_count, shard.state.byte_count
         known = self._cached.get(shard)
         if known is not None and now - known[0] < REFRESH_EVERY:
@@ -90,7 +90,7 @@ class LoadStats:
 
 
 def _halves(shard: Shard) -> tuple[bytes, bytes]:
-    """Returns the key that halves the load and the hot key, with b'' for one that does not exist."""
+    """Returns (the key that splits the shard's load in half, its hot key), each b'' if there is none."""
     samples = sorted(shard.sampled)
     if len(samples) < SAMPLES_MIN:
         return b"", b""

@@ -53,7 +53,7 @@ FIRST_POSITION = (2, 1)
 
 
 class ReplicaOwner(Protocol):
-    """Makes the state machines of replicas and follows what happens to them: the node's core."""
+    """The interface through which the node's core creates replicas and learns of changes to them."""
 
     def make_replica(self, entry: MapEntry, state: ReplicaState | None) -> LocalReplica:
         """Creates the state machine for a map entry, starting from `state` or empty if it is None."""
@@ -175,7 +175,7 @@ class LocalReplicas:
         self.create_from(entry, None)
 
     def create_from(self, entry: MapEntry, state: ReplicaState | None) -> int:
-        """Creates a replica without sources, and returns the LSN of its creation record.
+        """Creates a replica from `state`, and returns the WAL position (LSN) of its creation record.
 
         The replica starts empty if `state` is None. Otherwise the state's snapshot at `FIRST_POSITION` must
         already be on disk.
@@ -198,7 +198,7 @@ class LocalReplicas:
         self.create(MapEntry(order.namespace, keys, target.group, 0, replicas, 0, order.units))
 
     def copy(self, order: node_messages.CopyOrder) -> None:
-        """Starts to copy the source of a target. Does nothing if the copy or the target exists."""
+        """Starts copying a shard from other nodes, unless the copy or its new replica already exists."""
         group = order.target.group
         if (
             self._driver.creation_record(group) is not None
@@ -219,7 +219,7 @@ class LocalReplicas:
         self._owner.replicas_changed()
 
     def drop_copy(self, group: int) -> None:
-        """Stops and removes a copy whose plan has ended."""
+        """Stops copying a shard to this node and discards the data, because its plan has ended."""
         copy = self.copies.pop(group, None)
         if copy is not None or group in self._driver.unfinished_copies():
             self._driver.drop_copy(group)
@@ -228,7 +228,7 @@ class LocalReplicas:
             free_in_steps(copy.machine.state, self._driver.clock.monotonic, self._driver.call_later)
 
     def _copy_advanced(self, order: node_messages.CopyOrder, learner: LearnerStateMachine) -> None:
-        """Turns the copy into a replica once it has applied the deciding Seal of its source."""
+        """Turns a shard's copy into a replica once it has applied the Seal that completes the move."""
         sealed, number = learner.state.sealed, order.target.group
         if sealed is None or not sealed.decides or number not in self.copies:
             return
@@ -249,7 +249,7 @@ class LocalReplicas:
     # ---- from sources on this node ---------------------------------------------------------------------
 
     def sealing(self, replica: LocalReplica) -> None:
-        """Reacts to a Seal that the replica applied, restored from a snapshot, or lifted by an Unseal."""
+        """Handles a replica being sealed or unsealed, and starts its successor shards if they are due."""
         sealed = replica.state.sealed
         if sealed is not None:
             self._start_targets(sealed)
@@ -258,7 +258,7 @@ class LocalReplicas:
         self._owner.replicas_changed()
 
     def _start_targets(self, sealed: Sealed) -> None:
-        """Starts a plan's local targets once all its sources are sealed, including the deciding one."""
+        """Starts a plan's new shards on this node, once all the shards that they replace are sealed."""
         sources = [replica for replica in self.replicas.values() if _is_sealed_by(replica, sealed.plan)]
         deciding = next((s.state.sealed for s in sources if s.state.sealed and s.state.sealed.decides), None)
         if deciding is None or len(sources) < 1 + len(deciding.others):
@@ -298,7 +298,7 @@ class LocalReplicas:
         return group in self.replicas and group not in self._unsynced and self._is_independent(group)
 
     def snapshot(self, group: int) -> None:
-        """Requests a snapshot of a replica that still depends on its sources."""
+        """Requests a snapshot of a replica that still needs the files of the shards it was made from."""
         if group in self.replicas and not self.has_own_snapshot(group):
             self._driver.groups[group].want_snapshot()
 
@@ -344,7 +344,7 @@ class LocalReplicas:
         return MapEntry(descriptor.namespace, keys, group, 0, replicas, 0, descriptor.units)
 
     def _target_entries(self, entry: MapEntry, sealed: Sealed) -> list[MapEntry]:
-        """Returns a Seal's targets as map entries.
+        """Returns the map entries of the new shards that replace a sealed shard.
 
         They keep the source's epoch, because no map that contains them has been published yet.
         """
@@ -384,7 +384,7 @@ class LocalReplicas:
 
 
 def _state_of_target(sources: Sequence[LocalReplica], target: Target) -> ReplicaState:
-    """Builds a target's initial state from its sealed sources, which must be in key order."""
+    """Builds a new shard's initial state from the sealed shards it replaces, given in key order."""
     if len(sources) == 1:
         return sources[0].state.cut(target.start, target.end, sources[0].entry.group)
     states = [replica.state for replica in sources if isinstance(replica, Shard)]

@@ -53,7 +53,7 @@ CONTROL_BYTES_MAX = 64 << 10
 
 
 class NodeProcess(Protocol):
-    """What a core needs of the process around it: the server, or a simulated node."""
+    """The interface that `NodeCore` needs from the server or simulated node that runs it."""
 
     def make_shard(self, core: NodeCore, entry: MapEntry, state: State | None) -> Shard:
         """Creates a shard's state machine, starting from `state` or empty if it is None."""
@@ -153,7 +153,7 @@ class NodeCore:
             self.local_replicas.create(entry)
 
     def open(self) -> None:
-        """Opens the replicas that the WAL knows. Raises what `LocalReplicas.opening` raises."""
+        """Opens all replicas recorded in the WAL, raising the same errors as `LocalReplicas.opening`."""
         for _ in self.opening():
             pass
 
@@ -213,7 +213,7 @@ class NodeCore:
         self.routing.learn(shards)
 
     def replicas_changed(self) -> None:
-        """Schedules a report to the placement leader, because its content has changed."""
+        """Schedules a report to the placement leader after the local replicas have changed."""
         self.agent.changed()
 
     def _select_controller(self) -> None:
@@ -235,7 +235,7 @@ class NodeCore:
             before.stop(self.controller)
 
     def start(self) -> None:
-        """Starts to report, and starts the controller if there is one."""
+        """Starts sending placement reports, and starts the placement controller if this node has one."""
         self._has_started = True
         self.agent.start()
         if self.controller is not None:
@@ -299,7 +299,7 @@ class NodeCore:
                 self._ledger.reported(self.controller, report.slices, self._clock.monotonic())
 
     def update_addresses(self) -> None:
-        """Starts giving clients a peer's new address, since the peer may lead before it is published."""
+        """Gives clients a peer's new address at once, since it may lead before the address is published."""
         self.routing.update_addresses(self.addresses.corrected)
         for shard in self.local_replicas.shards.values():
             shard.update_addresses()

@@ -18,7 +18,7 @@ CONFIRMED_WITHIN_S = 2.0
 
 
 def check(placement: PlacementReplica | None, node: int, is_outdated: Callable[[], None]) -> None:
-    """Calls `is_outdated` if the placement group, led from here, has never assigned the id of `node`.
+    """Calls `is_outdated` if this node leads the placement group and it never assigned the id `node`.
 
     Only a leader that a majority confirms and that has applied its log knows every assigned id. Other
     replicas may lag, so they are not asked.

@@ -65,7 +65,7 @@ class Stats(Protocol):
     def busy_percent(self) -> int: ...
     def spare_cpu_percent(self) -> int | None: ...
     def shard_load(self, shard: Shard) -> dict[str, Any]:
-        """Returns operations_per_s, middle, middle_by_load and hot_key for a shard led by this node."""
+        """Returns the operation rate, the split keys and the hot key of a shard that this node leads."""
         ...
 
 
@@ -75,12 +75,12 @@ class LevelStore(Protocol):
     @property
     def stored_level(self) -> int: ...
     def store_level(self, level: int) -> None:
-        """Durably increases the level, on the file thread. A failure leaves `stored_level` unchanged."""
+        """Durably raises `stored_level` on the file thread, or leaves it unchanged on failure."""
         ...
 
 
 class MessageReceiver(Protocol):
-    """The receiver of all messages other than orders, which is the node's core."""
+    """The interface through which the placement agent passes non-order messages to the node's core."""
 
     epoch: int
     """Epoch of the map that this node uses."""
@@ -145,7 +145,7 @@ class PlacementAgent:
     # ---- reports ---------------------------------------------------------------------------------------
 
     def changed(self) -> None:
-        """Reports soon, because something that a report contains has changed."""
+        """Schedules an early report to the placement group, because the node's state has changed."""
         self._prepared.clear()
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -236,7 +236,7 @@ class PlacementAgent:
         return tuple(reports)
 
     def _reported_staleness(self, age_ms: int | None) -> int:
-        """Clamps a replica's age to the staleness to report, or returns -1 if the age is unknown.
+        """Clamps the age of a replica's state to the reportable range, or returns -1 if it is unknown.
 
         A replica that keeps up can be up to four heartbeats old, however long the heartbeat interval is.
         """

@@ -33,7 +33,7 @@ class Succession:
         send: Callable[[int, node_messages.NodeMessage], None],
         is_over: Callable[[], bool],
     ) -> None:
-        """Schedules the first order.
+        """Schedules the first round of orders to copy the sealed placement group.
 
         Args:
             replica: The sealed replica on this node.

@@ -19,7 +19,7 @@ from holdfast_node.placement.node_messages import ClusterMetadata
 
 
 def epoch_without(hello: Hello, own: ClusterMetadata, directory: DataDirectory) -> int:
-    """Returns the epoch of this node's member list if it shows the sender's removal, or else 0."""
+    """Returns the local metadata's epoch if it shows that the connecting peer was removed, or else 0."""
     if hello.cluster_id != directory.identity.cluster_id or _names(own, hello.node):
         return 0
     return own.map.epoch if _was_member(hello, own, directory) else 0

@@ -21,7 +21,7 @@ from holdfast_node.raft_group import RaftGroup, StateBuilder
 
 
 class ReplicaState(Protocol):
-    """The replicated state, including what the log has decided about plans."""
+    """The interface shared by the replicated states of shards and of the placement group."""
 
     @property
     def sealed(self) -> Sealed | None: ...
@@ -30,11 +30,11 @@ class ReplicaState(Protocol):
     @property
     def level(self) -> int: ...
     def apply_entry(self, entry: bytes, position: tuple[int, int]) -> object:
-        """Applies the entry at log position (index, term). Raises UnknownEntryError."""
+        """Applies a log entry at `position` (index, term), or raises UnknownEntryError."""
         ...
 
     def cut(self, start: bytes, end: bytes, source: int) -> ReplicaState:
-        """Returns the initial state of the target [start, end), cut from sealed group `source`."""
+        """Returns the initial state of a new shard for keys [start, end) of the sealed group `source`."""
         ...
 
     def free(self, count: int) -> bool:
@@ -44,7 +44,7 @@ class ReplicaState(Protocol):
     def freeze(self) -> Image: ...
     def builder(self) -> StateBuilder: ...
     def restored(self, builder: Any) -> ReplicaState:
-        """Returns the state that a finished builder holds."""
+        """Returns the replica state that `builder` has restored from a snapshot."""
         ...
 
 
@@ -60,11 +60,11 @@ class LocalReplica(StateMachine, Protocol):
     @property
     def is_leader(self) -> bool: ...
     def bind(self, group: Any, driver: Any) -> None:
-        """Receives the group, in the same synchronous call that creates it."""
+        """Attaches the replica to its Raft group, in the same synchronous call that creates the group."""
         ...
 
     def propose_seal_command(self, command: SealCommand, deadline: float, done: ProposalDone) -> None:
-        """Proposes a Seal, an Abort or an Unseal."""
+        """Proposes a log entry that ends this group (Seal), or prevents (Abort) or undoes (Unseal) that."""
         ...
 
 

@@ -83,18 +83,18 @@ class Routing(Generic[H]):
             self._changed()
 
     def replace_map(self, shard_map: ShardMap) -> None:
-        """Applies a newer published map and ignores an older one. Entries learned here stay in effect."""
+        """Adopts a published shard map if it is newer. Locally learned map entries stay in effect."""
         if shard_map.epoch > self._published.epoch:
             self._published = shard_map
             self._overlay()
 
     def update_addresses(self, corrected: Callable[[ShardMap], ShardMap]) -> None:
-        """Applies addresses that are not published yet."""
+        """Updates the shard map with node addresses that the placement group has not published yet."""
         self._published = corrected(self._published)
         self._overlay()
 
     def learn(self, entries: Iterable[MapEntry]) -> None:
-        """Adds entries of local replicas and of the targets of a Seal that was applied here.
+        """Adds map entries for local replicas, and for the successors of a shard that was sealed here.
 
         They serve before a published map contains them.
         """
@@ -138,7 +138,7 @@ class Routing(Generic[H]):
         return self._sole.get(namespace)
 
     def shard_table(self, namespace: str) -> tuple[Sequence[bytes], Sequence[H | None]]:
-        """Returns the start of each of a namespace's shards in order, and the matching local shards.
+        """Returns two parallel sequences for a namespace: its shards' start keys, and the local shards.
 
         A shard that is not served here is None, and `locate` returns the error for it.
         """
@@ -209,7 +209,7 @@ class Routing(Generic[H]):
         ]
 
     def live_map(self) -> ShardMap:
-        """Returns the map with the leaders that this node knows.
+        """Returns the shard map, updated with the current leaders of this node's shards.
 
         The same object is returned until something changes. It is cached because every connecting client
         receives it, and after a failure all clients connect at once.
@@ -220,7 +220,7 @@ class Routing(Generic[H]):
         return self._live[1]
 
     def live_entry(self, entry: MapEntry) -> MapEntry:
-        """Returns the map entry with the leader that this node knows."""
+        """Returns the map entry, updated with the shard's current leader if this node has a replica."""
         shard = self._local.get(entry.group)
         if shard is None:
             return entry
@@ -276,7 +276,7 @@ class Routing(Generic[H]):
 
     @cached_property
     def _sole(self) -> dict[str, H]:
-        """Namespaces whose only shard is here: they need no search."""
+        """The local shard of each single-shard namespace, which lets routing skip the key search."""
         return {
             name: shards[0]
             for name, (_, shards) in self._shard_tables.items()

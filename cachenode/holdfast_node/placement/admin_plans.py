@@ -25,7 +25,7 @@ from holdfast_node.placement.policies.reported_loads import Loads, ShardLoad
 
 
 class AdminPlanner:
-    """Plans an operator's requests from a snapshot of the placement state and the nodes' reports."""
+    """Turns an operator's split, merge or move request into a proposed plan, or refuses it."""
 
     def __init__(self, content: Content, loads: Loads, now_ms: int) -> None:
         self._content = content

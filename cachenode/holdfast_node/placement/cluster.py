@@ -145,7 +145,11 @@ class Namespace(NamedTuple):
 
     @property
     def suits_plain_documents(self) -> bool:
-        """Whether nodes compress the values, and nothing limits their logical size as shards split."""
+        """Whether the namespace is suitable for storing device documents in their plain form.
+
+        That requires that nodes compress the values, and that nothing limits their logical size as shards
+        split.
+        """
         is_limited = self.limits.bytes or self.limits.bytes_per_s or self.budget_bytes < BUDGET_BYTES_DEFAULT
         has_queues = self.consumers or self.mirror.role
         return not (self.uncompressed or self.eviction.evicts or self.unit_parts or is_limited or has_queues)
@@ -156,7 +160,7 @@ class Namespace(NamedTuple):
 
     @property
     def hashed_by(self) -> Units | None:
-        """The namespace's units as map entries and replicas carry them, or None if it is not hashed."""
+        """The rule that groups the namespace's keys for hashing, or None if it is not hashed."""
         return self.units if self.hashed else None
 
 

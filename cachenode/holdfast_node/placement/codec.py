@@ -80,7 +80,7 @@ def read(kind: Callable[..., V], message: Message, **given: Any) -> V:
 
 @cache
 def _of_value(kind: Any, descriptor: Any, given: tuple[str, ...] = ()) -> _Converter:
-    """Compiles the converter for a value type, the way `dataclasses` compiles its methods.
+    """Compiles the protobuf converter for a value type, the way `dataclasses` compiles its methods.
 
     A report holds a thousand messages, and looping over the fields of each would take 50% longer.
     """

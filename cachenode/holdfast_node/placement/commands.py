@@ -31,7 +31,10 @@ _NODE_ID_END, _GROUP_ID_END = 1 << 31, 1 << 63
 
 
 class Bootstrap(NamedTuple):
-    """Creates the first map, unless one exists. `replicas` lists the nodes of the placement group."""
+    """A command that creates the first shard map, unless one exists.
+
+    `replicas` lists the nodes of the placement group.
+    """
 
     nodes: tuple[Node, ...]
     namespaces: tuple[Namespace, ...]
@@ -44,7 +47,7 @@ class Bootstrap(NamedTuple):
 
 
 class ChangeAccess(NamedTuple):
-    """Changes rows of the access table if it has this version."""
+    """A command that changes rows of the access table, if the table is still at `version`."""
 
     version: int
     rows: tuple[tuple[str, bytes], ...]
@@ -150,7 +153,7 @@ class StartPlan(NamedTuple):
 
 
 class Advance(NamedTuple):
-    """Moves a plan from one phase to another. Ignored unless the plan is in the first one."""
+    """A command that moves a plan to `to_phase`, and is ignored unless the plan is in `from_phase`."""
 
     plan: int
     from_phase: Phase

@@ -149,7 +149,7 @@ class Content:
         return Namespace(PLACEMENT_NAMESPACE, replicas=replicas)
 
     def source(self, group: int) -> Source:
-        """Describes a shard as the source of a plan."""
+        """Returns a shard's key range and nodes as the `Source` of a split, merge or move."""
         shard = self.find_group(group)
         assert shard is not None, f"group {group} exists"
         return Source(group, shard.start, shard.end, shard.replicas)
@@ -207,7 +207,7 @@ class Content:
         return next(ending, None) or next(making, None)
 
     def superseded(self) -> frozenset[int]:
-        """Returns the targets of plans in RETIRE that a later plan has already replaced."""
+        """Returns the groups that a plan still in RETIRE created and a later plan has already replaced."""
         in_use = {s.group for plan in self.plans.values() for s in plan.sources}
         in_use.update(self.shards, (self.placement.group,))
         return frozenset(group for group in self._retiring_targets() if group not in in_use)

@@ -183,7 +183,7 @@ class PlacementController:
 
     @property
     def leads(self) -> bool:
-        """Whether this controller may act."""
+        """Whether this controller is running and its replica leads the placement group."""
         return not self._has_stopped and self.replica.leads
 
     def _reconcile_regularly(self) -> None:
@@ -288,7 +288,7 @@ class PlacementController:
         return node_messages.SnapshotOrder(step.group)
 
     def _send_order(self, node: int, order: Order, now: float) -> None:
-        """Sends an order, unless it was sent a moment ago."""
+        """Sends an order to a node, unless the same order was sent in the last `REPEAT_ORDER` seconds."""
         key = node, type(order), order  # with the type: orders of two kinds can be equal as tuples
         if now - self._ordered.get(key, float("-inf")) >= REPEAT_ORDER:
             self._ordered[key] = now
@@ -305,7 +305,10 @@ class PlacementController:
             self.replica.propose(command, partial(self._recorded, number))
 
     def _recorded(self, node: int, result: object) -> None:
-        """Allows a retry after a Raft error. A refusal is final for this leader, or it would fill the log."""
+        """Allows another attempt to record a node's incarnation if the proposal hit a Raft error.
+
+        A refusal is final for this leader, because retries would fill the log.
+        """
         if isinstance(result, RaftError):
             self._recording.discard(node)
 
@@ -378,7 +381,7 @@ class PlacementController:
     # ---- what the reports show -------------------------------------------------------------------------
 
     def reported_status(self, now: float) -> ReportedStatus:
-        """Converts the latest reports to the form that plan_steps.py uses."""
+        """Returns the status of each replica and copy for plan_steps.py, from the latest reports."""
         replicas: dict[tuple[int, int], ReportedReplica] = {}
         copies: dict[tuple[int, int], ReportedCopy] = {}
         for node, last in self.last_reports.items():
@@ -424,7 +427,7 @@ class PlacementController:
                     yield node, node_messages.CreateOrder(namespace, target, units)
 
     def _started_empty(self, reported: set[int]) -> Iterator[tuple[str, StoredShard | Source]]:
-        """Yields the shards that started empty, even if a plan has removed them from the map.
+        """Yields the shards that were created empty, even if a plan has since removed them from the map.
 
         A node needs the source to get its targets. A source that was made by a plan is missing on a node only
         while that plan is open, so any other missing one has started empty. It counts only if it is among
@@ -440,7 +443,7 @@ class PlacementController:
                 yield from ((plan.namespace, source) for source in plan.sources if source.group in sources)
 
     def loads(self) -> Loads:
-        """Converts the latest reports to the form that the policies use."""
+        """Returns the load of each node and shard for the planner, from the nodes' latest reports."""
         now, state = self._clock.monotonic(), self.replica.state
         shards: dict[int, ShardLoad] = {}
         held: dict[int, int] = {}
@@ -503,7 +506,10 @@ class PlacementController:
         return metadata_of(self.replica.state, self.map())
 
     def ask_for_policy(self, namespace: str, epoch: int) -> Confirmations:
-        """Orders the shards of a namespace to confirm its policy of this epoch. Call it until they have."""
+        """Orders a namespace's shards to confirm its policy of `epoch`, and returns those that have not.
+
+        Call it repeatedly until they have.
+        """
         if self._successor is not None and self._successor.replica.state.epoch >= epoch:
             return self._successor.ask_for_policy(namespace, epoch)  # it gets the reports now
         now, unconfirmed = self._clock.monotonic(), Confirmations([], [])
@@ -584,7 +590,7 @@ def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
 
 
 def _led_from(plan: Plan, leader: int) -> tuple[Target, ...]:
-    """Returns the plan's targets with the source's leader first, because it has applied everything."""
+    """Returns the plan's target shards with `leader` as first replica, since it has applied everything."""
     return tuple(
         target._replace(replicas=(leader, *(n for n in target.replicas if n != leader)))
         if leader in target.replicas
@@ -602,7 +608,7 @@ def _may_make_step_due(before: Report, report: Report) -> bool:
 
 
 def _conditions(report: Report) -> tuple[object, ...]:
-    """Extracts the part of a report that can make a step due, which leaves out the stats."""
+    """Returns the fields of a node's report that can trigger a controller step, without the stats."""
     return (
         report.epoch,
         tuple(map(_REPLICA_CONDITIONS, report.replicas)),

@@ -32,7 +32,7 @@ from holdfast_node.placement.plans import update_map
 
 
 def seal(content: Content, c: Seal, position: tuple[int, int]) -> Result:
-    """Applies a Seal: ends this group for a plan, unless an earlier entry forbids it."""
+    """Applies a Seal entry, which ends this placement group unless an earlier entry forbids it."""
     seals = SealState(content.sealed, content.max_aborted_plan)
     error = ("" if content.sealed is not None else _seal_error(content, c)) or seals.seal(c, position)
     if error:
@@ -61,7 +61,7 @@ def _targets_in(c: Seal) -> set[tuple[int, frozenset[int]]]:
 
 
 def abort(content: Content, c: Abort) -> Result:
-    """Applies an Abort: this log will never accept the plan's Seal. Refused if it already has."""
+    """Applies an Abort entry, which bars a plan from sealing the placement group, unless it has already."""
     seals = SealState(content.sealed, content.max_aborted_plan)
     error = seals.abort(c.plan)
     if error:
@@ -71,7 +71,7 @@ def abort(content: Content, c: Abort) -> Result:
 
 
 def begin_successor(content: Content) -> None:
-    """Turns a copy of the sealed content into the first content of the new group."""
+    """Turns a copy of the sealed placement group's state into the initial state of its successor."""
     sealed = content.sealed
     assert sealed is not None, "only a sealed group has a successor"
     plan = content.plans[sealed.plan]._replace(phase=Phase.RETIRE)

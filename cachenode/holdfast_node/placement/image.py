@@ -113,7 +113,7 @@ def _head(content: Content) -> pb.PlacementHead:
 
 
 def _chunked(name: str, messages: Iterator[Any]) -> Iterator[pb.PlacementChunk]:
-    """Yields one chunk at a time, so that the caller can do other work in between."""
+    """Groups rows into snapshot chunks, yielding each so that the caller can do other work in between."""
     while some := list(islice(messages, ROWS_PER_CHUNK)):
         rows: dict[str, Any] = {name: some}
         yield pb.PlacementChunk(rows=pb.PlacementRows(**rows))

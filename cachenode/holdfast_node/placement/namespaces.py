@@ -69,7 +69,7 @@ def _with_new_consumers(saved: Namespace, first_id: int) -> Namespace | Refusal:
 
 
 def without(content: Content, name: str) -> Content | Refusal:
-    """Returns the content as it would be without a namespace, leaving the original unchanged."""
+    """Returns the placement state as it would be without a namespace, leaving the original unchanged."""
     if name not in content.namespaces:
         return content
     rest = Content()

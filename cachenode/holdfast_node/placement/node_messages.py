@@ -1,4 +1,4 @@
-"""Messages that nodes exchange beside Raft, as plain values, and their encoding.
+"""The messages other than Raft's that nodes exchange, as plain values, and their encoding.
 
 - Reports: from every node to the nodes of the placement group.
 - Orders, slices and cluster metadata: from the placement leader to every node.
@@ -63,7 +63,7 @@ class ReplicaReport(NamedTuple):
 
 
 class SliceReport(NamedTuple):
-    """A shard's slice of one limit of its namespace, and what it asks for; see node_messages.proto."""
+    """A shard's share of a namespace size limit, with its usage and demand; see node_messages.proto."""
 
     group: int
     unit: int
@@ -78,7 +78,7 @@ class SliceReport(NamedTuple):
 
 
 class CopyReport(NamedTuple):
-    """The state of one unfinished copy on the sending node; see node_messages.proto."""
+    """The progress of copying a shard to the reporting node; see node_messages.proto."""
 
     target: int
     durable: bool = False
@@ -89,7 +89,7 @@ class CopyReport(NamedTuple):
 
 
 class DiskReport(NamedTuple):
-    """The disk of a node, and what it allows its shards; see node_messages.proto."""
+    """A node's disk usage, and the size limits that it imposes on its shards; see node_messages.proto."""
 
     limit_bytes: int = 0
     needed_bytes: int = 0
@@ -127,7 +127,7 @@ class ReplicaMemory(NamedTuple):
 
 
 class MemoryReport(NamedTuple):
-    """A node's memory use, and what it allows its shards; see node_messages.proto.
+    """A node's memory use, and the size limits that it imposes on its shards; see node_messages.proto.
 
     A `limit_bytes` of 0 means that the limit is unknown.
     """
@@ -172,7 +172,7 @@ class MemoryReport(NamedTuple):
 
 
 class Usage(NamedTuple):
-    """The demand of the sending node's clients on a namespace; see node_messages.proto."""
+    """The load that one node's clients put on a namespace; see node_messages.proto."""
 
     namespace: str
     operations_per_s: float = 0.0
@@ -183,7 +183,7 @@ class Usage(NamedTuple):
 
 
 class RateSlice(NamedTuple):
-    """The receiving node's part of the limits of a namespace."""
+    """One node's share of a namespace's rate limits."""
 
     namespace: str
     operations_per_s: float = 0.0
@@ -200,7 +200,7 @@ class RateSlices(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What a node holds and how busy it is; see node_messages.proto."""
+    """A node's report of its replicas and load to the placement group; see node_messages.proto."""
 
     incarnation: int
     epoch: int
@@ -219,7 +219,7 @@ class Report(NamedTuple):
 
 
 class SealOrder(NamedTuple):
-    """An order to propose the Seal of `group`."""
+    """An order to propose the Seal, the log entry that ends `group` for a split, merge or move."""
 
     plan: int
     group: int
@@ -229,14 +229,14 @@ class SealOrder(NamedTuple):
 
 
 class AbortOrder(NamedTuple):
-    """An order to propose the Abort of `plan` in `group`."""
+    """An order to propose an Abort entry in `group`, so that `plan` can no longer seal it."""
 
     plan: int
     group: int
 
 
 class UnsealOrder(NamedTuple):
-    """An order to propose the Unseal of `plan` in `group`."""
+    """An order to propose an Unseal entry, which reopens `group` after merge `plan` was cancelled."""
 
     plan: int
     group: int
@@ -386,7 +386,7 @@ NodeMessage = Report | MemoryReport | Order | RateSlices | ClusterMetadata | Acc
 
 
 class ReplicaDescriptor(NamedTuple):
-    """What the creation record of a replica holds about it; see ReplicaDescriptor in node_messages.proto."""
+    """The description of a replica that its creation record stores; see node_messages.proto."""
 
     namespace: str
     start: bytes

@@ -74,7 +74,7 @@ def too_old(program_level: int, level: int) -> str:
 
 
 def _known(content: Content, c: JoinNode) -> Node | Refusal | None:
-    """Returns the node with this incarnation or id, None for a new node, or a refusal."""
+    """Returns the existing record of a joining node, None if the node is new, or a refusal."""
     node = next((n for n in content.nodes.values() if n.incarnation == c.incarnation), None)
     if node is None and c.node:
         claimed = content.nodes.get(c.node)
@@ -126,7 +126,7 @@ def _came_back(content: Content, c: JoinNode, known: Node, occupant: Node | None
 
 
 def address_taken(address: str, node: int) -> Refusal:
-    """Builds the refusal for a node that returns at another node's address."""
+    """Builds the refusal for a node that rejoins with another node's address."""
     return Refusal(
         Reason.CONDITION_FAILED,
         f"{address} is the address of node {node}: use another one, or remove that node first",

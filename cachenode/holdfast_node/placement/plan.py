@@ -15,7 +15,7 @@ from holdfast_node.cache.seal import Target
 
 
 class Kind(IntEnum):
-    """What a plan does; numbers as in placement.proto. SPLIT and MERGE keep the nodes."""
+    """The kind of a plan, numbered as in placement.proto. SPLIT and MERGE keep the same nodes."""
 
     SPLIT = 1
     MERGE = 2
@@ -23,7 +23,7 @@ class Kind(IntEnum):
 
 
 class Phase(IntEnum):
-    """How far a plan has come; numbers as in placement.proto."""
+    """The phase of a split, merge or move, numbered as in placement.proto."""
 
     PREPARE = 1
     SEAL = 2
@@ -37,7 +37,7 @@ OPEN = frozenset((Phase.PREPARE, Phase.SEAL, Phase.RETIRE, Phase.CANCELLING))
 
 
 class Source(NamedTuple):
-    """A shard that a plan ends, with its range and node ids as they are in the map."""
+    """An existing shard that a split, merge or move replaces, with its key range and node ids."""
 
     group: int
     start: bytes
@@ -78,11 +78,11 @@ class Plan(NamedTuple):
 
     @property
     def decider(self) -> Source:
-        """The source whose log decides between Seal and Abort."""
+        """The last source shard, whose log decides whether the plan takes effect (Seal) or not (Abort)."""
         return self.sources[-1]
 
     def newcomers(self) -> tuple[tuple[int, Target], ...]:
-        """Returns (node, target) for each replica whose node lacks a source and must copy it."""
+        """Returns (node, target) for each new replica whose node must first copy the shard's data."""
         held = set.intersection(*(set(source.replicas) for source in self.sources))
         return tuple(
             (node, target) for target in self.targets for node in target.replicas if node not in held
@@ -90,7 +90,7 @@ class Plan(NamedTuple):
 
 
 class Part(NamedTuple):
-    """A target that has no group id yet. `replicas` lists node ids, with the preferred leader first."""
+    """A proposed shard without a group id. `replicas` lists its nodes, the preferred leader first."""
 
     start: bytes
     end: bytes
@@ -98,7 +98,7 @@ class Part(NamedTuple):
 
 
 class Shape(NamedTuple):
-    """A proposed plan.
+    """A proposed split, merge or move of shards, before it gets ids and becomes a `Plan`.
 
     Attributes:
         sources: The groups to end, in any order.

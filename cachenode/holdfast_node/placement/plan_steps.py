@@ -64,7 +64,7 @@ class ReportedReplica(NamedTuple):
 
 
 class ReportedCopy(NamedTuple):
-    """An unfinished copy, from the latest report of its node.
+    """The progress of copying a shard to a node, from that node's latest report.
 
     Attributes:
         durable: Whether everything received so far is on disk.
@@ -97,7 +97,7 @@ class Advance(NamedTuple):
 
 
 class AskSeal(NamedTuple):
-    """A step that asks `node`, the leader of the source, to propose the Seal."""
+    """A plan step that asks leader `node` to propose the Seal, the log entry that ends `group`."""
 
     node: int
     group: int
@@ -106,21 +106,21 @@ class AskSeal(NamedTuple):
 
 
 class AskAbort(NamedTuple):
-    """A step that asks `node`, the leader of the source, to propose the Abort."""
+    """A plan step that asks leader `node` to propose the Abort, the log entry that cancels the plan."""
 
     node: int
     group: int
 
 
 class AskUnseal(NamedTuple):
-    """A step that asks `node`, the source's leader, to unseal it because the last source has aborted."""
+    """A plan step that asks leader `node` to unseal the first shard of a merge that was aborted."""
 
     node: int
     group: int
 
 
 class AskCopy(NamedTuple):
-    """A step that asks `node` to copy the source, to become a replica of the target."""
+    """A plan step that asks `node` to copy the source shard and become a replica of the target shard."""
 
     node: int
     target: Target
@@ -276,7 +276,7 @@ def _leader(source: Source, status: ReportedStatus) -> int | None:
 
 
 def _not_ready(plan: Plan, status: ReportedStatus) -> str:
-    """Returns why the plan cannot be sealed yet, or '' if it can."""
+    """Returns why the plan's source shards cannot be sealed yet, or '' if they can."""
     for source in plan.sources:
         if _leader(source, status) is None:
             return f"{group_text(source.group, plan.namespace)} has no leader"

@@ -84,7 +84,7 @@ def _first(content: Content, shape: Shape) -> StoredShard:
 
 
 def shape_refusal(content: Content, shape: Shape, now_ms: int) -> Refusal | None:
-    """Returns why the shape cannot become a plan now, or None if it can."""
+    """Returns why the proposed split, merge or move cannot start now, or None if it can."""
     if shape.epoch != content.epoch:
         return Refusal(
             Reason.CONDITION_FAILED,
@@ -293,7 +293,7 @@ def advance(content: Content, c: Advance) -> Result:
 
 
 def update_map(content: Content, plan: Plan, when_ms: int) -> None:
-    """Replaces the sources by the targets in the map."""
+    """Replaces the plan's source shards with its target shards in the shard map."""
     if plan.namespace == PLACEMENT_NAMESPACE:
         (target,) = plan.targets
         content.placement = content.placement._replace(

@@ -68,7 +68,7 @@ class PlacementReplica:
         return f"<PlacementReplica {self.entry.group}: {self.state!r}>"
 
     def bind(self, group: RaftGroup, driver: object) -> None:  # noqa: ARG002 - part of LocalReplica
-        """Receives the group, in the same synchronous call that creates it."""
+        """Attaches the replica to its Raft group, in the same synchronous call that creates the group."""
         self.group = group
         self._report_seal()
 
@@ -105,7 +105,7 @@ class PlacementReplica:
         self.group.propose(commands.encode(command), None, deadline, done)
 
     def advance(self, plan: Plan, phase: Phase, when_ms: int, why: str, done: Done) -> None:
-        """Proposes that a plan enters a phase."""
+        """Proposes the command that moves a plan to `phase`."""
         self.propose(commands.Advance(plan.id, plan.phase, phase, when_ms, why), done)
 
     # ---- StateMachine ----------------------------------------------------------------------------------
@@ -146,7 +146,10 @@ class PlacementReplica:
         self.propose(self._bootstrap, self._bootstrapped)
 
     def _bootstrapped(self, result: object) -> None:
-        """Allows a retry after a Raft error, but not after a refusal, which would only be repeated."""
+        """Handles the result of a Bootstrap proposal, allowing a retry after a Raft error.
+
+        A refusal is only logged, because a retry would be refused again.
+        """
         if isinstance(result, Refusal):
             logger.error("the cluster's first map was refused: %s", result.message)
         else:

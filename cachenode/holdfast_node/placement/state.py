@@ -49,7 +49,7 @@ class PlacementState(Content):
     """The placement group's content, with methods to apply commands and take snapshots."""
 
     def apply_entry(self, data: bytes, position: tuple[int, int] = (0, 0)) -> Result:
-        """Applies the entry at log position (index, term). Raises UnknownEntryError."""
+        """Decodes and applies a log entry at `position` (index, term), or raises UnknownEntryError."""
         return self.apply(decode(data), position)
 
     def apply(self, command: Command, position: tuple[int, int] = (0, 0)) -> Result:
@@ -92,7 +92,7 @@ class PlacementState(Content):
         return state
 
     def builder(self) -> Builder:
-        """Starts a restore; `PlacementState.restored` returns its state."""
+        """Returns a builder that reads a snapshot. Pass it to `restored` to get the state."""
         return Builder()
 
     def free(self, count: int) -> bool:  # noqa: ARG002 - part of ReplicaState
@@ -105,7 +105,7 @@ class PlacementState(Content):
 
     @staticmethod
     def restored(builder: Builder) -> PlacementState:
-        """Returns the state that a finished builder holds."""
+        """Returns the placement state that `builder` has restored from a snapshot."""
         state = PlacementState()
         builder.content.copy_into(state)
         return state
@@ -123,7 +123,7 @@ class PlacementState(Content):
 
 
 def _bootstrap(content: Content, c: Bootstrap) -> Result:
-    """Creates the first map, or refuses all of it."""
+    """Initializes the cluster's nodes, namespaces and shards, or refuses and changes nothing."""
     if content.epoch:
         return Answer(content.epoch, "the cluster already has a map", changed=False)
     first = Content()

@@ -49,7 +49,7 @@ class CallerReview:
         return self._nodes_by_proof.get(proof, 0)
 
     def review_soon(self) -> None:
-        """Schedules `review` instead of calling it, since the Raft driver may be running right now."""
+        """Schedules a recheck of open connections, deferred because the Raft driver may be running."""
         asyncio.get_running_loop().call_soon(self.review)
 
     def review(self) -> None:

@@ -40,7 +40,7 @@ TRIAL_STEP: Final = 4
 
 
 class _Examination(NamedTuple):
-    """The record of a shard's last examination.
+    """The record of when a shard was last checked for a better compression dictionary.
 
     Attributes:
         progress: The value of `_progress` at that time.
@@ -60,7 +60,7 @@ class Compression:
         self._examined: WeakKeyDictionary[Shard, _Examination] = WeakKeyDictionary()
 
     async def run(self) -> None:
-        """Checks the shards until it is cancelled."""
+        """Periodically checks whether each local shard needs recompressing, until cancelled."""
         while True:
             await asyncio.sleep(CHECK_S)
             for shard in self._core.local_replicas.shards.values():
@@ -81,7 +81,7 @@ class Compression:
             self._examined[shard] = _Examination(_progress(shard), writes, state.pages.compressed_count > 0)
 
     def _is_due(self, shard: Shard) -> bool:
-        """Returns whether the shard has taken enough writes to be examined again.
+        """Returns whether the shard has had enough writes to look for a better dictionary again.
 
         It is due early if it has lost its dictionary, or if the node is full and may accept no more writes.
         """

@@ -1,4 +1,4 @@
-"""Keeps the states of this node, and of the nodes that follow its shards, small enough for their disks.
+"""Keeps shards small enough for the disks of this node and of their followers.
 
 It divides the disk (quotas/disk.py) in each round of memory_keeper.py, which sends the result to the other
 nodes and limits the shards' sizes accordingly. That leaves space for deletes and snapshots.
@@ -125,7 +125,7 @@ class DiskKeeper:
         )
 
     def _of_peer(self, node: int, shared: Sequence[Footprint], *, is_silent: bool) -> DiskReport:
-        """Returns a peer's report, corrected by the sizes of the local replicas that it shares.
+        """Returns a peer's disk report, adjusted for the local sizes of the shards both nodes hold.
 
         The peer will have to hold all that data, even if it is behind now.
         """

@@ -12,7 +12,7 @@ from holdfast_node.shard.shard import Shard
 
 
 class ShardFootprints(NamedTuple):
-    """The sizes of one shard.
+    """The memory and disk use of one shard.
 
     Attributes:
         members: The nodes that hold the shard.
@@ -40,7 +40,7 @@ class ShardFootprints(NamedTuple):
 
 
 def footprints_of(shard: Shard) -> ShardFootprints:
-    """Measures the shard as it is now."""
+    """Measures the shard's current memory and disk use."""
     state = shard.state
     sizes = state.sizes
     evicts = state.policy.eviction.evicts

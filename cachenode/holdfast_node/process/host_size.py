@@ -40,14 +40,14 @@ _FOLDER: Final = re.compile(r"process-([1-9][0-9]?)(?:\.reset-.*)?")  # `node re
 
 
 class HostCapacity(NamedTuple):
-    """The number of nodes that fit, and a description of the limiting resource."""
+    """The number of nodes that fit on a host, and a description of the limiting resource."""
 
     nodes: int
     bound: str
 
 
 def capacity(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = None) -> HostCapacity:
-    """Returns how many nodes the cores and the memory allow now.
+    """Returns how many nodes this host's CPU cores and memory can currently support.
 
     `cpus` defaults to all CPUs that the process may use.
     """

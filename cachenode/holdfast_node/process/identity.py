@@ -112,7 +112,7 @@ class IdentityRules:
             self.displace(SecondProcessError(why, self._config.advertise, self._config.data_dir))
 
     def met_unknown_node(self, node: int, address: str) -> None:
-        """Stops this process if the cluster has assigned ids that it does not know: its data is outdated."""
+        """Stops this process if a peer's unknown id proves that our data directory is an outdated copy."""
 
         def stop() -> None:
             if self.displaced is None:

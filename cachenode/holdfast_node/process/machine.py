@@ -1,4 +1,4 @@
-"""What a node uses of its machine, apart from its disk, its event loop and `holdfast._shared.system`."""
+"""The machine facilities that a node uses, besides its disk, event loop and `holdfast._shared.system`."""
 
 from __future__ import annotations
 

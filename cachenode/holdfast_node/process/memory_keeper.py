@@ -76,7 +76,7 @@ An entry's size includes its Python objects, both here and where logs are shorte
 
 
 class MemoryKeeper:
-    """Divides the memory of this node, and bounds its shards."""
+    """Divides this node's memory among its shards, and limits their sizes accordingly."""
 
     def __init__(
         self,
@@ -205,7 +205,7 @@ class MemoryKeeper:
     def _divide_memory(
         self, shards: Sequence[ShardFootprints], use: memory.MemoryUsage | None, disk: DiskReport
     ) -> None:
-        """Renews the reports of all nodes of these shards, and publishes this node's."""
+        """Recomputes the memory reports of all nodes that hold these shards, and sends out our own."""
         me = self._core.node
         by_node: dict[int, list[ShardFootprints]] = defaultdict(list)
         for shard in shards:
@@ -219,7 +219,7 @@ class MemoryKeeper:
         self._reports = {node: self._with_unreported(report) for node, report in reports.items()}
 
     def _with_unreported(self, report: MemoryReport) -> MemoryReport:
-        """Returns the report with the size of the node's unapplied entries added, assuming no compression."""
+        """Returns a memory report plus the uncompressed size of the entries its node has yet to apply."""
         if not report.replicas:
             return report
         shards, kept_bytes = self._core.local_replicas.shards, report.kept_bytes
@@ -358,7 +358,7 @@ class MemoryKeeper:
                 log.warning("node.memory_limits_not_kept: %s", error)
 
     def _of_peer(self, node: int, shards: Sequence[ShardFootprints]) -> MemoryReport:
-        """Returns a peer's report, corrected by the sizes of the local replicas that it shares.
+        """Returns a peer's memory report, adjusted for the local sizes of the shards both nodes hold.
 
         The peer will have to hold all that data, even if it is behind now.
         """

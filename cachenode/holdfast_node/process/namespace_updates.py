@@ -11,7 +11,7 @@ from holdfast_node.rpc.cache.service import CacheService
 
 
 class NamespaceUpdates:
-    """The listeners for a node's metadata."""
+    """Applies changes of namespace settings to the node's counters, limits and cache service."""
 
     def __init__(self, core: NodeCore, context: NodeContext, cache: CacheService) -> None:
         self._core = core

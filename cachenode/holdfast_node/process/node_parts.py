@@ -117,7 +117,7 @@ TRANSFER_S = 1.0
 
 
 class NodeParts:
-    """The parts of one node. `stack` closes them in reverse order."""
+    """Creates and connects the components of one node. `stack` closes them in reverse order."""
 
     def __init__(
         self,
@@ -216,7 +216,7 @@ class NodeParts:
         )
 
     def _follow_namespaces(self) -> None:
-        """Keeps the namespaces' counters, limits and consumers current, and lets tenants report their use."""
+        """Subscribes to namespace changes, and connects the tenants' usage to the placement agent."""
         tenants = self._context.tenants
         agent = self._core.agent
         agent.usage = tenants.usage

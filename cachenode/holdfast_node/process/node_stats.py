@@ -81,7 +81,7 @@ OPEN_METRICS = "open_metrics: anyone can read /metrics until you run `holdfast a
 
 
 class Peers(Protocol):
-    """The part of the transport that knows the other nodes."""
+    """The transport's interface for querying a peer's connection, last hello and certificate."""
 
     def is_connected(self, peer: int) -> bool: ...
     def last_hello(self, peer: int) -> Hello | None: ...
@@ -398,7 +398,7 @@ class NodeStats:
             progress.report("log", done, sum(last - first for _, first, last in spans))
 
     def _has_ended(self, group: int) -> bool:
-        """Returns whether the replica is sealed, so that its targets serve and it will be removed."""
+        """Returns whether the local replica is sealed, meaning that successor shards replace it."""
         replica = self._core.local_replicas.replicas.get(group)
         return replica is not None and replica.state.sealed is not None
 

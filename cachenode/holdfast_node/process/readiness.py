@@ -24,7 +24,7 @@ _STATUS_CHARACTERS_MAX: Final = 900  # systemd drops a message of over 4096 byte
 
 
 class Stage(enum.Enum):
-    """How far a node has come. The status of a host is that of its node in the earliest stage."""
+    """A node's startup stage. A host reports the earliest stage among its nodes."""
 
     FAILED = enum.auto()
     STARTING = enum.auto()
@@ -74,7 +74,7 @@ class HostStart:
     """Tracks the startup of all nodes on a host. Processes are numbered from 1."""
 
     def __init__(self, processes: int, now: Callable[[], float], notify: Callable[[str], None]) -> None:
-        """Starts tracking. `notify` sends one message to systemd."""
+        """Marks all of the host's processes as starting. `notify` sends one message to systemd."""
         self._now = now
         self._notify = notify
         self._reports = dict.fromkeys(range(1, processes + 1), Report(Stage.STARTING, "starting"))

@@ -44,7 +44,7 @@ def has_ample_capacity(reports: Reports, shards: Sequence[ShardFootprints]) -> b
 
 
 def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
-    """Computes the bound that suits the memory and the disk of all the shard's nodes."""
+    """Computes the size limits that keep a shard within the memory and disk of all its nodes."""
     state, before, group = shard.state, shard.memory_bound, shard.entry.group
     full = next(iter([each for each in reports if each[1].is_full]), None)
     budget, why, is_by_disk = None, "", False
@@ -90,7 +90,7 @@ def _why_no_overwrites(group: int, reports: Reports) -> str:
 
 
 def _cache_budgets(shard: Shard, reports: Reports) -> list[int]:
-    """Returns, for each report, the budget at which an evicting shard uses all the space it allows."""
+    """Returns the largest byte budget that each memory or disk report allows an evicting shard."""
     counted, namespace = shard.state.byte_count + 1, shard.entry.namespace
     footprints = footprints_of(shard)
 
@@ -120,7 +120,11 @@ def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_cou
 
 
 def _steady(bound: int, size: int, before: int | None) -> int | None:
-    """Returns `before` if `bound` is close to it, None if `size` is below half of it, or else `bound`."""
+    """Returns the size limit to apply to a shard, ignoring small changes.
+
+    The result is `before` if `bound` is close to it, None if `size` is below half of `bound`, and otherwise
+    `bound`.
+    """
     if before is not None and abs(bound - before) <= TOLERANCE * before:
         return before
     return bound if 2 * size >= bound else None

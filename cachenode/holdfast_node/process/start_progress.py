@@ -1,4 +1,4 @@
-"""Tells the log and the probes how far a node has come in loading its snapshots and replaying its log."""
+"""Reports a starting node's progress in loading its data, in log messages and health probes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Carries the reports of readiness.py: from a node to the supervisor of its host, and from there to systemd.
+"""Sends startup reports (readiness.py) from a node to its host's supervisor, and on to systemd.
 
 Without NOTIFY_SOCKET, as under a unit of Type=exec or in a container, nothing is observed or sent.
 
@@ -92,7 +92,7 @@ class Reporter:
         is_open: Callable[[], bool],
         stopping: asyncio.Event,
     ) -> None:
-        """Reports until the node has caught up and is serving.
+        """Reports the startup progress until the node has caught up and is serving.
 
         `is_open` tells whether its main port is open.
         """
@@ -185,7 +185,7 @@ class Inbox:
         asyncio.get_running_loop().add_reader(self._own, self.read)
 
     def read(self) -> None:
-        """Handles all reports that have arrived."""
+        """Reads the nodes' pending startup reports from the socket, and passes them to `start`."""
         with contextlib.suppress(BlockingIOError):
             while True:
                 process, stage, text, has_progressed = json.loads(self._own.recv(_MESSAGE_BYTES_MAX))

@@ -1,4 +1,4 @@
-"""How a node with `seeds` finds out who it is. The data directory decides, never the configuration.
+"""Determines the identity of a node with `seeds`. The data directory decides, not the configuration.
 
 - With data, it is the node that the directory names.
 - Without data, it waits. If a seed is a member of the cluster, it joins under a new id (node/joining.py).
@@ -281,7 +281,7 @@ class _Waiting:
             call.finish(errors.status_of(exc))
 
     async def _confirm(self, request: Any, _call: Call) -> pb.JoinClusterResponse:
-        """Tells the placement leader whether it has reached the node that asks to join."""
+        """Confirms to the placement leader that this is the node that asked to join, or raises."""
         if request.address or request.incarnation != self._own.incarnation:
             raise self._no_data()
         return pb.JoinClusterResponse()

@@ -105,7 +105,7 @@ class Coordinator:
         return surveyed
 
     async def _first_answer(self, node: int, address: str) -> pb.RecoverySurvey | None:
-        """Returns a node's survey, or None if nothing answers there or another data directory does."""
+        """Fetches a node's recovery survey, or returns None if no node or a different one answers."""
         timeout_s = LINKED_S if self._core.driver.is_connected(node) else UNLINKED_S
         try:
             survey = await self._send(address, Step(), timeout_s)
@@ -129,7 +129,7 @@ class Coordinator:
         return survey if is_same and is_ours else None
 
     async def apply(self, plan: str, off: Iterable[int]) -> Surveyed | None:
-        """Carries out the plan, or returns None if it has already been applied. Raises HoldfastError."""
+        """Runs the recovery plan, or returns None if it was already applied. Raises HoldfastError."""
         async with self._lock:
             first = await self.plan()
             outcome = first.outcome
@@ -187,7 +187,7 @@ class Coordinator:
         return final
 
     async def _close(self, attempt: pb.RecoveryAttempt, first: Surveyed) -> Surveyed:
-        """Closes groups until a survey shows that all others can be kept.
+        """Stops groups on the surviving nodes until a survey shows that all remaining ones can be kept.
 
         After the first round, nodes ignore the placement leader's orders, so the second round sees every Seal
         that can ever be committed.

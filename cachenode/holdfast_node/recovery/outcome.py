@@ -36,7 +36,7 @@ Surveys = Mapping[int, pb.RecoverySurvey]
 
 
 class Held(NamedTuple):
-    """A replica on a node that has answered."""
+    """A surviving replica, as its node reported it in a recovery survey."""
 
     node: int
     entry: MapEntry
@@ -68,7 +68,7 @@ class Known(NamedTuple):
 
 
 class Rebuilt(NamedTuple):
-    """A range that gets a new group.
+    """A key range that a recovery rebuilds as a new Raft group.
 
     Attributes:
         entry: The range. The entry's group and replicas are meaningless.
@@ -122,7 +122,7 @@ class Outcome(NamedTuple):
         return hashlib.sha256(repr(fingerprint).encode()).hexdigest()[:8]
 
     def to_close(self) -> set[int]:
-        """Returns the groups that must never run again."""
+        """Returns the groups that the recovery does not keep, and must therefore stop for good."""
         return {each.entry.group for each in self.held} - {entry.group for entry in self.kept}
 
 
@@ -225,7 +225,7 @@ def _namespaces(known: Known, held: list[Held]) -> list[MapEntry]:
 
 
 def _winners(sources: list[Held]) -> Iterator[tuple[KeyRange, Held | None]]:
-    """Divides the key space into ranges, each with the highest group that holds it, or None."""
+    """Yields each key range with the surviving replica of the newest group that covers it, or None."""
     starts = sorted({b"", *(bound for source in sources for bound in source.entry.range)})
     winners: list[Held | None] = [None] * len(starts)
     for source in sorted(sources, key=lambda source: source.entry.group):

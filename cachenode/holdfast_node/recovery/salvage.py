@@ -1,12 +1,13 @@
-"""Makes the damaged data directory of a stopped node start again, as a survivor for a recovery.
+"""Repairs a stopped node's damaged data directory, so that the node can take part in a recovery.
 
-It keeps of each replica the newest readable snapshot and the entries that continue it. And it stores an
-unfinished recovery that has closed every group. So the node neither votes nor serves with what is left, and
-`holdfast recover` rebuilds each range from the best replica of any node, under a new incarnation.
+For each replica, the salvage keeps the newest readable snapshot and the log entries that follow it. It also
+stores an unfinished recovery that has closed every group. The node therefore neither votes nor serves with
+the remaining data, and `holdfast recover` rebuilds each key range from the best replica on any node, under a
+new incarnation.
 
 Invariants:
 - The recovery is durable before anything else changes. An interrupted run can be retried.
-- The files as they were found stay in a folder of their own.
+- The original files are preserved in a separate folder.
 - A directory without damage is refused.
 """
 
@@ -86,7 +87,7 @@ def salvage(path: Path, aside: Path, *, dry_run: bool) -> list[SalvagedReplica]:
 
 
 class _Salvage:
-    """What can be kept of a directory. Only `store` changes files."""
+    """Works out what can be saved from a damaged data directory. Only `store` changes files."""
 
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory

@@ -43,7 +43,7 @@ class RecoveryService:
         return methods_of(pb, "Recovery", own)
 
     async def close(self) -> None:
-        """Interrupts a recovery."""
+        """Cancels any recovery that this node is coordinating, and waits for it to stop."""
         for task in self._applying:
             task.cancel()
         await asyncio.gather(*self._applying, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""One node's part in a recovery: it describes what it holds, and takes the steps of the coordinator.
+"""One node's part in a recovery: it reports its replicas, and executes the coordinator's steps.
 
 Invariants:
 - The node runs only the steps of the newest attempt that it has seen, one at a time. Each step is durable
@@ -115,7 +115,7 @@ class Survivor:
         switch: Callable[[int], None],
         strangers: Mapping[int, str],
     ) -> None:
-        """Reads the attempt that an earlier process stored. Raises DirectoryRefusedError.
+        """Loads the recovery attempt that an earlier process stored, or raises DirectoryRefusedError.
 
         `lost_changed` is called after the set of lost nodes has grown, and `switch` starts serving clients
         under another incarnation. `strangers` fills the field of that name in `RecoverySurvey`.
@@ -144,7 +144,7 @@ class Survivor:
         core.metadata_listeners.add(self._finish)
 
     def latest(self) -> pb.RecoveryAttempt:
-        """Returns the latest attempt that this node took part in or that preceded its joining.
+        """Returns the latest recovery attempt that this node took part in or that predates its joining.
 
         The result is empty if there was none.
         """
@@ -194,7 +194,7 @@ class Survivor:
     # ---- steps -----------------------------------------------------------------------------------------
 
     async def run_step(self, step: pb.RecoveryStep) -> pb.RecoverySurvey:
-        """Performs one step of the coordinator.
+        """Executes one recovery step that the coordinator has requested.
 
         The returned survey is empty unless the step is a query or closes groups. Raises HoldfastError or
         OSError.
@@ -239,7 +239,7 @@ class Survivor:
             raise error(Reason.CONDITION_FAILED, "another `holdfast recover apply` has taken over")
 
     async def _close(self, attempt: pb.RecoveryAttempt) -> None:
-        """Closes the named groups and every placement group, and refuses the lost nodes."""
+        """Stops the attempt's groups and every placement group on this node, and bans the lost nodes."""
         here = self._core.local_replicas.replicas
         closing = (g for g, r in here.items() if g in attempt.closed or isinstance(r, PlacementReplica))
         self._store(
@@ -304,7 +304,7 @@ class Survivor:
         log.warning("recovery.rebuilt group=%d from=%d keys=%d", entry.group, source, state.key_count)
 
     async def _whole_state(self, source: int) -> State:
-        """Applies the rest of a closed group's log: the lost majority may have committed any of it."""
+        """Returns a closed shard's state after applying its whole log, which may all be committed."""
         closed = self._closed[source]
         state = closed.replica.state
         assert isinstance(state, State), "keys come from a shard"
@@ -371,7 +371,7 @@ class Survivor:
 
 
 def describe_replica(replica: LocalReplica, driver: Driver) -> pb.SurvivingReplica:
-    """Describes a replica, including the rest of its log, which a rebuild applies."""
+    """Describes a replica for a recovery, including the unapplied log entries that a rebuild applies."""
     group = driver.groups[replica.entry.group]
     status = pb.SurvivingReplica(
         shard=shard_message(replica.entry),

@@ -78,7 +78,7 @@ def spread_problems(overview: Overview) -> Iterable[Problem]:
 
 
 def _host_rule(nodes: Sequence[pb.Node], groups: Iterable[Shard] = ()) -> HostRule:
-    """Builds the host rule, including nodes that have lost their data but that `groups` still name."""
+    """Builds the per-host replica limit, counting nodes that lost their data but remain in `groups`."""
     addresses = {replica.node: replica.address for shard in groups for replica in shard.replicas}
     addresses.update((node.id, node.address) for node in nodes)
     staying = (node.id for node in nodes if not (node.draining or node.expected or node.replaced))

@@ -75,7 +75,7 @@ class Comparison:
         self._due: dict[int, float] = {}  # by group; a missing group is due now
 
     async def run(self) -> None:
-        """Compares one batch after another, with pauses in between, until cancelled."""
+        """Compares the replicas of one batch of groups after another, with pauses, until cancelled."""
         rest_s = self._retry_s
         while True:
             await asyncio.sleep(rest_s)
@@ -87,7 +87,7 @@ class Comparison:
                 log.exception("replica.comparison_failed")
 
     def _next_batches(self) -> list[list[MapEntry]]:
-        """Returns up to two batches of the most overdue groups.
+        """Returns up to two batches of the groups that are most overdue for a replica comparison.
 
         Groups with a known difference get a batch of their own, so that a repair shows soon.
         """
@@ -114,7 +114,7 @@ class Comparison:
         return list(filter(None, batches))
 
     async def _compare(self, batch: list[MapEntry]) -> float:
-        """Compares as many groups as fit into `BATCH_BYTES`, and returns the seconds to pause afterwards."""
+        """Compares the replicas of as many groups as fit `BATCH_BYTES`, and returns the seconds to pause."""
         nodes = sorted(_members(batch[0]), key=lambda node: node != self._core.node)
         self._due[batch[0].group] = self._clock.monotonic() + self._retry_s
         at = await self._indexes_ahead(nodes[0], [entry.group for entry in batch])
@@ -135,7 +135,7 @@ class Comparison:
         return rest_s + len(at) / GROUPS_PER_S
 
     async def _indexes_ahead(self, node: int, groups: list[int]) -> dict[int, int]:
-        """Returns an index that the replicas will soon reach, for as many groups as fit into a batch."""
+        """Returns an upcoming log index at which to compare each group, for as many as fit in a batch."""
         request = _Request(digests=_Request.DIGESTS_OMITTED, groups=groups)
         ahead, reading = await indexes_ahead(lambda: self._ask(node, request))
         sizes = {replica.group: replica.status.bytes for replica in reading}
@@ -149,7 +149,7 @@ class Comparison:
         return at
 
     async def _ask(self, node: int, request: pb.ListReplicasRequest) -> list[NodeReplica]:
-        """Fetches the replicas on a node, or returns an empty list if it does not answer."""
+        """Fetches the status of a node's replicas, or returns an empty list if it does not answer."""
         answer = pb.ListReplicasResponse()
         try:
             if node == self._core.node:

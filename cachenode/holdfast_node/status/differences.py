@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class Difference(NamedTuple):
-    """Replicas whose states differ at one index. Stored as JSON.
+    """A mismatch between the states of a group's replicas at one log index, stored as JSON.
 
     Attributes:
         nodes: The nodes that differ from the majority, or all nodes if no majority agrees.
@@ -38,7 +38,7 @@ class Difference(NamedTuple):
     text: str
 
     def overlaps(self, entry: MapEntry) -> bool:
-        """Returns whether the map entry covers any of the affected keys."""
+        """Returns whether a shard's key range overlaps the range in which the replicas differ."""
         start, end = entry.span()
         return start < bytes.fromhex(self.end) and bytes.fromhex(self.start) < end
 
@@ -93,7 +93,7 @@ class Differences:
             log.warning("replica.differences_not_kept: %s", error)
 
     def problems(self) -> list[str]:
-        """Returns a description of each difference."""
+        """Returns a description of each known mismatch between replicas."""
         return sorted({difference.text for difference in self.by_group.values()})
 
     def samples(self) -> Iterator[tuple[str, tuple[int, ...], float]]:

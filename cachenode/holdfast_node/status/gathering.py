@@ -1,4 +1,4 @@
-"""Asks all nodes and the placement leader for GetStatus, and shares the result between callers.
+"""Collects the cluster status from all nodes and the placement leader, sharing it among callers.
 
 Invariants:
 - Nodes are queried only on demand. The event recorder has its own `Gatherer`, so clients never get its cached
@@ -74,7 +74,7 @@ _REQUEST: Final = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_
 
 
 class Stored(NamedTuple):
-    """The responses of the placement leader.
+    """The placement leader's latest responses about nodes, plans, planner settings and namespaces.
 
     Attributes:
         at: When they were requested, in monotonic seconds.
@@ -214,7 +214,7 @@ class Gatherer:
     def _checks(
         self, view: ClusterView, shards: ShardMap, spaces: list[pb.Namespace], now_ms: int
     ) -> Iterator[Iterable[Problem]]:
-        """Yields the findings of each check in turn."""
+        """Runs the cluster health checks in turn, and yields the findings of each."""
         yield view.problems
         yield checks.node_problems(view.overview.nodes, view.reports)
         yield checks.backup_problems(view.reports.values(), now_ms)
@@ -326,7 +326,7 @@ class Gatherer:
                 self._is_led = True
 
     def _why_not_led(self, view: ClusterView) -> str:
-        """Returns why the placement leader has not answered, for `placement_problem` in cluster.proto."""
+        """Returns why the placement leader has not answered (`placement_problem`), or '' if it has."""
         if self._is_led:
             return ""
         group = view.overview.placement

@@ -1,4 +1,4 @@
-"""Reports led shards whose session tables are full, or that throttle writes with idempotency keys."""
+"""Reports shards led by this node whose session tables are full or throttle writes with idempotency keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds what fills up, expires or waits for an operator, and cannot safely be reclaimed automatically.
+"""Health checks for things that fill up, expire or await an operator, and have no safe automatic fix.
 
 docs/operations/monitoring.md has the complete list. None of these findings is critical, because the cluster
 still serves.
@@ -33,7 +33,7 @@ _ESSENTIAL_POLICIES: Final = frozenset(("split-by-size", "replace", "drain"))
 
 
 def table_problems(overview: Overview, namespaces: Sequence[pb.Namespace]) -> Iterator[Problem]:
-    """Reports the fixed limits of the placement group's tables that are nearly reached."""
+    """Reports counts, such as those of nodes, namespaces and shards, that are near their fixed limits."""
     tables = (
         ("nodes", sum(not node.replaced for node in overview.nodes), NODES_MAX),
         ("node ids", max((node.id for node in overview.nodes), default=0), NODE_ID_MAX),
@@ -127,7 +127,7 @@ def _fullness_problems(table: AccessTable, now_ms: int) -> Iterator[Problem]:
 
 
 def _high_usage(table: AccessTable) -> str:
-    """Describes the limit that is nearly reached, or returns an empty string."""
+    """Describes the access table's usage if it is near its row or size limit, or else returns ''."""
     if len(table.rows) > LIMIT_SHARE_MAX * ROWS_MAX:
         return f"{len(table.rows)} of at most {ROWS_MAX} entries"
     size = sum(map(len, table.rows.values()))

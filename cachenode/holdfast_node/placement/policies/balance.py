@@ -1,4 +1,4 @@
-"""Distributes bytes and leaders over the nodes, in proportion to their weights.
+"""Balances data and leaderships across the nodes, in proportion to their weights.
 
 Bytes: moves single replicas. Each move goes from a node above its share to one below it, overshoots by at
 most half of their difference, and puts no more replicas into one zone. So the policy ends, and copies little
@@ -47,7 +47,7 @@ class Share(NamedTuple):
 
 
 def balance_bytes(cluster: ProjectedCluster) -> None:
-    """Moves single replicas from nodes above their share to nodes below it."""
+    """Proposes moving replicas from nodes above their fair share of bytes to nodes below it."""
     policy, limit = PlannerRule.BALANCE, skew_limit(cluster)
     unreported = [s.stored.group for s in cluster.ordered() if s.load is None]
     if unreported or cluster.unknown():
@@ -136,7 +136,7 @@ def shares(whole: float, claims: Sequence[tuple[int, float, float]]) -> list[flo
 def _best_move(
     cluster: ProjectedCluster, balances: Sequence[Share], limit: float
 ) -> tuple[int, int, int] | None:
-    """Returns the best move as (group, from, to), for the most uneven pair of nodes that has one."""
+    """Returns the best replica move (group, from, to), trying the most unbalanced node pairs first."""
     by_skew = sorted(balances, key=lambda s: (s.skew, s.node))
     takers = [s for s in by_skew[:EXTREMES] if s.over < 0]
     donors = [s for s in reversed(by_skew[-EXTREMES:]) if s.over > 0]
@@ -346,7 +346,7 @@ def _is_off(over: Mapping[int, float], allowed: Mapping[int, float], start: int,
 def _shortest(
     edges: Mapping[int, Sequence[tuple[int, int]]], start: int, ends: set[int]
 ) -> list[tuple[int, int]]:
-    """Finds the shortest chain of transfers (group, to) from `start` to one of `ends`.
+    """Finds the shortest chain of leadership transfers (group, to) from node `start` to one of `ends`.
 
     Each shard is transferred at most once.
     """
@@ -377,7 +377,7 @@ assert ROOMY < NEARLY_FULL, "a node that has taken a replica must not give it aw
 
 
 def relieve_memory(cluster: ProjectedCluster) -> None:
-    """Moves one replica at a time from each nearly full node, the largest that another node can take."""
+    """Proposes moving the largest movable replica off each node whose memory is nearly full."""
     giving = {
         n for shard in cluster.shards.values() for n in shard.stored.replicas if n not in shard.replicas
     }

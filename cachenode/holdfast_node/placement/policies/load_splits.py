@@ -154,7 +154,7 @@ def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:
 
 
 def _undone_lately(cluster: ProjectedCluster, shard: StoredShard) -> str:
-    """Explains the pause that follows an undone split of these keys, or returns '' if there is none."""
+    """Returns why the shard must wait after a split of its keys was undone, or '' if it need not."""
     undone = [plan for plan in _undone(cluster, UNDONE_COUNTS_MS) if _overlaps(plan, shard)]
     if not undone:
         return ""
@@ -214,7 +214,7 @@ def follow_trials(cluster: ProjectedCluster) -> None:
 def _continues(
     cluster: ProjectedCluster, trial: Trial, left: ProjectedShard, right: ProjectedShard, age_ms: int
 ) -> bool:
-    """Takes the next step of a trial, and returns False if the trial is over and the split stays."""
+    """Advances the evaluation of a split by load, and returns False once the split is kept for good."""
     halves = left.stored.group, right.stored.group
     both = f"shards {halves[0]} and {halves[1]}"
     rate = _rate(cluster, halves)
@@ -243,7 +243,7 @@ def _continues(
 
 
 def _has_helped(trial: Trial, rate: int, busy: int) -> bool:
-    """Returns whether a split has raised the rate, or kept it while relieving the leaders.
+    """Returns whether a split raised the throughput, or maintained it with less load on the leaders.
 
     The second case covers clients that send at a fixed rate.
     """

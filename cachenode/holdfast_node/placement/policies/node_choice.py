@@ -56,7 +56,7 @@ def filled_up(
     held: Mapping[int, int],
     before: Collection[int] = (),
 ) -> tuple[int, ...] | None:
-    """Extends `stays` to `count` nodes with the best of `takers`.
+    """Completes a shard's replica set: adds the best nodes of `takers` to `stays` until it has `count`.
 
     Returns None if there are too few nodes or hosts. A node that is cordoned or down is chosen only if no
     other node fits. `before` lists the shard's current nodes.
@@ -144,7 +144,7 @@ def replicas_wanted(namespace: Namespace, present: int, available: int) -> int:
 
 
 def replicas_permitted(hosts: HostRule, namespace: Namespace, present: int, nodes: Collection[int]) -> int:
-    """Returns `replicas_wanted`, counting only nodes that can be used without a majority on one host."""
+    """Returns how many replicas a shard should have on `nodes` without giving one host a majority."""
     return replicas_wanted(namespace, present, hosts.capacity(nodes, namespace.replicas))
 
 
@@ -180,7 +180,7 @@ def _initial_replicas(cluster: ProjectedCluster, namespace: Namespace) -> int:
 
 
 def _initial_takers(cluster: ProjectedCluster, count: int) -> list[Node]:
-    """Returns the nodes to choose from, which include cordoned and absent ones if the others are too few."""
+    """Returns the candidate nodes for new shards, including cordoned and down ones only if needed."""
     loads, in_service = cluster.loads, cluster.with_disk_space()
     # If necessary, nodes with full memory will do, because an empty replica takes none.
     roomy = [node for node in in_service if not loads.node(node.id).memory.is_full]
@@ -288,7 +288,7 @@ def _initial_nodes(
 
 
 class _Change(NamedTuple):
-    """The replicas that a shard should have instead, and why."""
+    """A proposed new set of nodes for a shard, and the reason for the change."""
 
     replicas: tuple[int, ...]
     why: str
@@ -320,7 +320,7 @@ def spread(cluster: ProjectedCluster) -> None:
 
 
 def _host_obstacle(cluster: ProjectedCluster, shard: ProjectedShard, count: int, available: int) -> str:
-    """Returns why the host rule keeps a shard as it is, or '' if it does not.
+    """Returns why the per-host replica limit blocks a better placement of a shard, or '' if it does not.
 
     `available` is the number of nodes that could hold the shard.
     """
@@ -384,7 +384,7 @@ def _resized(
 def _refilled(
     cluster: ProjectedCluster, shard: ProjectedShard, count: int, held: Mapping[int, int]
 ) -> tuple[int, ...] | None:
-    """Chooses `count` nodes, keeping as many of the current ones as the host rule allows."""
+    """Chooses `count` nodes for a shard, keeping as many current ones as the per-host limit allows."""
     by_value = sorted(shard.replicas, key=lambda node: (node != shard.leader, not cluster.is_up(node)))
     kept = cluster.hosts.trimmed(by_value, count)
     stays = [node for node in shard.replicas if node in kept]
@@ -416,7 +416,7 @@ def _swapped(
 def _reduced(
     cluster: ProjectedCluster, shard: ProjectedShard, held: Mapping[int, int]
 ) -> tuple[int, ...] | None:
-    """Returns fewer replicas if only that keeps one host from having the majority, or else None.
+    """Returns a smaller replica set if that is the only way to deny one host a majority, or else None.
 
     Three replicas on three hosts survive the loss of any host, and five with three on one host do not. Nodes
     that are only down, cordoned or full never cause this.

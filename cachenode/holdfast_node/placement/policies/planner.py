@@ -53,7 +53,7 @@ class PlanningRound(NamedTuple):
 
 
 def propose(content: Content, loads: Loads, now_ms: int, memory: PlannerMemory = NO_MEMORY) -> PlanningRound:
-    """Runs all policies that are not paused."""
+    """Runs all planner policies that are not paused, and returns their proposals."""
     *_, planned = propose_in_steps(content, loads, now_ms, memory)
     assert planned is not None, "the last item is the result"
     return planned

@@ -55,7 +55,7 @@ class Proposal(NamedTuple):
 
 
 class ProjectedShard(NamedTuple):
-    """A shard or the placement group, as it will be.
+    """A shard or the placement group as it will be once all open and proposed plans are done.
 
     Attributes:
         stored: The shard as it is in the current map.
@@ -97,7 +97,7 @@ class ProjectedShard(NamedTuple):
 
     @property
     def may_be_planned(self) -> bool:
-        """Whether a plan for the shard could start and finish."""
+        """Whether the shard is available for a split, merge or move: it is served and in no other plan."""
         return not self.is_taken and not self.is_settling and self.is_served
 
     @property
@@ -193,7 +193,7 @@ class ProjectedCluster:
         self._propose(policy, why, Kind.SPLIT, (group,), (left, right))
 
     def merge(self, policy: PlannerRule, left: int, right: int, why: str) -> None:
-        """Proposes to merge two neighbours."""
+        """Proposes to merge two adjacent shards."""
         one, two = self.shards[left], self.shards[right]
         part = Part(one.stored.start, two.stored.end, _led_by(one.leader, one.stored.replicas))
         self._propose(policy, why, Kind.MERGE, (left, right), (part,))
@@ -242,7 +242,7 @@ class ProjectedCluster:
         return sum(map(self.awaits_node, others)) >= max(1, self.planning.plans_max - 1)
 
     def explain_idle(self, policy: PlannerRule, why: str) -> None:
-        """Records why a policy does nothing more."""
+        """Records for the operator why a planner policy proposes no further changes."""
         self.idle.append(f"{policy.name.lower()}: {why}")
 
     def is_full(self, policy: PlannerRule, shard: ProjectedShard | None = None) -> bool:

@@ -124,7 +124,7 @@ def _successors(
 
 
 def _are_enough(takers: list[Node], shard: ProjectedShard, leaving: Collection[int]) -> bool:
-    """Returns whether the takers could replace the leaving nodes if each had its own host."""
+    """Returns whether there are enough candidates to replace a shard's leaving nodes, ignoring hosts."""
     free = [node for node in takers if node.id not in shard.replicas]
     return len(free) >= sum(node in leaving for node in shard.replicas)
 

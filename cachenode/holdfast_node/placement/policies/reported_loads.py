@@ -129,7 +129,7 @@ _UNREPORTED = NodeLoad(down_ms=None)
 
 
 class Trial(NamedTuple):
-    """A split by load whose effect is not known yet.
+    """An experimental split of a busy shard, whose effect on the load is still being measured.
 
     Attributes:
         group, why: The source of the split, and the reason in its plan.
@@ -146,7 +146,7 @@ class Trial(NamedTuple):
 
 
 class PlannerMemory(NamedTuple):
-    """What one round of the planner leaves to the next. A new placement leader starts without it.
+    """The state carried from one planner round to the next. A new placement leader starts without it.
 
     Attributes:
         recent: The loads of the last ROUNDS rounds, the latest last.

@@ -109,7 +109,7 @@ def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: Projecte
 
 
 def usable_cut(cluster: ProjectedCluster, shard: ProjectedShard, key: bytes) -> bytes:
-    """Returns the valid cut nearest to the key, or b"" if the shard has none."""
+    """Returns the valid split key nearest to `key`, or b"" if the shard has none."""
     stored = shard.stored
     if not key:
         return b""
@@ -145,7 +145,7 @@ COLD_OPS_PER_S = 50
 
 
 def merge(cluster: ProjectedCluster) -> None:
-    """Merges neighbours that are together smaller than merge_bytes and hardly used."""
+    """Proposes merging adjacent shards that are hardly used and together smaller than `merge_bytes`."""
     policy = PlannerRule.MERGE
     small = 0
     for namespace in sorted(cluster.content.namespaces):
@@ -214,7 +214,10 @@ def _propose_merge(cluster: ProjectedCluster, left: ProjectedShard, right: Proje
 def _mover_and_stayer(
     cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard
 ) -> tuple[ProjectedShard, ProjectedShard] | None:
-    """Returns which shard moves and which stays, or None. The smaller one moves if it can."""
+    """Picks which of two shards moves to the other's nodes for a merge, preferring the smaller.
+
+    Returns (mover, stayer), or None if neither can move.
+    """
     for mover, stayer in sorted(((left, right), (right, left)), key=lambda pair: pair[0].size):
         takers = {node.id for node in cluster.takers(mover) if cluster.stays_roomy(node.id, mover)}
         has_capacity = set(stayer.replicas) - set(mover.replicas) <= takers

@@ -63,5 +63,5 @@ class Topology:
         return sum(self._shared[node, other] for other in others)
 
     def add(self, replicas: Iterable[int]) -> None:
-        """Counts one more shard."""
+        """Records that each pair of the nodes in `replicas` shares one more shard."""
         self._shared.update(permutations(replicas, 2))

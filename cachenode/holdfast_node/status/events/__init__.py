@@ -1,4 +1,4 @@
-"""What a cluster remembers: events, and the last hour of its charts.
+"""The cluster's history: its events, and the last hour of samples for its charts.
 
 Each node keeps what it has seen in its own data directory, and nothing is replicated. So the record needs no
 majority, and what the others saw of a node outlasts it. The node that is asked merges the lists.

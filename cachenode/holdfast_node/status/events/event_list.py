@@ -39,7 +39,7 @@ Subject = tuple[str, str, int, str, str, int]
 
 
 def subject_of(event: Event) -> Subject:
-    """Returns a key that is equal for events that repeat each other."""
+    """Returns the key that identifies what an event is about, which its repetitions share."""
     return event.kind, event.topic, event.node, event.namespace, event.job, event.home
 
 
@@ -167,5 +167,5 @@ def _is_near(earlier: Event, later: Event, ms: int) -> bool:
 
 
 def _is_long(event: Event) -> bool:
-    """Returns whether the event already coalesces more than one burst."""
+    """Returns whether the event already combines repeats, other than a single burst of elections."""
     return event.count > 1 and (event.kind != ELECTION or event.last_ms - event.time_ms > 6 * BURST_MS)

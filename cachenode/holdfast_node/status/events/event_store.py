@@ -126,7 +126,7 @@ class EventStore:
         return sum(abs(now_ms - ms) < CRASHES_MS for ms in self.header.crash_times_ms)
 
     def problems(self) -> list[str]:
-        """Returns the text of the node-crashing finding, or an empty list if it does not apply."""
+        """Returns a warning if the node has crashed often lately, or else an empty list."""
         if (count := self.recent_crashes()) < CRASHES_MANY:
             return []
         return [f"node {self.node} has crashed {count} times in the last {age_text(CRASHES_MS / 1000)}"]
@@ -137,7 +137,7 @@ class EventStore:
         return {"uptime_seconds": runs.uptime_ms / 1000, "restarts": runs.restarts, "recent_crashes": recent}
 
     async def wait_for_start(self) -> None:
-        """Waits until the start is on disk, so that a crash counts. It gives up if the disk hangs."""
+        """Waits, with a timeout, until the process start is on disk so that a crash can be detected."""
         await self._writer.wait_for_writes()
 
     def record_running(self) -> None:
@@ -181,7 +181,7 @@ class EventStore:
             )
 
     def _record_end(self, kind: str, text: str, at_ms: int) -> None:
-        """Begins a downtime event, which lasts until the next start and is then extended by `serving`."""
+        """Records a stop or crash as a downtime event, which lasts until the node serves again."""
         severity = WARNING if kind == kinds.CRASHED else NOTICE
         self.events.begin(Event(time_ms=at_ms, kind=kind, severity=severity, text=text, node=self.node))
         if kind == kinds.CRASHED:

@@ -34,7 +34,7 @@ CLOSE_S: Final = 2.0
 
 
 class DamagedError(Exception):
-    """A file cannot be used."""
+    """Raised when a stored file of events or samples is unreadable or corrupt."""
 
 
 def packed(head: dict[str, Any], body: Message) -> bytes:
@@ -104,7 +104,7 @@ class Writer:
             self._flush_soon()
 
     async def wait_for_writes(self) -> None:
-        """Waits at most CLOSE_S for the writes so far."""
+        """Waits at most `CLOSE_S` seconds for the queued file writes to finish."""
         written: Future[None] = Future()
         self._thread.submit(partial(written.set_result, None))
         await asyncio.wait([asyncio.wrap_future(written)], timeout=CLOSE_S)

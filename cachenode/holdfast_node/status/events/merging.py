@@ -37,7 +37,7 @@ Seen = tuple[int, Event]
 
 
 class _Loss(NamedTuple):
-    """A lost connection as one witness has recorded it."""
+    """A period during which the node `witness` had lost its connection to a peer."""
 
     witness: int
     time_ms: int
@@ -120,7 +120,7 @@ def _by_node(events: Iterable[Event], *wanted: str) -> defaultdict[int, list[Eve
 
 
 def _unexplained(lost: Event, downs: list[Event], losses: list[_Loss]) -> list[Event]:
-    """Returns the parts of a lost connection during which the node was not down.
+    """Returns the periods of a lost-connection event that no stop or crash of the node explains.
 
     It also corrects the time of a crash.
     """

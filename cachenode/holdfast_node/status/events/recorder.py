@@ -91,7 +91,7 @@ class Recorder:
         self._ticked: tuple[float, int] | None = None  # (`Clock.elapsed`, event time) of the last tick
 
     async def run(self, stopping: asyncio.Event) -> None:
-        """Calls `tick` once a second until the node begins to stop.
+        """Checks the node for new events once a second, until the node begins to stop.
 
         Nothing is recorded after that, because a stopping node drops its connections itself.
         """
@@ -153,7 +153,7 @@ class Recorder:
                     self._events.add(event)
 
     def _record_addresses(self, nodes: Sequence[NodeView]) -> None:
-        """Stores each event's node address in it, so that it still names the host after a removal."""
+        """Stores the node's address in each event, so that it is still known after the node's removal."""
         self._addresses |= {node.id: node.address for node in nodes}
         if self._addressed_changes != self._events.changes:
             self._addressed_changes = self._events.changes
@@ -277,7 +277,7 @@ class Recorder:
                     self._events.end(subject, seen_ms, is_known=False)
 
     def _record_findings(self, gathered: Gathered, seen_ms: int) -> float:
-        """Records the findings of one check, and returns the pause until the next."""
+        """Records a health check's findings as events, and returns the seconds until the next check."""
         self.finding_counts = Counter(problem.kind for problem in gathered.problems)
         unanswered = {*gathered.view.overview.unanswered}
         homes = {space.name: space.home for space in gathered.namespaces}

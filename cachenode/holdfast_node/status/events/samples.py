@@ -1,4 +1,4 @@
-"""A node's ring of samples for the charts, and the sum of all nodes' rings.
+"""A node's ring buffer of chart samples, and the summing of samples across nodes.
 
 All nodes end a step at the same multiples of STEP_MS, by the median clock, so their samples can be added.
 """
@@ -93,7 +93,7 @@ class Ring:
 
 
 def summed(answers: Iterable[pb.ListSamplesResponse], *, is_partial: bool) -> list[pb.Sample]:
-    """Adds up the nodes' samples.
+    """Adds up the chart samples of all nodes, giving one sample for each time step.
 
     A node without a sample for a step was not running, so it served nothing.
     """

@@ -50,7 +50,7 @@ class _Merged(NamedTuple):
 
 
 class EventsService:
-    """Merges the events and sums the samples of all nodes."""
+    """Serves the cluster's event history and chart samples, combining the data of all nodes."""
 
     def __init__(
         self, context: NodeContext, core: NodeCore, forwarder: Forwarder, event_store: EventStore
