@@ -108,7 +108,7 @@ class AuditLog:
         await self._flush()
 
     def close(self) -> None:
-        """Tells `run` to finish."""
+        """Tells `run` to flush the remaining audit records and return."""
         self._is_closing = True
         self._has_work.set()
 
@@ -134,7 +134,7 @@ class AuditLog:
             self._has_work.set()
 
     def _append(self, records: list[Record]) -> None:
-        """Writes all records or none."""
+        """Appends the records to the audit log file, writing either all of them or none."""
         path = self._config.file
         is_regular = path.is_file()
         if is_regular and path.stat().st_size >= self._config.file_bytes_max:

@@ -34,7 +34,7 @@ CHECKS_MAX: Final = 10
 
 
 class Backlog:
-    """Tracks which input is old, and holds work back until that input has been read.
+    """Tracks the input that arrived during a pause of the node, and defers work until it is read.
 
     Attributes:
         mark: The mark of the input that is being handled.
@@ -80,7 +80,7 @@ class Backlog:
             self.mark = mark
 
     def consume(self, size_bytes: int) -> None:
-        """Records input that is about to be handled. Call `end_if_read` afterwards."""
+        """Deducts input that is about to be handled from the backlog. Call `end_if_read` afterwards."""
         if self._left_bytes:
             self._left_bytes = max(0, self._left_bytes - size_bytes)
         self._has_read = True
@@ -131,6 +131,6 @@ class Backlog:
         self.close()
 
     def close(self) -> None:
-        """Drops the work that was held back."""
+        """Stops the timer, and discards the work that was waiting for the backlog to be read."""
         self._stop_timer()
         self._held = []

@@ -63,7 +63,7 @@ class NodeCertificates:
     """
 
     def __init__(self, config: Config) -> None:
-        """Reads and checks the files. Raises ConfigError."""
+        """Loads and validates the node's certificate files. Raises ConfigError."""
         assert config.tls is not None, "only a node with TLS has certificates"
         self._config = config
         self.settings = tls = config.tls
@@ -83,7 +83,7 @@ class NodeCertificates:
             raise ConfigError(f"tls.{error.field}_file", str(error)) from None
 
     def _adopt(self, files: CredentialFiles, credentials: Credentials) -> None:
-        """Uses new files if they pass the checks. Raises CredentialsError."""
+        """Validates new certificate files and starts using them, or raises CredentialsError."""
         name, pem, config = f"the certificate {files.paths['cert']}", credentials.pem, self._config
         host = host_of(config.advertise)
         for_peers, for_http = files.context(server=True), files.context(server=True)
@@ -274,7 +274,10 @@ def _expiries_by_key(bundle: bytes | None) -> dict[str, float]:
 
 
 def _expiry_above(anchor: x509.Fields, pem: Pem) -> float:
-    """Returns the earliest expiry of the CAs above the anchor. Clients may trust only one of those CAs."""
+    """Returns the earliest expiry among the CAs that directly or indirectly issued `anchor`.
+
+    Clients may trust only one of those CAs.
+    """
     rest, until = [fields for _, fields in x509.fields_in(pem.ca or b"")], float("inf")
     while anchor.issuer != anchor.subject and (issuers := [ca for ca in rest if ca.subject == anchor.issuer]):
         anchor = max(issuers, key=lambda ca: ca.valid_until)
@@ -287,7 +290,10 @@ def _date(seconds: float) -> str:
 
 
 def try_openssl(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> Chain:
-    """Verifies the certificate in both roles, in memory. Raises ssl.SSLError."""
+    """Tests a certificate as both client and server in an in-memory TLS handshake.
+
+    Returns the verified chain, or raises ssl.SSLError.
+    """
     wire = bytearray()
     dialling, accepting = TlsSession(client, wire.extend, host), TlsSession(server, wire.extend)
     while accepting.chain is None:

@@ -212,7 +212,7 @@ class Connection(asyncio.BufferedProtocol):
             self.say_goodbye()
 
     def eof_received(self) -> bool:
-        """Returns whether the connection stays open for responses."""
+        """Handles the end of the client's input, and returns whether to stay open for responses."""
         self._has_eof = True
         if self.http1 is not None:
             if self.backlog.is_unread:

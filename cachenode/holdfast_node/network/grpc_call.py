@@ -433,7 +433,7 @@ class GrpcCall(Call, Divisible):
         self._owner.flush_soon()
 
     def fail(self, status: StatusError) -> None:
-        """Ends the call from this side, and cancels its handler."""
+        """Ends the call with an error status, and cancels its handler."""
         self.finish(status)
         self.end()
 

@@ -110,7 +110,7 @@ class GrpcConnection:
         return self.h2.on_pong is not None or any(not call.gives_stream for call in calls)
 
     def receive(self, data: bytes | memoryview) -> None:
-        """Starts the calls that these bytes complete."""
+        """Processes received HTTP/2 bytes, and starts the calls whose requests they complete."""
         h2 = self.h2
         if h2.is_over:
             return

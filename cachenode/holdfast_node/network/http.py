@@ -22,7 +22,7 @@ _NO_TLS = b"HTTP/1.1 400 Bad Request\r\n\r\nthis port does not use TLS: use http
 
 
 class HttpServer:
-    """Serves pages. Each request calls the function of its path."""
+    """Serves the HTTP port by calling the page function registered for each request's path."""
 
     def __init__(self, pages: Mapping[str, Callable[[], Page]], tls: NodeCertificates | None = None) -> None:
         self._pages = dict(pages)
@@ -42,7 +42,7 @@ class HttpServer:
         return int(sockets[0].getsockname()[1])
 
     def replace(self, pages: Mapping[str, Callable[[], Page]]) -> None:
-        """Replaces all pages."""
+        """Replaces the mapping from URL paths to the functions that produce their pages."""
         self._pages = dict(pages)
 
     async def close(self) -> None:

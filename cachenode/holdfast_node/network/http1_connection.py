@@ -122,7 +122,7 @@ class Http1Connection:
         self._half_close_timer = asyncio.get_running_loop().call_later(HALF_CLOSE_S, self._end_half_close)
 
     def _end_half_close(self) -> None:
-        """Ends the time allowed for a half-close, unless input is still waiting.
+        """Stops treating the client's EOF as a half-close, unless input is still waiting.
 
         On a busy node, the EOF may have arrived in time without having been read.
         """

@@ -215,7 +215,7 @@ class Http2:
         self._try(self._h2.send_goaway)
 
     def release(self) -> None:
-        """Drops unsent data, and the references to the owner, which would need the garbage collector."""
+        """Drops unsent data, and breaks the reference cycles with the connection's owner."""
         self.is_over = True
         self._accept, self.on_pong = lambda *_: None, None
         self._try(self._h2.terminate_connection)

@@ -99,7 +99,7 @@ class HttpExchange:
         port.calls.streaming += self.gives_stream
 
     def _input_mark(self) -> float:
-        """Returns the mark (see pauses.py) of the input that the connection is passing on."""
+        """Returns the node's total pause time when the current input arrived (see pauses.py)."""
         raise NotImplementedError
 
     def open(self) -> None:

@@ -115,7 +115,7 @@ class Listener:
 
     @property
     def surplus(self) -> int:
-        """The number of silent connections beyond `silent_max`."""
+        """How many more connections are waiting to send their first byte than `silent_max` allows."""
         return max(0, len(self._silent) - self._silent_max)
 
     def stop_listening(self) -> None:

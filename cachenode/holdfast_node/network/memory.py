@@ -30,7 +30,7 @@ class Received:
         self._since: dict[Holder, float] = {}  # evictable holders, oldest first
 
     def hold(self, holder: Holder, size_bytes: int) -> bool:
-        """Records how many bytes the holder has, and evicts stale holders if necessary.
+        """Records the request bytes that a call or connection buffers, evicting stale ones if needed.
 
         Returns False if the bytes do not fit, in which case the holder must end.
         """
@@ -56,7 +56,7 @@ class Received:
             self._since[holder] = self._now()
 
     def protect(self, holder: Holder) -> None:
-        """Exempts the holder from eviction, because its request is being served."""
+        """Exempts a call or connection from eviction, because its request is being served."""
         self._since.pop(holder, None)
 
 
@@ -73,7 +73,7 @@ class UnreadResponses:
         self._holders: dict[Holder, None] = {}
 
     def hold(self, holder: Holder, size_bytes: int) -> None:
-        """Records how many bytes the holder has, and evicts the largest holders while over the limit."""
+        """Records a connection's unread response bytes, and evicts the largest while over the limit."""
         self.bytes += size_bytes - holder.held_bytes
         holder.held_bytes = size_bytes
         if not size_bytes:

@@ -27,7 +27,7 @@ def in_steps(items: list[_T], action: Callable[[_T], None]) -> None:
 
 
 class Pacer:
-    """Paces one kind of input.
+    """Limits the time that one kind of input may take in each pass of the event loop.
 
     Attributes:
         has_time: Whether input may be handled now. Call `spend` after handling it.
@@ -60,7 +60,7 @@ class Pacer:
             self._schedule()
 
     def defer(self, work: Callable[[], None]) -> None:
-        """Runs `work` in a later pass."""
+        """Schedules `work` for a later pass of the event loop."""
         self._waiting.append(work)
         self._schedule()
 

@@ -38,7 +38,10 @@ class Pauses:
         self._check_both_clocks()
 
     def check(self) -> None:
-        """Looks for a pause. Call it before reading a socket, which may happen before the timer runs."""
+        """Records a pause of the node if too much time has passed since the last check.
+
+        Call it before reading a socket, which may happen before the timer runs.
+        """
         before, self._seen_at = self._seen_at, system.elapsed()
         if (gap_s := self._seen_at - before) > PAUSE_S_MIN:
             mark = self.total_s
@@ -49,14 +52,14 @@ class Pauses:
             self._seen_at = system.elapsed()  # or the work of `on_pause` could count as the next pause
 
     def _check_both_clocks(self) -> None:
-        """Looks for a pause on the wall clock too, which alone shows that some VMs were suspended."""
+        """Checks for a pause on the wall clock too, since only that clock shows some VM suspensions."""
         self.check()
         before, self._seen_wall = self._seen_wall, system.wall()
         if self._seen_wall - before > limits.IDEMPOTENCY_PAUSE_S:
             self._long_pause_ended_at = system.monotonic()
 
     def since(self, mark: float) -> float:
-        """Returns the total seconds of the pauses that input with this mark has waited through."""
+        """Returns how many seconds the node has been paused since `total_s` had the value `mark`."""
         self.check()
         return self.total_s - mark
 
@@ -83,7 +86,7 @@ class Marks:
         self._sizes: list[int] = []
 
     def add(self, size_bytes: int, mark: float) -> None:
-        """Records bytes that were appended to the buffer."""
+        """Records the pause mark of bytes that were appended to the stream's buffer."""
         if self._marks and self._marks[-1] == mark:
             self._sizes[-1] += size_bytes
         elif size_bytes:
@@ -91,7 +94,7 @@ class Marks:
             self._sizes.append(size_bytes)
 
     def pop(self, size_bytes: int) -> float:
-        """Forgets the first `size_bytes` bytes (at least one), and returns the mark of the first."""
+        """Drops the first `size_bytes` bytes (at least one), and returns the first byte's pause mark."""
         first = self._marks[0]
         self._sizes[0] -= size_bytes
         while self._sizes and self._sizes[0] <= 0:

@@ -35,7 +35,7 @@ class Socket(Protocol):
 
 
 class Flushable(Protocol):
-    """A connection with output."""
+    """A connection whose buffered output can be flushed."""
 
     def flush(self) -> None: ...
 

@@ -80,7 +80,7 @@ def check_free(address: str) -> None:
 
 
 def reserve_shared(address: str) -> contextlib.ExitStack:
-    """Keeps `shared_port` for the nodes of one host, until the result is closed. Raises PortInUseError.
+    """Reserves `shared_port` for this host's nodes until the result is closed. Raises PortInUseError.
 
     Nodes listen only once they are ready, and the kernel would then let another cluster listen beside them.
     A socket that is bound but does not listen gets no connections. Without SO_REUSEADDR it admits only
@@ -150,7 +150,7 @@ class Server:
         return self._count_with_silent(), self._connections_max
 
     def open(self, methods: Methods, for_devices: Methods, direct: Handler | None, site: Site | None) -> None:
-        """Starts to listen. Raises PortInUseError."""
+        """Starts listening on the node's client ports. Raises PortInUseError."""
         config, context = self._config, self._context
         host, number = split_address("address", config.address)
         self._main = main = Port(

@@ -35,12 +35,12 @@ def capacity(limit_bytes: int, wal: WalOptions) -> int:
 
 
 def needed_bytes(keys_bytes: int, limit_bytes: int, wal: WalOptions) -> int:
-    """Returns the disk limit at which non-evicting keys of this `size` stop growing."""
+    """Returns the disk limit that non-evicting keys would just fill, given their `size` on disk."""
     return int(keys_bytes / KEPT_SHARE / _KEYS_SHARE) + wal_bytes(limit_bytes, wal)
 
 
 def ceiling(before_bytes: int, capacity_bytes: int, elapsed_s: float, *, has_failed: bool) -> int:
-    """Returns the disk space for keys that limits this node's shards, on all their replicas.
+    """Returns how much disk space this node's keys may use, which limits all replicas of its shards.
 
     The ceiling follows the capacity down slowly, or one large file on one follower would empty the caches
     everywhere. It stays unchanged if other files have taken most of the disk and the node has dropped out as

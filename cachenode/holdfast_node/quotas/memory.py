@@ -69,7 +69,7 @@ def least_limit(before_bytes: int, keys_bytes: int, elapsed_s: float) -> int:
 
 
 class Ceiling:
-    """The memory for keys: the capacity, or less while the process is near its limit.
+    """Tracks how much memory keys may use: the capacity, or less if the process is near its limit.
 
     Only a new peak lowers the ceiling further. An allocator keeps the pages of deleted keys, so usage that
     merely stays high must neither empty the caches nor keep writes out of the space that deletes have freed.
@@ -80,7 +80,7 @@ class Ceiling:
         self._keys_bytes = 0  # the size of the keys when usage passed the mark
 
     def update(self, limit_bytes: int, used_bytes: int, keys_bytes: int) -> int:
-        """Records a measurement and returns the ceiling."""
+        """Records the process's memory usage, and returns how many bytes keys may now use."""
         most, excess = capacity(limit_bytes), used_bytes - int(HIGH_SHARE * limit_bytes)
         if excess <= 0:
             self._peak_bytes = 0
@@ -136,7 +136,7 @@ def near_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, 
 
 
 def _capacity_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
-    """Returns the memory for all evicting replicas together, which is what the others leave.
+    """Returns the memory that the non-evicting replicas leave for all evicting replicas together.
 
     Space for the largest replica stays free, because CLOCK replaces every page that it passes, while a
     snapshot keeps the old one. The memory outside the ceiling can hold a quarter of the ceiling in such
@@ -148,7 +148,10 @@ def _capacity_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> i
 
 
 def fair_bound(total: int, sizes: Sequence[int]) -> int:
-    """Returns the bound that makes the sizes add up to `total` if the largest grow or shrink to it."""
+    """Returns the size cap that divides `total` fairly among items of the given sizes.
+
+    The sizes add up to `total` if the largest ones grow or shrink to this cap.
+    """
     left, sharing = total, len(sizes)
     for size in sorted(sizes)[:-1]:
         if size * sharing > left:  # this one and all larger ones get equal shares

@@ -69,7 +69,10 @@ class Change:
     # ---- giving ----
 
     def may_refuse(self, document: Document) -> bool:
-        """Returns False if the document is sure to get all fields. This is much cheaper than a draft."""
+        """Returns whether the document might not accept all of the rollout's fields.
+
+        False means that it is sure to get them all. This check is much cheaper than `draft`.
+        """
         size = len(document.record.desired.json) + len(self.plan.desired)
         return bool(self._rules or self.plan.standing or document.record.marks or size > SMALL_CHARS)
 

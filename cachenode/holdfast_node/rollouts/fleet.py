@@ -1,4 +1,4 @@
-"""The devices of one rollout: reads them in pages, judges each, and writes those of a step."""
+"""Scans a rollout's devices, determines the outcome for each, and applies steps to them."""
 
 from __future__ import annotations
 
@@ -184,7 +184,10 @@ class Fleet:
             await self._store.take_turn()
 
     async def step(self, step: Step, devices: list[str]) -> pb.RolloutsStepResponse:
-        """Applies a step to the devices. Repeating the step changes nothing, and returns the same `given`."""
+        """Applies one rollout step to the devices, and counts their outcomes.
+
+        Repeating the step changes nothing, and returns the same `given`.
+        """
         response, written = pb.RolloutsStepResponse(), []
         for first in range(0, len(devices), size := _scaled(WRITES_AT_ONCE, self.change.plan)):
             part = devices[first : first + size]
@@ -238,7 +241,10 @@ class Fleet:
         return True
 
     async def _leave_group(self, document: Document, own: marks.Mark | None, step: int) -> bool:
-        """Takes back the group's current and replaced defaults. Returns whether there were any."""
+        """Takes back a group's current and replaced defaults from a device that has left the group.
+
+        Returns whether there were any.
+        """
         replaced = await self._neighbours.replaced(document, own)
         leaving = [mark for mark, _ in replaced] + ([] if own is None else [own])
         layers.merge_defaults(document, leaving)

@@ -19,7 +19,7 @@ _DECIDED: Final = (Holder.ROLLOUT, Holder.HAND, Holder.DEVICE)
 
 
 class Remainder(NamedTuple):
-    """A document without one rollout.
+    """A device's desired values and later rollout marks, after one rollout has been removed.
 
     Attributes:
         later: Each later mark, with its fields and their new predecessors.
@@ -56,7 +56,7 @@ def held_paths(document: Document, mark: Mark) -> list[Path]:
 
 
 def without(document: Document, mark: Mark, present: Json, fallbacks: dict[Path, Any]) -> Remainder:
-    """Removes this layer and the later ones, and then reapplies the later ones.
+    """Computes the desired values without one rollout, reapplying the rollouts that came after it.
 
     `present` holds the current desired values, and `fallbacks` the values for the mark's fields that have no
     predecessor.
@@ -91,7 +91,7 @@ def merge_defaults(document: Document, leaving: list[Mark]) -> None:
 
 
 def takes_default(document: Document, field: Field) -> bool:
-    """Returns whether nobody but a standing rollout has set or deleted the field."""
+    """Returns whether a field may get a default: only standing rollouts, if any, set or deleted it."""
     for mark in reversed(document.record.marks):
         for each in marks.fields_of(mark):
             if each.holder in _DECIDED and marks.overlap(each.path, field.path):

@@ -185,7 +185,7 @@ def _check_start(request: pb.RolloutsStartRequest) -> None:
 
 
 def _wanted(record: Record, action: int) -> tuple[str, bool]:
-    """Returns the goal after an action, and whether the job is then paused."""
+    """Returns a rollout's goal after an operator's action, and whether its job is then paused."""
     if action == _Change.ACTION_UNDO:
         return Goal.UNDO, False
     if action not in {_Change.ACTION_PAUSE, _Change.ACTION_RESUME, _Change.ACTION_ABORT}:

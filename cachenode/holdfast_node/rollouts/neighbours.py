@@ -1,4 +1,4 @@
-"""The other rollouts that one rollout meets on its devices. See docs/internals/rollouts.md."""
+"""Looks up the other rollouts that affect a rollout's devices. See docs/internals/rollouts.md."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Neighbours:
         return self._older
 
     async def replaced(self, document: Document, own: Mark | None) -> list[tuple[Mark, Change | None]]:
-        """Returns the ended standing rollouts whose defaults a device loses outside this rollout's group.
+        """Returns the ended standing rollouts to take back when a device leaves this rollout's group.
 
         `own` is this rollout's mark. The oldest rollout comes first, and a rollout whose job was deleted has
         None as its change.

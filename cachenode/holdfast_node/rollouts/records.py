@@ -292,14 +292,14 @@ class Records:
         await remove_jobs(self._jobs, ended[max(1, sum(size <= capacity_bytes for size in sizes)) :])
 
     async def change(self, record: Record, goal: str, *, is_paused: bool) -> bool:
-        """Stores a new goal and paused flag. Returns False if the job has changed since it was read."""
+        """Stores a rollout's goal and paused flag. Returns False if its job changed since it was read."""
         old, key = record.entry, self._key(DEFINITIONS, record.job.name)
         put = _put(key, old.changed(settings=old.job.settings | {"goal": goal}, paused=is_paused))
         record.entry = entry_of(old.job.path, old.revision, put["put"]["value"], None, None)
         return await self._txn([{"key": key, "revision": old.revision}], [put])
 
     async def set_home(self, record: Record, home: int) -> None:
-        """Stores the job's home, unless another change came first."""
+        """Stores the namespace's `home` id in the rollout's job, unless the job has changed meanwhile."""
         await set_home(self._jobs, record.entry, home)
 
     async def _txn(self, compares: list[Any], steps: list[Any]) -> bool:

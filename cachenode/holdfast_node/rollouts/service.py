@@ -55,7 +55,7 @@ class RolloutsService:
         )
 
     def methods(self) -> list[Method]:
-        """Returns the methods for the ports to serve."""
+        """Returns the gRPC methods of the Rollouts service."""
         return methods_of(pb, "Rollouts", {name: partial(self._serve, name.lower()) for name in NAMES})
 
     async def _serve(self, method: str, request: Any, call: Call) -> Any:

@@ -1,4 +1,7 @@
-"""Judges one device, by one rule for a rollout and for its undo. docs/guide/rollouts.md states the rule."""
+"""Determines one device's outcome in a rollout or its undo.
+
+Both use the same rule, which docs/guide/rollouts.md states.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,10 @@ class Judgment(NamedTuple):
 
 
 class Judge:
-    """Judges a device that was given the change. Times count from the creation of its document."""
+    """Determines the outcome for a device that was given a rollout's change.
+
+    Times count from the creation of its document.
+    """
 
     def __init__(
         self, plan: pb.RolloutPlan, values: dict[Path, Any], document: Document, mark: Mark, run: int
@@ -72,7 +78,7 @@ class Judge:
         return judgment
 
     def _of_undo(self) -> Judgment | None:
-        """Judges the undo, or returns None if the device runs no value that was taken back."""
+        """Returns a device's outcome in an undo, or None if it runs no value that was taken back."""
         mark, confirmations, objections = self._mark, self._confirmations, []
         for path, value, _ in marks.restored_of(mark):
             own, present = self._values.get(path), patches.at(confirmations.desired, path)
@@ -173,7 +179,7 @@ def undo_soak_ms(plan: pb.RolloutPlan) -> int:
 
 
 def _without_fields(mark: Mark) -> Judgment:
-    """Judges a device on which the rollout holds no field."""
+    """Returns the outcome for a device on which all the rollout's fields were undone or overridden."""
     fields = [each for each in marks.fields_of(mark) if each.holder != Holder.UNCONFIRMED]
     if not fields:
         return Judgment(Outcome.UNDONE)

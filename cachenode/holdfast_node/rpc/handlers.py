@@ -135,7 +135,7 @@ class Handlers:
         call.on_end(task.cancel)
 
     async def close(self) -> None:
-        """Waits for the handlers, after the ports have ended their calls."""
+        """Waits for the running handlers to finish, after the ports have ended their calls."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _start_quick(self, method: Method, data: bytes, call: Call) -> None:
@@ -155,7 +155,7 @@ class Handlers:
         self._start_quick(method, data, call)
 
     def _needs_sure_permissions(self, method: Method, call: Call) -> bool:
-        """Returns whether the call must wait while the access table is in doubt.
+        """Returns whether the call must wait while the local access table may be out of date.
 
         Probes, the local administrator and the nodes themselves do not wait, because they must be able to
         repair a cluster.

@@ -72,7 +72,7 @@ REQUEST_BYTES_MAX: Final = 16 << 10
 
 
 def authorize(caller: Caller, method: str, request: Any) -> None:
-    """Raises HoldfastError unless the caller may call a method outside of DATA."""
+    """Raises HoldfastError unless the caller may call the method, which must not be one of `DATA`."""
     if lacking := _lacking(caller.grants(method), method, request):
         raise caller.denied(f"call {method}, which needs {lacking}", {"act": method})
 
@@ -109,7 +109,7 @@ def _administers(grants: Grants, method: str, request: Any) -> bool:
 
 @contextlib.contextmanager
 def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
-    """Records an administrative call with its result, on the node that the caller has asked."""
+    """Writes an administrative call and its result to the audit log of the node that was called."""
     if method in _NOT_RECORDED or caller.is_node or getattr(request, "dry_run", False):
         yield
         return

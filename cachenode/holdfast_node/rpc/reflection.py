@@ -86,7 +86,7 @@ async def _requests(call: Call) -> AsyncIterator[Any]:
 
 
 def _add(pool: DescriptorPool, file: FileDescriptor) -> None:
-    """Adds a file after those that it imports. Adding a file twice has no effect."""
+    """Adds a proto file to the descriptor pool, after its imports. Adding it twice has no effect."""
     for imported in file.dependencies:
         _add(pool, imported)
     pool.AddSerializedFile(file.serialized_pb)

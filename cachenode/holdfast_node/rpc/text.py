@@ -48,7 +48,7 @@ class _Writer:
 
 
 def add_text(response: Any, *, keys_only: bool = False) -> None:
-    """Adds text to the response of a unary call, or to a result.
+    """Adds keys and values as text to the response of a unary call, or to an operation's result.
 
     Set `keys_only` for a scan without values.
     """
@@ -75,7 +75,7 @@ def _parts_of(response: Any) -> Iterable[Any]:
 
 
 def add_text_to_changes(changes: Sequence[pb.Change]) -> int:
-    """Adds text to as many changes as fit, and returns their number.
+    """Adds keys and values as text to as many changes as fit, and returns their number.
 
     The page must end there, because absent text looks like empty text.
     """
@@ -89,7 +89,7 @@ def add_text_to_changes(changes: Sequence[pb.Change]) -> int:
 
 
 def events_with_text(events: Sequence[bytes]) -> list[bytes]:
-    """Adds text to the encoded events of a slice. Previous values get the space that is left."""
+    """Adds keys and values as text to encoded watch events. Previous values get the space left."""
     writer = _Writer(SLICE_WITH_TEXT_BYTES_MAX - sum(map(len, events)))
     messages = [pb.Event.FromString(event) for event in events]
     for name in _FIELDS:

@@ -66,11 +66,11 @@ class WatchService:
         self._published = _Published(context.outboxes)
 
     def methods(self) -> list[Method]:
-        """Returns the methods for the ports to serve."""
+        """Returns the gRPC methods of the Watch service."""
         return methods_of(pb, "Watch", {"Watch": self.watch, "WatchPrefix": self.watch_prefix})
 
     async def watch(self, _: None, call: Call) -> None:
-        """Serves one stream to its end."""
+        """Serves a Watch.Watch call until its stream ends."""
         await self._context.formed()
         caller = call.caller
         await WatchStream(
@@ -80,7 +80,7 @@ class WatchService:
     async def watch_prefix(
         self, request: pb.WatchPrefixRequest, call: Call, rewrite: Rewrite | None = None
     ) -> None:
-        """Serves one call until it is cancelled or fails."""
+        """Serves a WatchPrefix call until it is cancelled or fails."""
         context = self._context
         await context.formed()
         watch = PrefixWatch(context, self._feeds, request, call, rewrite)
@@ -137,7 +137,7 @@ class _Watch:
         self.sent: tuple[int, int | None] = (0, None)  # the group and revision of its last point
 
     def with_token(self, part: WatchBatch) -> WatchBatch:
-        """Adds the replica's current token to a batch that says something about keys.
+        """Adds the replica's session token to a batch that has events, `started` or `caught_up`.
 
         Call it when the batch leaves: the hub delivers events before their entry counts as applied.
         """
@@ -244,7 +244,7 @@ class WatchStream:
             self._wake.set()
 
     def _prove(self, probe: int) -> None:
-        """Answers a probe on every live watch with the age of its replica.
+        """Answers a freshness probe by telling every live watch how stale its replica may be.
 
         A live watch has been given every applied change, so after those changes it is as fresh as its
         replica.

@@ -42,7 +42,10 @@ Parts = list[tuple[str, float]]
 
 
 class Timed(NamedTuple):
-    """Operations that were carried out together. See holdfast.v1.SlowOperation. Times are monotonic."""
+    """The timings of operations that were executed together, in monotonic time.
+
+    See holdfast.v1.SlowOperation.
+    """
 
     namespace: str
     group: int
@@ -68,7 +71,7 @@ class Timed(NamedTuple):
 
 
 def within(parts: Parts, began: float, ended: float) -> Parts:
-    """Clamps the parts to the interval from `began` to `ended`."""
+    """Clamps the end time of each phase of an operation to the interval from `began` to `ended`."""
     return [(name, min(max(end, began), ended)) for name, end in parts]
 
 

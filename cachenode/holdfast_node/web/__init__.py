@@ -1,1 +1,1 @@
-"""JSON over HTTP and the files of the console, whichever version of HTTP has brought the request."""
+"""Serves the JSON API and the console's files, over any version of HTTP."""

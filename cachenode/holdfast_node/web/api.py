@@ -50,7 +50,7 @@ class Api:
         exchange.on_end(task.cancel)
 
     async def close(self) -> None:
-        """Waits for the tasks, after the port has ended its exchanges."""
+        """Waits for the request tasks to finish, after the port has ended its HTTP exchanges."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _serve(self, exchange: Exchange) -> None:

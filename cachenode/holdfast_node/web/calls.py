@@ -1,4 +1,4 @@
-"""The `Call` of an HTTP request, and its error in the form of the Connect protocol."""
+"""Represents an HTTP request as a `Call`, and formats its errors for the Connect protocol."""
 
 from __future__ import annotations
 

@@ -49,7 +49,10 @@ _OF_PLAIN_PATHS: Final = {
 
 
 async def serve(methods: Methods, method: Method, exchange: Exchange) -> None:
-    """Answers a POST. Raises HoldfastError or StatusError, unless a response has begun."""
+    """Serves a Connect POST request by calling its gRPC method.
+
+    Raises HoldfastError or StatusError, unless a response has begun.
+    """
     kind = _content_type(exchange.request)
     if kind.startswith("application/grpc-web"):  # its clients show only these headers
         head = ("grpc-status", f"{Code.UNIMPLEMENTED:d}"), ("grpc-message", _NO_GRPC_WEB)

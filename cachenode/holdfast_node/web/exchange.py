@@ -44,7 +44,7 @@ class Request(NamedTuple):
 
 
 class Response(NamedTuple):
-    """A whole response."""
+    """A complete, non-streaming HTTP response."""
 
     status: int
     headers: Headers = ()
@@ -91,10 +91,13 @@ class Exchange(Protocol):
         """
 
     def hold(self, size_bytes: int) -> None:
-        """Counts at least this much memory for the request, such as its decompressed size. Raises BUSY."""
+        """Reserves at least `size_bytes` of memory for the request, such as its decompressed size.
+
+        Raises BUSY.
+        """
 
     async def paced(self, work: Callable[[], _T]) -> _T:
-        """Runs long work in a pass of the event loop that has time, and returns or raises its outcome."""
+        """Runs slow work once the event loop has time for it, and returns its result or raises its error."""
 
     def respond(self, response: Response) -> None:
         """Sends a whole response."""
@@ -115,4 +118,4 @@ class Exchange(Protocol):
         """Drops the unsent output, and ends the response so that the client sees it as broken."""
 
     def on_end(self, act: Callable[[], object]) -> None:
-        """Calls `act` when the response has left or the client has gone, which may be now."""
+        """Calls `act` once the response is sent or the client has gone, immediately if that is so now."""

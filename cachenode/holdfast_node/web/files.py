@@ -1,4 +1,7 @@
-"""The files of the console. Each is read at its first request, and a path only selects among those listed."""
+"""Serves the web console's static files.
+
+Each file is read on its first request. A request path can only select one of the listed files.
+"""
 
 from __future__ import annotations
 

@@ -146,7 +146,7 @@ async def serve(methods: Methods, exchange: Exchange, path: re.Match[str]) -> Re
 
 
 class _Key:
-    """One request for one key. Its calls share the deadline of the exchange."""
+    """Serves a plain HTTP request for one key. The calls it makes share the request's deadline."""
 
     def __init__(self, methods: Methods, exchange: Exchange, key: pb.Key) -> None:
         self._methods = methods

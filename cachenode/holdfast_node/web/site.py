@@ -57,7 +57,7 @@ class Site:
         return None
 
     def streams(self, request: Request) -> tuple[bool, bool]:
-        """Returns whether the request is a stream and whether its response is, from the head alone.
+        """Returns whether the request and the response are streams, judging by the request head alone.
 
         A request that is a stream is served immediately, and read with `Exchange.read`. Any other one is
         served when its body is complete. A response that is a stream counts against the limit on streaming

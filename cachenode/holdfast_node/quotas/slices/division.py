@@ -1,4 +1,4 @@
-"""Pure functions that divide one limit of one namespace into slices.
+"""Pure functions that divide a namespace's limit on bytes or keys into one slice per shard.
 
 Invariants:
 - A slice grows only by capacity that no shard holds or was promised, so the sum stays within the limit.
@@ -40,17 +40,17 @@ class Claim(NamedTuple):
 
     @property
     def held(self) -> int:
-        """The most that the shard may use before its next report."""
+        """The largest amount of the namespace's limit that the shard may use before its next report."""
         return max(self.used, self.granted, self.promised or 0)
 
     @property
     def expected(self) -> int:
-        """The slice that the shard will hold once it has followed its orders."""
+        """The shard's slice of the limit once its pending order, if any, has taken effect."""
         return self.granted if self.promised is None else self.promised
 
     @property
     def staying(self) -> int:
-        """The usage that will remain once the shard has followed its orders."""
+        """The shard's usage that will remain after any eviction that it has been ordered to do."""
         return min(self.used, self.expected) if self.is_evicting else self.used
 
     @property
@@ -59,7 +59,7 @@ class Claim(NamedTuple):
 
 
 class Grant(NamedTuple):
-    """A new slice; see SliceOrder in node_messages.proto."""
+    """A shard's new slice of a namespace limit. See SliceOrder in node_messages.proto."""
 
     granted: int
     evicts: bool = False
@@ -67,7 +67,7 @@ class Grant(NamedTuple):
 
 
 def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int, Grant]:
-    """Returns the new slices that should be ordered now, by group.
+    """Returns the new slices of a namespace's limit that its shards should get now, by group.
 
     `evicts` says whether the namespace evicts.
     """

@@ -1,4 +1,4 @@
-"""A shard's side of the slices: makes writes wait for capacity, requests it, and follows orders.
+"""Manages a shard's slices of namespace limits: delays writes, requests capacity, follows orders.
 
 Invariants:
 - Nothing here decides whether a write takes effect: the state machine does, by the slice in its policy.
@@ -57,7 +57,9 @@ class SlicedShard(Protocol):
 
 @dataclass(slots=True)
 class _Claim:
-    """A leader's state for one limit. SliceReport and SliceOrder explain most fields.
+    """A shard leader's state for its slice of one namespace limit.
+
+    SliceReport and SliceOrder explain most fields.
 
     Attributes:
         ordered: The slice in the last order, until the state machine has applied it and finished evicting.
@@ -78,7 +80,7 @@ class _Claim:
 
 
 class SliceHolder:
-    """Admits a shard's writes against its slices, and requests larger slices when they run out.
+    """Admits a shard's writes within its slices of the namespace's limits, and requests more.
 
     Attributes:
         units: The units in which the shard shares a limit with other shards. If there are none, writes need
@@ -97,7 +99,7 @@ class SliceHolder:
         self._last_used = (0, 0.0)  # the shard's operation count, and when it last changed
 
     def want_limit(self, limit: Size) -> None:
-        """Adopts the namespace's limits if they have changed."""
+        """Adopts the namespace's limits on bytes and keys if they have changed."""
         if limit != self._limit:
             self._limit = limit
             keys = self._shard.entry.range
@@ -108,12 +110,12 @@ class SliceHolder:
                     claim.ordered = min(claim.ordered, most) if most else None
 
     def forget(self) -> None:
-        """Drops the orders and requests of an earlier leadership."""
+        """Drops the slice orders and requests left from an earlier term as the shard's leader."""
         self._claims = (_Claim(), _Claim())
         self._wait, self._has_given_up = None, False
 
     def follow(self, limit: Size) -> None:
-        """Adopts the limits and confirms the slice orders that have taken effect.
+        """Adopts the namespace's limits, and confirms the slice orders that have taken effect.
 
         The shard calls this in each of its turns while it leads.
         """
@@ -126,7 +128,7 @@ class SliceHolder:
                 self.report_soon()
 
     def sizes(self) -> Size:
-        """Returns the slice that the state machine should have."""
+        """Returns the slices of the byte and key limits that the shard's state machine should enforce."""
         if not self.units:
             return self._limit
         pairs = zip(self._shard.state.granted(), self._claims, strict=True)
@@ -135,7 +137,7 @@ class SliceHolder:
     # ---- writes ----------------------------------------------------------------------------------------
 
     def admit(self, ops: Sequence[Op]) -> Callable[[], None] | None:
-        """Admits writes, and returns a callback to run when they have an outcome.
+        """Checks writes against the shard's slices, and returns a callback to run when they finish.
 
         Returns None if the writes must wait, in which case the shard gets another turn later.
         """
@@ -189,7 +191,10 @@ class SliceHolder:
             self._shard.request_turn()
 
     def explained(self, refusal: OpResult) -> OpResult:
-        """Returns the refusal with its true cause, since the state machine knows no other shards."""
+        """Rewrites a write's limit error to give its true cause in the namespace as a whole.
+
+        The state machine cannot do this, because it knows no other shards.
+        """
         # A refusal without a retry time means that the write alone is larger than the limit.
         if not (self.units and refusal.field in LIMIT_FIELDS and refusal.retry_after_ms):
             return refusal
@@ -208,7 +213,7 @@ class SliceHolder:
     # ---- the placement leader --------------------------------------------------------------------------
 
     def reports(self) -> Iterator[SliceReport]:
-        """Yields a report for each limit that the shard shares."""
+        """Yields the shard's usage and demand for each namespace limit that it shares with others."""
         shard, now = self._shard, self._shard.clock.monotonic()
         if shard.operations != self._last_used[0]:
             self._last_used = shard.operations, now

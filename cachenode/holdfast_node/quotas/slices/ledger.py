@@ -1,4 +1,4 @@
-"""The placement leader's side of the slices: turns reports into orders, and tracks pending orders.
+"""Turns shards' usage reports into slice orders on the placement leader, and tracks the orders.
 
 Invariants:
 - A shard has at most one pending order for each limit. It is repeated until a leader reports a later ticket,
@@ -53,7 +53,7 @@ class SliceLedger:
         self._divide_at = 0.0
 
     def reported(self, controller: PlacementController, slices: Iterable[SliceReport], now: float) -> None:
-        """Sends the orders that are due after a node's report, which the controller has stored."""
+        """Sends the slice orders that are due, after the controller has stored a node's report."""
         if not controller.leads or controller.led_since is None or now - controller.led_since < SETTLE:
             return
         if controller.led_since != self._led_since:
@@ -120,7 +120,7 @@ class SliceLedger:
 
 
 def _newest(controller: PlacementController, now: float) -> dict[tuple[int, int], _NodeReport]:
-    """Returns the best report for each group and unit.
+    """Returns the most reliable slice report for each shard and each limit (bytes or keys).
 
     That is the leader's report, or else the report of the replica that has applied the most.
     """

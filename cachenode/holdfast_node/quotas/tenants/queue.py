@@ -102,7 +102,7 @@ class Chunk:
 
 
 class Work(ABC):
-    """A frame, or unary calls that have arrived together.
+    """An entry in a tenant's queue: a frame, or unary calls that have arrived together.
 
     Attributes:
         cost: The cost, estimated without decoding.
@@ -130,7 +130,7 @@ class Work(ABC):
 
     @abstractmethod
     def upkeep(self) -> Upkeep | None:
-        """Returns whether the next operation is a delete or a lease renewal, or None if it is neither."""
+        """Classifies the next operation as a delete or a lease renewal, or returns None if neither."""
 
     @abstractmethod
     def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:
@@ -138,7 +138,7 @@ class Work(ABC):
 
     @abstractmethod
     def start(self, chunk: Chunk) -> None:
-        """Starts what `take` has decoded."""
+        """Starts the operations that the last call of `take` has decoded."""
 
     @abstractmethod
     def refuse(self, exc: HoldfastError) -> int:
@@ -158,7 +158,10 @@ class LightTraffic:
         self._elsewhere_until = -math.inf
 
     def record(self, namespace: str, now: float) -> None:
-        """Records a request that did not wait, unless it came from a worker or an unknown caller."""
+        """Marks a namespace as having light traffic, after one of its requests did not wait.
+
+        Requests from workers and unknown callers are ignored.
+        """
         if namespace not in ("", JOBS_NAMESPACE):
             self._until.pop(namespace, None)
             self._until[namespace] = now + LIGHT_S
@@ -221,7 +224,7 @@ class Queue:
             self._run_after(0.0)
 
     def enter(self, work: Work, *, may_go_first: bool) -> None:
-        """Starts the work, now or later.
+        """Adds work to the queue, and starts it immediately if it need not wait.
 
         `may_go_first` means that the work is a single operation that need not follow any other.
         """
@@ -252,7 +255,10 @@ class Queue:
             self._run()
 
     def start_now(self, work: Work) -> None:
-        """Starts and charges later operations of admitted calls. A refusal would waste the earlier ones."""
+        """Starts further operations of already admitted calls at once, and charges them to the rates.
+
+        A refusal would waste the calls' earlier operations.
+        """
         while not work.is_over():
             self._start(work, self._now(), is_charged=False)
 
@@ -281,7 +287,7 @@ class Queue:
             self._run_after(0.0)
 
     def rest_until(self, took_s: float) -> float:
-        """Returns until when a caller should be held up after a refusal that took `took_s`."""
+        """Returns the time until which to delay a caller whose refusal cost the node `took_s` seconds."""
         now = self._now()
         self._rest_until = min(max(self._rest_until, now) + REST_FACTOR * took_s, now + REST_S_MAX)
         return self._rest_until

@@ -113,7 +113,10 @@ class Bucket:
 
 
 class Rates:
-    """The buckets of one namespace. `operations` and `bytes` are None without such a limit."""
+    """The token buckets for a namespace's rate limits.
+
+    `operations` and `bytes` are None if the namespace has no such limit.
+    """
 
     def __init__(self, namespace: str) -> None:
         self.namespace = namespace
@@ -125,7 +128,7 @@ class Rates:
         self._reserved_until = 0.0
 
     def set_limits(self, operations_per_s: int, bytes_per_s: int, nodes: int, now: float) -> None:
-        """Applies the limits.
+        """Sets the namespace's limits on operations and bytes per second.
 
         A new or changed limit begins with an equal slice for each node, and without debt.
         """
@@ -184,13 +187,13 @@ class Rates:
         return deposit
 
     def charge_answer(self, size_bytes: int, now: float) -> None:
-        """Charges the bytes that an answer returns."""
+        """Charges the bytes of a response against the namespace's byte rate limit."""
         if self.bytes is not None:
             self.bytes.take(size_bytes, now)
             self._read_bytes += size_bytes
 
     def settle(self, reads: int, deposit: float, now: float) -> None:
-        """Refunds the deposit of reads whose responses have been charged."""
+        """Refunds the bytes charged in advance for reads, once their actual responses have been charged."""
         if self.bytes is not None:
             self.bytes.take(-deposit, now)
             self._reads += reads

@@ -29,7 +29,7 @@ ACTIVE_S: Final = 3.0
 
 
 class Tenant:
-    """One namespace on this node.
+    """The request queues, rate limits and watch count of one namespace on this node.
 
     Attributes:
         queue: The queue for clients' requests.
@@ -125,7 +125,7 @@ class Tenants:
         self._configure()
 
     def usage(self) -> tuple[Usage, ...]:
-        """Returns the usage for a report, and marks namespaces without recent requests as inactive."""
+        """Returns the namespaces' usage for the node's report, and marks idle ones as inactive."""
         now, usages = self._now(), []
         light = self._light.here(now)
         for name, tenant in self._all.items():
@@ -150,7 +150,7 @@ class Tenants:
         return tuple(usages)
 
     def apply_slices(self, message: RateSlices) -> None:
-        """Applies the placement leader's answer to a report."""
+        """Applies the rate slices and the other nodes' activity that the placement leader has sent."""
         now = self._now()
         self._elsewhere, self._answered_until = message.active_elsewhere, now + ACTIVE_S
         self._light.learn(message.light_elsewhere, self._answered_until)

@@ -58,7 +58,10 @@ class Watches:
         self._count_updated.clear()
 
     async def wait_for_count(self) -> None:
-        """Waits until `refusal` can decide. Without the placement group, the last count is used."""
+        """Waits until the other nodes' watch count is recent enough to admit or refuse a watch.
+
+        Without the placement group, the last count is used.
+        """
         while self.limit and not self._can_decide():
             self._report_soon()
             with contextlib.suppress(TimeoutError):
@@ -83,14 +86,14 @@ class Watches:
         return None
 
     def open(self) -> None:
-        """Counts a watch."""
+        """Counts a newly opened watch against the namespace's limit on watches."""
         if self.limit:
             self._allowance -= 1
             self._report_soon()
         self.count += 1
 
     def close(self) -> None:
-        """Stops counting a watch."""
+        """Removes a closed watch from the namespace's count of watches."""
         self.count -= 1
         if self.limit:
             self._report_soon()

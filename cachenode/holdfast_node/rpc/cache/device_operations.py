@@ -28,7 +28,7 @@ Done = Callable[[pb.Result | HoldfastError, Origin | None], None]
 
 
 class Reader(Protocol):
-    """Answers the gets of one frame."""
+    """Builds the responses to the device gets of one frame."""
 
     def response(self, op: Op, call: DeviceCall, found: OpResult, origin: Origin) -> bytes | None:
         """Encodes the response from the value of the device's key.
@@ -56,7 +56,7 @@ class Prepared(Protocol):
 
 
 class Updater(Protocol):
-    """Prepares the updates of one frame."""
+    """Turns the device updates of one frame into compare-and-set operations."""
 
     def wait(self, op: Op, then: Callable[[], None]) -> bool:
         """Returns whether the update must wait for a prepared update of the same device.
@@ -65,7 +65,10 @@ class Updater(Protocol):
         """
 
     def prepare(self, op: Op, request: DevicesUpdateRequest) -> Prepared | None:
-        """Computes the update, or returns None if the operation must go through `start`."""
+        """Computes the compare-and-set for a device update.
+
+        Returns None if the operation must go through `DeviceOperations.start` instead.
+        """
 
 
 class DeviceOperations(Protocol):
@@ -81,4 +84,7 @@ class DeviceOperations(Protocol):
         """
 
     def updater(self, frame: Batch) -> Updater:
-        """Returns an updater for the frame's updates. It is valid only until other work of the node runs."""
+        """Returns an `Updater` that prepares the frame's device updates.
+
+        It is valid only until other work of the node runs.
+        """

@@ -108,7 +108,10 @@ class DeviceRouter:
             self._destinations.execute(kept_data, kept_ops)
 
     def _prepare(self, updater: Updater, op: Op, request: DevicesUpdateRequest, prepared: _Updates) -> bool:
-        """Adds the update to `prepared`, or holds it. Returns False if it must go to the relay."""
+        """Adds a device update to `prepared`, or queues it behind an earlier update of the device.
+
+        Returns False if the update must go to the relay instead.
+        """
         if self._stream.call.is_abandoned or self._stream.call.is_behind:
             return False  # after a pause of the node, the gateway finds out whether the client has given up
         if update := updater.prepare(op, request):

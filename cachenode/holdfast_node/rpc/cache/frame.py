@@ -42,7 +42,7 @@ COLUMNS_CHUNKS_MAX: Final = 4
 
 
 class Owner(Stream, Protocol):
-    """The stream of a frame."""
+    """The interface that a frame needs from the stream on which it arrived."""
 
     caller: Caller
     session: bytes
@@ -118,7 +118,7 @@ class Frame(Batch):
         self._chunks: list[tuple[Chunk, int]] = []  # each with the number of operations after it
 
     def sequence_at(self, at: int, given: int) -> int:
-        """Returns the sequence number for the result of the operation at index `at`.
+        """Returns the sequence number for the result of the frame's operation at index `at`.
 
         Only a session must supply sequence numbers. Without one, the default is the position in the stream.
         """
@@ -152,17 +152,20 @@ class Frame(Batch):
             self.execute(data, ops)
 
     def execute(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
-        """Passes operations that `run` has counted to the executor."""
+        """Passes operations to the executor. `run` must already have counted them as in flight."""
         self._owner.executor.run(self, data, ops)
 
     def relay(self, operations: Sequence[bytes]) -> None:
-        """Passes counted operations to the relay, which takes over counting them."""
+        """Passes operations to the relay, which then counts them as in flight instead of the frame."""
         self.working -= len(operations)
         self._owner.context.hold(self.tenant, -len(operations), 0)
         self._owner.relay(self, operations)
 
     def record_updates(self, writes: Sequence[Op]) -> None:
-        """Records prepared updates, and charges their bytes, which the queue could not know."""
+        """Records that the frame writes device documents, and charges their bytes to the rate limit.
+
+        The tenant's queue could not know their size.
+        """
         self.has_prepared_updates = True
         if self.pays_for_bytes:
             size_bytes = sum(len(op.key) + len(op.value) for op in writes)
@@ -185,7 +188,7 @@ class Frame(Batch):
                     ops[at : at + 1] = decode_each(items, self.units)
 
     def _split_put_many(self, data: bytes) -> list[bytes]:
-        """Makes an operation of each item of a valid PutMany."""
+        """Splits a valid PutMany into one encoded operation per item."""
         operation = pb.Operation.FromString(data)
         sequences = operation.put_many.sequences
         columns = {field.name: values for field, values in operation.put_many.ListFields()}
@@ -299,7 +302,7 @@ class Frame(Batch):
 
 
 class _FailedWrites:
-    """The writes of a frame that its client may send again. A range counts as all keys."""
+    """Tracks a frame's failed writes, which its client may retry. A range counts as all keys."""
 
     def __init__(self) -> None:
         self.latest: HoldfastError | None = None

@@ -50,7 +50,10 @@ def parse_operation(data: bytes) -> pb.Operation:
 
 
 def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Parsed:
-    """Converts the operation in place, and finds what it reads or writes. Raises INVALID."""
+    """Converts an operation's text fields to bytes in place, and finds the keys it reads or writes.
+
+    Raises INVALID.
+    """
     try:
         check_known("", operation)
     except DecodeError as error:

@@ -41,7 +41,7 @@ _IN_RUNS: Final = (Access.PUT, Access.INCREMENT)
 
 
 class Progress:
-    """Tracks the latest success among turns that are linked by waiting for each other."""
+    """Tracks the time of the latest success among stream operations that wait for each other."""
 
     __slots__ = ("_at", "_merged_into")
 
@@ -74,7 +74,7 @@ class Progress:
 
 
 class Turn(Generic[T]):
-    """Operations that may run together.
+    """A group of stream operations that may run together without breaking the order on their keys.
 
     Attributes:
         run: Keeps the operations in order if they are writes of one key.
@@ -103,7 +103,7 @@ class Turn(Generic[T]):
 
 
 class KeyOrder(Generic[T]):
-    """The unfinished operations of a stream or of a frame.
+    """Orders the unfinished operations of a stream or frame, so that none overtakes one on its key.
 
     Attributes:
         size: The number of keys in all turns. A turn whose operations have given up counts until it has
@@ -122,7 +122,10 @@ class KeyOrder(Generic[T]):
         self.size = 0
 
     def add(self, operation: T, access: Access, keys: Collection[Hashable]) -> Turn[T]:
-        """Appends an operation. It may start now unless its turn has `blockers`. Call `end` in any case."""
+        """Queues an operation behind earlier ones on its keys, and returns its turn.
+
+        The operation may start now unless its turn has `blockers`. Call `end` in any case.
+        """
         if access is Access.READ_RANGE or access is Access.WRITE_RANGE:
             turn = self._turn_of_range(access)
         else:
@@ -180,7 +183,7 @@ class KeyOrder(Generic[T]):
             ended += self._remove(ended.pop())
 
     def _remove(self, turn: Turn[T]) -> list[Turn[T]]:
-        """Removes a turn and lets its followers begin.
+        """Removes an ended turn (a group of operations), and unblocks the turns that waited for it.
 
         Returns the followers whose operations all ended while they were waiting.
         """

@@ -83,7 +83,10 @@ class Runner:
         self._shared_pacers: defaultdict[str, Pacer] = defaultdict(partial(Pacer, PASS_S / SHARED_PASS_PARTS))
 
     def start(self, items: Items, call: Call, answer: Answer, done: Done) -> None:
-        """Starts a call. Raises HoldfastError. `done` is called once, unless the call ends first."""
+        """Admits and starts a GetMany or PutMany call, or raises HoldfastError.
+
+        `done` is called once, unless the call ends first.
+        """
         context = self.context
         if context.authorizer.is_active:
             call.caller.enter(items.namespace)
@@ -130,7 +133,7 @@ class Runner:
         return response
 
     def merge(self, origins: Collection[Origin], merged: pb.Header) -> None:
-        """Fills one header for the answers of several shards."""
+        """Combines the origins of several shards' results into one response header, `merged`."""
         context = self.context
         merged.node = context.node
         merged.stamp_ms = min(
@@ -152,7 +155,7 @@ def _size_of(outcome: ItemOutcome) -> int:
 
 
 class _Run:
-    """One call, from its admission to its response."""
+    """Runs one GetMany or PutMany call, from its admission to its response."""
 
     def __init__(
         self, runner: Runner, tenant: Tenant, items: Items, call: Call, answer: Answer, done: Done

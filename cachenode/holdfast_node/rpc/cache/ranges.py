@@ -1,4 +1,4 @@
-"""Carries a unary Scan or a paged Delete from shard to shard, so that callers need not know where they end.
+"""Runs a unary Scan or a paged Delete across shards, so that callers need not know their bounds.
 
 Invariants:
 - The keys of a scan's page come from one shard. Its header covers the skipped shards too.
@@ -86,7 +86,7 @@ class ScanWalk(_Walk):
 
 
 class DeleteWalk(_Walk):
-    """Deletes in one shard after the other, until the page is full."""
+    """Deletes a key range one shard at a time, until the range ends or the page is full."""
 
     is_uncounted = False
 
@@ -157,7 +157,10 @@ class DeleteWalk(_Walk):
             self._step()
 
     def _finish(self, following: bytes | None) -> None:
-        """Completes the page. `following` becomes the field `next`, and is None if no key is left."""
+        """Reports the combined result of this page of a range delete.
+
+        `following` becomes the field `next`, and is None if no key is left.
+        """
         self._total.more, self._total.next = following is not None, following or b""
         self._done(Success(self._earlier[-1], self._total), self._earlier[:-1])
 

@@ -103,7 +103,7 @@ class Relays:
 
 
 class _RelayedFrame:
-    """A frame, and what its operations share."""
+    """A frame in the relay, with its unread operations and the state that they share."""
 
     __slots__ = ("frame", "order", "unread", "wants_text")
 
@@ -117,7 +117,7 @@ class _RelayedFrame:
 
 
 class Operation(Call):
-    """One operation, as the call that the gateway expects. It ends when its result has been sent.
+    """A relayed stream operation, which the gateway treats as a call. It ends when its result has been sent.
 
     Attributes:
         parsed: The parsed operation, or None while a large one waits, because in parsed form it could take 35
@@ -166,7 +166,7 @@ class Operation(Call):
 
 
 class Relay:
-    """The forwarded frames of one stream."""
+    """Runs a stream's forwarded operations through the gateway or Devices, keeping each key's order."""
 
     def __init__(self, relays: Relays, call: Call, add_result: Callable[[Operation], None]) -> None:
         """Creates the relay for the stream of `call`.
@@ -316,7 +316,7 @@ class Relay:
             operation.began = operation.waits_since = moved_at
 
     def _start(self, operation: Operation) -> None:
-        """Starts an operation whose turn has begun."""
+        """Starts an operation that no longer has to wait for earlier operations on its keys."""
         if operation.result:
             return
         frame, turn = operation.of.frame, operation.turn
@@ -531,7 +531,7 @@ class Relay:
     # ---- results out ----
 
     def encode(self, operations: list[Operation]) -> tuple[list[bytes], dict[Frame, int]]:
-        """Returns the fields of a response, and how many operations of each frame it answers."""
+        """Encodes the operations' results as response fields, and counts the results for each frame."""
         if self._is_backed_up:
             self._capacity_freed_at = self._time_of_progress()
         self._sending = operations
@@ -557,7 +557,10 @@ class Relay:
         operation.end()
 
     def close(self) -> None:
-        """Drops everything after the client has disconnected. Writes that have started may take effect."""
+        """Drops all relayed operations after the client has disconnected.
+
+        Writes that have started may take effect.
+        """
         for operation in self._unsent:
             self._relays.waiting.discard(operation)
             self._end(operation)

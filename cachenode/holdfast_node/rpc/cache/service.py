@@ -55,7 +55,7 @@ class CacheService:
         self._relays = Relays(context, gateway, self._many.pacer_of)
 
     def methods(self) -> list[Method]:
-        """Returns the methods for the ports to serve."""
+        """Returns the gRPC methods of the Cache service."""
         quick: dict[str, QuickHandler] = {
             name: partial(self._unary, shape) for name, shape in _SHAPES.items()
         }
@@ -76,7 +76,7 @@ class CacheService:
         self._relays.devices = devices
 
     async def stream(self, _: None, call: Call, *, is_direct: bool = False) -> None:
-        """Serves one stream to its end."""
+        """Serves a Cache.Stream call until the stream ends."""
         await self._context.formed()
         stream = CacheStream(self._context, call, self._relays, is_direct=is_direct)
         traffic = self._context.traffic
@@ -91,7 +91,7 @@ class CacheService:
             traffic.direct_streams -= is_direct
 
     def follow_consumers(self, stored: tuple[tuple[str, bytes], ...]) -> None:
-        """Records which prefixes consumers store, and notifies the streams of a change.
+        """Records the key prefixes that consumers store in databases, and tells streams of a change.
 
         Also call this when the feature level may have risen.
         """
@@ -100,7 +100,7 @@ class CacheService:
             self.tell_stored()
 
     def tell_stored(self) -> None:
-        """Tells each stream's client which prefixes consumers store, if that has changed."""
+        """Tells each stream's client which key prefixes consumers store in databases, if that changed."""
         for stream in self._streams:
             stream.tell_stored()
 

@@ -133,7 +133,7 @@ def get_of(data: bytes) -> tuple[RequestSpec, bool, bytes]:
 
 @lru_cache(maxsize=1024)
 def _around_key(before: bytes, after: bytes) -> tuple[RequestSpec, bool, bytes] | None:
-    """Parses the request with a placeholder key of the same size.
+    """Parses a GetRequest from the bytes before and after its key, using a placeholder key.
 
     Returns None if these bytes do not enclose the request's key.
     """

@@ -77,7 +77,7 @@ class AccessWriter:
         self._nodes = nodes
 
     async def commit(self, leading: Leading, rows: Rows) -> int:
-        """Commits the rows and returns the table version that has them, or raises HoldfastError."""
+        """Commits rows to the access table and returns the resulting version, or raises HoldfastError."""
         level = max(map(_level_of, rows, rows.values()), default=ACCESS_LEVEL)
         if leading.state.level < level:
             message = f"this needs feature level {level}: run `holdfast cluster upgrade --finalize`"
@@ -134,7 +134,7 @@ class AccessService:
         self._writer = writer
 
     def methods(self) -> list[Method]:
-        """Returns the methods for the ports to serve."""
+        """Returns the gRPC methods of the Access service."""
         acts: dict[str, LeaderAction] = {name: partial(self._change, name) for name in _CHANGES}
         acts |= {"GetAccess": self._get, "ListUsers": _users, "ListRoles": _roles, "ListTokens": _tokens}
         acts["ListRevocations"] = _revocations

@@ -1,4 +1,4 @@
-"""The methods of holdfast.v1.Placement about plans, nodes, namespaces and the planner.
+"""The methods of holdfast.v1.Placement that manage plans, nodes, namespaces and the planner.
 
 They run on the leader of the placement group; leader.py takes them there.
 """
@@ -252,7 +252,7 @@ class PlacementAdmin:
         )
 
     def _check_join(self, state: PlacementState, request: pb.JoinClusterRequest) -> None:
-        """Raises HoldfastError for a request that must not reach the log."""
+        """Validates a node's request to join before it is proposed, or raises HoldfastError."""
         if request.program_level < state.level:
             raise error(Reason.INVALID, too_old(request.program_level, state.level), field="program_level")
         if request.peer_port > PORT_MAX:
@@ -480,7 +480,7 @@ def _decides_eviction(command: commands.SetNamespace) -> bool:
 
 
 def _middle_age_s(leading: Leading, request: Any) -> float:
-    """Returns the age of the report by which the request would split, or 0 if it needs none.
+    """Returns the age of the load report that a split in the middle would use, or 0 if none is needed.
 
     The age includes an allowance for the report's time in transit.
     """

@@ -44,7 +44,7 @@ LIMITS = tuple(PLANNING_BOUNDS)
 
 
 def refusal(refused: Refusal) -> HoldfastError:
-    """Converts a refusal to an error."""
+    """Converts a refused placement request to a HoldfastError."""
     return error(refused.reason, refused.message, field=refused.field)
 
 

@@ -39,10 +39,10 @@ An older digest comes with the stats of its index, which would look like replica
 
 
 class DigestComputer:
-    """Computes one digest at a time."""
+    """Computes the digests of replicas' contents, one replica at a time."""
 
     def __init__(self, has_capacity: Callable[[], bool], *, background: bool = False) -> None:
-        """Sets the pace of the computation.
+        """Sets how fast digests are computed, which depends on whether they run in the `background`.
 
         `has_capacity` returns whether the node can afford the old pages that frozen states keep.
         """
@@ -68,7 +68,7 @@ class DigestComputer:
             image.release()
 
     async def add(self, shards: Sequence[tuple[pb.ReplicaStatus, Shard]], at: Mapping[int, int]) -> None:
-        """Adds to each status the digest of its shard and the index of the digest.
+        """Computes each shard's digest, and sets it and its log index in the shard's status message.
 
         `at` maps each group to the wanted index. All states are frozen before the first digest is computed.
         """
@@ -85,7 +85,7 @@ class DigestComputer:
 
 
 def set_digest(message: pb.ReplicaStatus, index: int, digest: str) -> None:
-    """Adds a digest and the index to which it belongs."""
+    """Sets a replica's digest in its status message, with the log index at which it was taken."""
     message.digest = digest
     message.applied_index = index
     # The group may have advanced since the other statistics were read.
@@ -115,7 +115,7 @@ def _drop(freeze: asyncio.Future[Frozen | None]) -> None:
 
 
 class PolledDigests:
-    """Digests for `cluster check` of release 0.1.
+    """Computes and caches replica digests for the `cluster check` command of release 0.1.
 
     That command polls ListReplicas without asking for digests and compares those it receives. The other
     commands of that release send the same request once. So the second request within POLL_S starts the
@@ -129,7 +129,7 @@ class PolledDigests:
         self._task: asyncio.Task[None] | None = None
 
     def add(self, replicas: Sequence[tuple[pb.ReplicaStatus, Callable[[], Image | PlacementImage]]]) -> None:
-        """Adds the digests that are ready, and computes missing ones if the client is polling.
+        """Adds cached digests to replica statuses, and computes missing ones if the client is polling.
 
         `replicas` pairs each replica's status with a function that freezes its state.
         """

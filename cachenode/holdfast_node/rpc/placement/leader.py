@@ -1,4 +1,4 @@
-"""Takes a call to the leader of the placement group, and proposes its commands.
+"""Routes calls to the leader of the placement group, and proposes their commands there.
 
 Any node accepts such a call. The node that leads the placement group answers; every other node forwards it
 once. While the placement group moves to other nodes, a member of the old group forwards it as well.
@@ -273,7 +273,7 @@ class LeaderCalls:
         return [address for address in dict.fromkeys(map(context.address_of, nodes)) if address]
 
     async def propose(self, leading: Leading, command: Command, dry_run: bool) -> Answer:
-        """Proposes a command and returns its answer. Raises HoldfastError."""
+        """Proposes a command to the placement group and returns its result. Raises HoldfastError."""
         if (level := level_needed(command)) > leading.state.level:
             raise error(
                 Reason.CONDITION_FAILED,

@@ -90,7 +90,7 @@ class PlacementService:
         return sum(shard.state.pinned_bytes for shard in shards) <= PINNED_SHARE * memory.limit_bytes
 
     def methods(self) -> list[Method]:
-        """Returns the methods for the ports to serve. Features add their rules through rpc/guards.py."""
+        """Returns the gRPC methods of the Placement service. Features add rules through rpc/guards.py."""
         own: dict[str, Handler] = {
             "GetMap": self.get_map,
             "WatchMap": self.watch_map,
@@ -140,7 +140,7 @@ class PlacementService:
         return sorted(hot_keys, key=lambda each: -each.reads_per_s - each.writes_per_s)
 
     async def watch_map(self, request: pb.WatchMapRequest, call: Call) -> None:
-        """Sends the map now, and again whenever its epoch changes, or what the caller may see of it."""
+        """Sends the shard map now, and whenever its epoch or the caller's visible namespaces change."""
         sent = None
         changed = asyncio.Event()
         caller = call.caller
@@ -340,9 +340,9 @@ def _status_message(entry: MapEntry, status: GroupStatus) -> pb.ReplicaStatus:
 
 
 def _brief(message: pb.ReplicaStatus, group: Group) -> pb.ReplicaStatus:
-    """Fills in only the fields that `for_status` promises.
+    """Fills in the short form of a replica's status, for a request that sets `for_status`.
 
-    The range and nodes of a shard would take most of the time.
+    Adding the shard's key range and nodes would take most of the time.
     """
     message.shard.group, message.shard.leader = group.id, group.leader or 0
     message.role = _ROLES[Role.STOPPED if group.stopped else group.engine.role]

@@ -137,7 +137,10 @@ class UpgradeCalls:
         return pb.FinalizeUpgradeResponse(upgrade=self._status(leading), changed=answer.changed)
 
     async def _store_everywhere(self, leading: Leading, level: int, members: Sequence[int]) -> None:
-        """Orders the nodes to store the level until all report it. Raises HoldfastError."""
+        """Orders all members to store the feature level, and waits until each reports that it has.
+
+        Raises HoldfastError.
+        """
         deadline = max(self._context.now() + STORE_S, leading.call.deadline - 2 * POLL_S)
         while True:
             last = leading.controller.last_reports
@@ -171,13 +174,13 @@ def _not_yet(obstacles: Sequence[str]) -> HoldfastError:
 
 
 def _interrupted(exc: HoldfastError) -> HoldfastError:
-    """Returns the error for a failure after the nodes were ordered to store the level."""
+    """Returns the error for an upgrade that failed after nodes were told to store the feature level."""
     reason = Reason.LEADERSHIP_LOST if exc.reason is Reason.NOT_LEADER else exc.reason
     return error(reason, exc.message.removesuffix(_AGAIN) + _AGAIN, outcome=Outcome.UNKNOWN)
 
 
 def _groups_behind(leading: Leading) -> list[int]:
-    """Returns the shards of which no replica has reported the active level."""
+    """Returns the shards in which no replica has reported the cluster's active feature level."""
     state, reports = leading.state, leading.controller.last_reports.values()
     raised = {r.group for last in reports for r in last.report.replicas if r.level >= state.level}
     return sorted(state.shards.keys() - raised)

@@ -129,7 +129,7 @@ def _counts_message(counts: Counts) -> pb.NamespaceCounts:
 
 
 def sample_message(sample: ReadSample) -> pb.GetReadSampleResponse:
-    """Copies the sample into a response."""
+    """Converts a sample of a namespace's reads to a GetReadSampleResponse."""
     return pb.GetReadSampleResponse(chunks=map(_chunk_message, sample.chunks), is_cut=sample.is_cut)
 
 

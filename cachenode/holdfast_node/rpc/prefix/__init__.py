@@ -1,1 +1,4 @@
-"""Watch.WatchPrefix: calls (watch.py) read feeds (feed.py), which they share (feeds.py)."""
+"""Implements Watch.WatchPrefix.
+
+Each call (watch.py) reads events from a feed (feed.py), which calls can share (feeds.py).
+"""

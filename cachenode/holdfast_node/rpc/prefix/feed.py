@@ -95,7 +95,7 @@ class Topic(NamedTuple):
 
 
 class Cursor(NamedTuple):
-    """How far the readers have received the events of a part.
+    """The position up to which a feed has delivered the events of one part of its prefix.
 
     Attributes:
         quiet_since: A revision after which there has been no event.
@@ -109,7 +109,7 @@ class Cursor(NamedTuple):
 
 
 class Reader(Protocol):
-    """A call as its feeds see it, implemented in watch.py."""
+    """The interface through which a feed delivers events to a WatchPrefix call (see watch.py)."""
 
     keys: KeyRange
 
@@ -117,7 +117,7 @@ class Reader(Protocol):
         """Receives the next events for the reader's keys."""
 
     def review(self) -> None:
-        """Checks the feed's progress. The feed calls this on the readers in `Feed.waiting`."""
+        """Lets a reader in `Feed.waiting` react after the feed may have advanced."""
 
     def forget(self, places: KeyRange) -> None:
         """Tells the reader that a new snapshot of these places follows."""
@@ -128,7 +128,7 @@ class Reader(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Part:
-    """The places of a prefix that one watch serves.
+    """A part of a watched prefix that lies in one shard, with the state of the watch on it.
 
     Attributes:
         position: How far the part has come, or None if its snapshot is incomplete or a watch from now has not
@@ -168,7 +168,7 @@ class _Part:
         return self.position is None and self.has_events
 
     def leave(self, failure: HoldfastError | None = None) -> None:
-        """Ends the part's watch."""
+        """Cancels the watch on this part of the prefix, and records the failure that ended it, if any."""
         if self.link is not None:
             self.link.cancel(self.number)
         self.link, self.failure = None, failure
@@ -256,7 +256,7 @@ class Feed:
         return [(cursor.places.intersect(places), cursor.position) for cursor in self.cursors_in(places)]
 
     def point_body(self, places: KeyRange) -> bytes:
-        """Returns the body of the current point for a reader with these places."""
+        """Encodes the feed's current positions within `places` as the body of a resume point."""
         if places != self.places and len(self.cursors) > 1:
             return point.body(self.parts_in(places))
         self._body = self._body or point.body([cursor[:2] for cursor in self.cursors])
@@ -305,7 +305,7 @@ class Feed:
         await self._wait(min([self._probe_at(), *retries]) - self._now())
 
     def _now(self) -> float:
-        """Returns the time in seconds, on a clock that stops while the feed is held."""
+        """Returns the time in seconds, on a clock that stops while the feed's delivery is paused."""
         return self._context.now() - self._held_s
 
     async def _wait(self, seconds: float) -> None:
@@ -359,7 +359,7 @@ class Feed:
                 self._wake.set()
 
     def _shard_of(self, part: _Part) -> MapEntry:
-        """Returns the latest known shard that contains the part's first place."""
+        """Returns the latest known shard that holds the start of this part of the watched range."""
         known = self._context.routing.map
         shard = (known.overlaid(part.hints) if part.hints else known).at(self._namespace, part.places.start)
         if shard is None:
@@ -424,7 +424,10 @@ class Feed:
         return message
 
     def _join_parts(self) -> None:
-        """Combines adjacent parts that are at the same position after a merge, to keep points small."""
+        """Combines adjacent parts of the prefix whose shards have merged, to keep resume points small.
+
+        The parts must have reached the same position.
+        """
         joined = self._parts[:1]
         for right in self._parts[1:]:
             left = joined[-1]

@@ -1,4 +1,4 @@
-"""The feeds of a node: which calls share one, and when a call gets to run.
+"""Shares a node's event feeds among WatchPrefix calls, and schedules when each call runs.
 
 Invariants:
 - The number of a namespace's shared feeds does not grow with that of its prefixes. Beyond FEEDS_APART, each
@@ -117,7 +117,7 @@ class Feeds:
                 del self._shared[namespace]
 
     def _shards_of(self, topic: Topic) -> KeyRange:
-        """Returns the places of the shards that hold the prefix.
+        """Returns the combined range of the shards that hold the topic's prefix.
 
         A call must not depend on any other shard.
         """
@@ -133,14 +133,20 @@ class Feeds:
     # ---- calls ----
 
     def enter(self, beat: Beat) -> None:
-        """Registers a call. `beat` runs every HEARTBEAT_S, and perhaps once more after `exit`."""
+        """Registers a WatchPrefix call for heartbeats.
+
+        `beat` runs every HEARTBEAT_S, and perhaps once more after `exit`.
+        """
         self._calls += 1
         self._slots[-1][beat] = None
         if self._timer is None:
             self._beat_later()
 
     async def exit(self, beat: Beat) -> None:
-        """Unregisters a call. The last call waits for the feeds to end, so that no task outlives the node."""
+        """Unregisters a WatchPrefix call and stops its heartbeats.
+
+        The last call waits for the feeds to end, so that no task outlives the node.
+        """
         self._calls -= 1
         for slot in self._slots:
             slot.pop(beat, None)

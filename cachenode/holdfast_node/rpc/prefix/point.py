@@ -50,7 +50,7 @@ class Subject(NamedTuple):
 
     @property
     def places(self) -> KeyRange:
-        """The range that contains the places of all its keys."""
+        """The range of places that contains all watched keys."""
         return self.units.places_of(self.keys) or EVERYWHERE
 
 
@@ -60,12 +60,12 @@ def keys_of(prefix: bytes, *, is_exact: bool) -> KeyRange:
 
 
 def encode(subject: Subject, parts: Parts) -> bytes:
-    """Encodes the point of these parts, which must be in order."""
+    """Encodes a resume point from the positions of a prefix's parts, which must be in order."""
     return sealed(head(subject) + body(parts))
 
 
 def head(subject: Subject, *, is_partial: bool = False) -> bytes:
-    """Encodes the beginning that all points of a call share.
+    """Encodes the header that all resume points of a WatchPrefix call share.
 
     `is_partial` means that the client knows the places of its keys.
     """
@@ -75,7 +75,7 @@ def head(subject: Subject, *, is_partial: bool = False) -> bytes:
 
 
 def body(parts: Parts) -> bytes:
-    """Encodes the positions that follow a point's head.
+    """Encodes the body of a resume point: the boundaries and positions of the prefix's parts.
 
     They are the same for all prefixes with these parts.
     """
@@ -85,12 +85,12 @@ def body(parts: Parts) -> bytes:
 
 
 def sealed(content: bytes) -> bytes:
-    """Appends the checksum."""
+    """Returns an encoded resume point with its CRC-32 checksum appended."""
     return content + zlib.crc32(content).to_bytes(CRC_BYTES)
 
 
 def decode(subject: Subject, data: bytes) -> Parts:
-    """Decodes a point into its parts.
+    """Decodes a resume point into ranges of places, each with its position.
 
     Raises INVALID, or COMPACTED if only a snapshot can continue from the point.
     """
@@ -126,7 +126,7 @@ def is_partial(data: bytes) -> bool:
 
 
 def created_again(namespace: str) -> HoldfastError:
-    """Returns the error for a watch whose places were computed with the namespace's former units."""
+    """Returns the COMPACTED error for a watch whose namespace was recreated with other units."""
     return compacted(f"namespace {namespace!r} was deleted and created again")
 
 

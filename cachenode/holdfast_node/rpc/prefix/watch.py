@@ -1,4 +1,4 @@
-"""Serves one call of Watch.WatchPrefix: checks its caller, and makes responses of the events of a feed.
+"""Serves one Watch.WatchPrefix call: checks its caller, and turns a feed's events into responses.
 
 A call that needs a snapshot or older changes first reads a feed of its own. It changes over to a shared feed
 when both have given the same events.
@@ -53,7 +53,7 @@ _CAUGHT_UP: Final = pb.WatchPrefixResponse(caught_up=True).SerializeToString()
 
 
 class PrefixWatch:
-    """One WatchPrefix call, which its feeds see as a `Reader`. `run` raises the error that ends the call."""
+    """Serves one WatchPrefix call by reading from feeds. `run` raises the error that ends the call."""
 
     __slots__ = (
         "_arrived",
@@ -127,7 +127,7 @@ class PrefixWatch:
         self._outbox = Outbox(context.outboxes, call.stream, self._give_up, limits.WATCHER_QUEUE_BYTES_MAX)
 
     async def run(self) -> None:
-        """Serves until the call is cancelled or fails."""
+        """Sends the watch's events to the client until the call is cancelled or fails."""
         context, loop = self._context, asyncio.get_running_loop()
         context.authorizer.listeners.add(self._review_permissions)
         self._feeds.enter(self._beat)
@@ -232,7 +232,7 @@ class PrefixWatch:
     # ---- the way onto a shared feed ----
 
     def review(self) -> None:
-        """Joins the shared feed if possible, and queues `caught_up` and proofs when they are due."""
+        """Joins the shared feed if possible, and queues `caught_up` and freshness proofs when due."""
         feed, shared = self._feed, self._next
         if shared is not None and (
             shared.heard_at >= self._began if feed is None else self._meets(feed, shared)
@@ -315,7 +315,7 @@ class PrefixWatch:
             feed.hold(is_held=self._is_own)
 
     def forget(self, places: KeyRange) -> None:
-        """Tells the client to forget these places, because a new snapshot of them follows."""
+        """Tells the client to discard its keys in this range, because a new snapshot of them follows."""
         if self._events or self._has_caught_up:
             self._close()
         self._leave_next()
@@ -429,7 +429,7 @@ class PrefixWatch:
         self._wake()
 
     def _drop(self) -> None:
-        """Leaves the feeds, and drops what was not sent."""
+        """Detaches the call from its feeds, and discards its unsent events."""
         self._leave_feeds()
         for _, held in (*self._closed, (b"", self._events)):
             for events in held:
@@ -439,7 +439,7 @@ class PrefixWatch:
 
 
 def _overlapping(ours: Sequence[Cursor], theirs: Sequence[Cursor]) -> list[tuple[Cursor, Cursor]]:
-    """Returns the pairs that have places in common. Both lists must be in order and without gaps."""
+    """Pairs the cursors of two feeds whose ranges overlap. Both lists must be ordered, without gaps."""
     pairs, at = [], 0
     for cursor in ours:
         start, end = cursor.places
