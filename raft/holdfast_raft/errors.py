@@ -58,7 +58,7 @@ class DiskFull(Refused):
 
 
 class TooLarge(Refused):
-    """The entry is larger than the limit."""
+    """The proposed log entry exceeds the size limit."""
 
 
 class Superseded(Refused):
@@ -78,7 +78,7 @@ class Unknown(RaftError):
 
 
 class LeadershipLost(Unknown):
-    """The leadership ended while the entry was under way."""
+    """The replica lost its leadership before the outcome of a proposed entry was known."""
 
 
 class DeadlinePassed(Unknown):
@@ -86,4 +86,4 @@ class DeadlinePassed(Unknown):
 
 
 class StoppedMidway(Unknown):
-    """The replica stopped while the entry was under way."""
+    """The replica stopped before the outcome of a proposed entry was known."""

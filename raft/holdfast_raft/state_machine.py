@@ -36,7 +36,7 @@ class Image(Protocol):
         ...
 
     def release(self) -> None:
-        """Ends the freeze, even if not all chunks were taken. Idempotent."""
+        """Releases the frozen state, even if not all of its chunks were read. Idempotent."""
         ...
 
 

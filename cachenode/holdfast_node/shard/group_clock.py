@@ -41,7 +41,10 @@ def majority_agrees(offsets_ms: Sequence[float], voters: int) -> bool:
 
 
 class GroupClock:
-    """The group's clock as one replica knows it: the voters' time, or the slow clock if that is later."""
+    """One replica's estimate of the group's time, which follows the voters' wall clocks.
+
+    While it is ahead of them, it runs slightly slow instead of going back.
+    """
 
     __slots__ = ("_offset_ms", "_slow_at", "_slow_ms", "_term", "has_agreed")
 

@@ -37,7 +37,7 @@ class HotKeys:
         self._random = random.Random(0)  # a fixed step could always miss a key in a repeating pattern
 
     def count(self, keys: Sequence[bytes], now: float) -> None:
-        """Samples the keys of some operations; see `item_keys`."""
+        """Counts a random sample of the accessed keys, as listed by `item_keys`, to find hot keys."""
         if now - self._began >= WINDOW_S:
             self._end_window(now)
         while self._skip < len(keys):

@@ -61,7 +61,7 @@ _TOO_FAST: Final = error(
 
 
 class _Frame(NamedTuple):
-    """A waiting frame. Within a lane, the frame that would be refused soonest goes first."""
+    """A frame of writes that the pacer delays. In a lane, the one closest to its timeout goes first."""
 
     refused_at: float
     number: int
@@ -86,7 +86,7 @@ class _Lane:
 
 
 class KeyedPacer:
-    """The writes with idempotency keys that wait at the leader of one shard."""
+    """Delays writes with idempotency keys at a shard's leader, so that a burst blocks no one else."""
 
     def __init__(self, shard: ShardContext, tasks: LeaderTasks) -> None:
         self._shard = shard
@@ -197,7 +197,7 @@ class KeyedPacer:
             self._sweep(now)
 
     def _sweep(self, now: float) -> None:
-        """Frees the expired records of users who have stopped writing, by a run without operations.
+        """Proposes an entry without operations, to free the expired idempotency records of idle users.
 
         `apply` drops a session's records only in its own runs, or when the last of them has expired.
         """

@@ -48,7 +48,7 @@ _POLICY, _EXPIRE, _LEVEL = "policy", "expire", "level"
 
 class LeaderTasks:
     def __init__(self, shard: ShardContext, policy: Policy | None) -> None:
-        """Starts with the namespace's configured `policy`, or keeps the state's policy if it is None."""
+        """Sets up the leader's tasks to follow the configured `policy`, or the state's if it is None."""
         self._shard = shard
         self._group = shard.group
         self._clock = shard.clock
@@ -92,7 +92,7 @@ class LeaderTasks:
             self.request_turn_at(self._clock.monotonic())
 
     def confirm_policy(self, epoch: int, done: Callable[[], None]) -> None:
-        """Raises `confirmed_epoch` to `epoch` once the log has its settings, and then calls `done`.
+        """Calls `done` once the log has the policy of map epoch `epoch`, and raises `confirmed_epoch`.
 
         Only the callback for the highest requested epoch is called.
         """
@@ -102,7 +102,7 @@ class LeaderTasks:
             self.request_turn_at(self._clock.monotonic())
 
     def wanted_policy(self) -> Policy:
-        """Returns the policy that the state should have now, with the state's epoch."""
+        """Returns the configured policy with the current memory bound and slice, at the state's epoch."""
         shard = self._shard
         return wanted_policy(self._configured(), shard.memory_bound, shard.slices.sizes())
 

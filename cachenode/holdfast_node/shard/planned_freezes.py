@@ -17,10 +17,10 @@ Frozen = tuple[int, Image]
 
 
 class PlannedFreezes:
-    """Freezes that wait for their index.
+    """Requests to freeze the shard's state once a given log index has been applied.
 
     Attributes:
-        next_index: the lowest of these indexes. Call `freeze_before` before an entry above it is applied.
+        next_index: The lowest requested index. Call `freeze_before` before an entry above it is applied.
     """
 
     def __init__(self, freeze: Callable[[], Image]) -> None:

@@ -140,7 +140,7 @@ The size is None unless all operations are known to be Gets that found their key
 
 
 class Reads:
-    """The reads of one replica."""
+    """Serves a replica's reads, delaying each until the state is fresh enough for its read level."""
 
     def __init__(self, shard: ShardContext, circuit: CircuitBreaker, eviction: EvictionDriver) -> None:
         self._shard = shard
@@ -462,7 +462,7 @@ class Reads:
         self._is_sampled = self._eviction.wants_reads() or is_sampled(self._shard.state)
 
     def _hide_at(self, level: Level) -> int:
-        """Returns the time at or before which a key's deadline hides the key from reads."""
+        """Returns the expiry cutoff for a read: keys that expire at or before this time are hidden."""
         shard = self._shard
         state = shard.state
         mirror = state.policy.mirror
@@ -472,7 +472,7 @@ class Reads:
         return max(shard.stamp_ms(), state.stamp_ms) if is_copy else state.stamp_ms
 
     def _continue_scans_in_next_shard(self, ops: list[Op], results: Results) -> None:
-        """Makes each scan that extends beyond this shard continue at the shard's end."""
+        """Points scans that extend beyond this shard to the start of the next shard for their next page."""
         end = self._entry.range.end
         for i, op in enumerate(ops):
             if op.kind in PAGED_KINDS and op.range is not None and (not op.range.end or op.range.end > end):

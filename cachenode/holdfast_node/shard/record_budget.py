@@ -46,7 +46,7 @@ SAMPLE_RECORDS: Final = 64
 
 
 def record_bytes(state: State, session_id: bytes, ops: Sequence[Op]) -> int:
-    """Returns the bytes that these writes would add to the table now. A retry adds nothing."""
+    """Returns the bytes of idempotency records that these writes would add. A retry adds nothing."""
     session = state.sessions.table.get(session_id)
     total = REPEAT_SESSION_BYTES if session is None else 0
     for op in ops:
@@ -59,7 +59,7 @@ def record_bytes(state: State, session_id: bytes, ops: Sequence[Op]) -> int:
 
 
 class RecordBudget:
-    """The credit of one shard's leader, and the recent history from which it is computed."""
+    """Limits the rate at which a shard's leader adds records for writes with idempotency keys."""
 
     def __init__(self, shard: ShardContext) -> None:
         self._shard = shard
@@ -72,7 +72,7 @@ class RecordBudget:
         self._history: Counter[int] = Counter()  # bytes, by the monotonic second before which they were added
 
     def spend(self, size_bytes: int) -> bool:
-        """Deducts these bytes from the credit. Returns False if there is not enough credit yet."""
+        """Charges new idempotency records to the budget. Returns False if it lacks the credit so far."""
         now = self._shard.clock.monotonic()
         if now - self._reviewed_at >= (REVIEW_S_MAX if size_bytes <= self._credit else REVIEW_S_MIN):
             self._review(now)
@@ -99,7 +99,7 @@ class RecordBudget:
         self._reviewed_at = now
 
     def _capacity(self, held: int, now: float) -> float:
-        """Returns how many bytes a table of `held` bytes can take without breaking the invariant."""
+        """Returns how many bytes of idempotency records may be added now to a table of `held` bytes."""
         history = self._history
         # Writes that failed are in the history, but not in the table.
         most = held + sum(size for second, size in history.items() if second + UNAPPLIED_S > now)
@@ -112,7 +112,7 @@ class RecordBudget:
         return capacity
 
     def _read_history(self, now: float) -> Counter[int]:
-        """Rebuilds the history from a sample of the table's records.
+        """Estimates the bytes of idempotency records added in each second, from a sample of them.
 
         Values, sessions and request ids are left out, so their age is unknown.
         """

@@ -193,12 +193,12 @@ class WatchHub:
         watcher.release(watcher.replayed_bytes)
 
     def mark(self, watcher: Watcher) -> int:
-        """Moves a live watcher to the present revision, and returns it."""
+        """Advances a live watcher to the shard's current revision, and returns that revision."""
         watcher.cursor = self._source.revision
         return watcher.cursor
 
     def _is_ahead(self, group: int, revision: int) -> bool:
-        """Returns whether a point refers to changes that this replica has not applied."""
+        """Returns whether a resume point refers to changes that this replica has not applied."""
         if group != self._group:
             if group > self._group:
                 return True
@@ -210,7 +210,7 @@ class WatchHub:
         return revision > self._source.revision
 
     def _proven(self, watcher: Watcher, point: tuple[int, int], exc: HoldfastError | None) -> None:
-        """Starts or ends a watch whose point was ahead, once the freshness proof has finished."""
+        """Starts or ends a watch whose resume point was ahead of the replica, after the freshness check."""
         if watcher.closed:
             return
         if exc is not None:
@@ -237,7 +237,7 @@ class WatchHub:
         self._source.prove(begin)
 
     def _position(self, watcher: Watcher, point: tuple[int, int]) -> bool:
-        """Places a watcher at a point.
+        """Sets a watcher's position in the shard's history to a resume point.
 
         Returns False if later events are gone, or if the point is not in this history.
         """
@@ -371,7 +371,7 @@ class WatchHub:
             self.resume(watcher)
 
     def _fetch(self, watcher: Watcher) -> bool:
-        """Fills the backlog from the history.
+        """Fills a watcher's backlog with the next events to replay from the shard's history.
 
         Returns False if there is nothing to send, or if the watch has become live or has ended.
         """
@@ -552,7 +552,7 @@ class WatchHub:
         self._send(watcher, WatchBatch(events, size, revision, started, caught_up, None, watcher.line))
 
     def _end(self, watcher: Watcher, why: HoldfastError) -> None:
-        """Ends a watch with a last batch."""
+        """Ends a watch by sending a last batch that carries the error and the resume point."""
         point, started = watcher.point, not watcher.started
         self.cancel(watcher)
         self._send(watcher, WatchBatch([], 0, point, started, cancelled=why, group=watcher.line))

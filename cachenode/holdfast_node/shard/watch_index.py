@@ -24,7 +24,7 @@ BLOCK_RANGES_MAX = 128
 
 
 class _Block:
-    """A group of ranges that are adjacent when sorted by start."""
+    """A block of watched key ranges that are neighbours when sorted by start key."""
 
     __slots__ = ("endless", "furthest", "ranges", "start")
 
@@ -33,7 +33,7 @@ class _Block:
         self.refresh()
 
     def refresh(self) -> None:
-        """Computes the first start and the furthest end again. The block must not be empty."""
+        """Recomputes the lowest start and highest end of the block's key ranges. It must not be empty."""
         self.start: bytes = self.ranges[0].start
         self.endless = any(not keys.end for keys in self.ranges)
         self.furthest = max(keys.end for keys in self.ranges)
@@ -56,7 +56,7 @@ class WatchIndex(Generic[W]):
         return self.size
 
     def add(self, keys: KeyRange, watcher: W) -> None:
-        """Adds a watcher. Each is added once."""
+        """Indexes a watcher under the key range that it watches. Add each watcher only once."""
         self.size += 1
         if _is_exact(keys):
             self._exact.setdefault(keys.start, {})[watcher] = None

@@ -110,11 +110,11 @@ class ReplayBudget:
         return bool(self._queue)
 
     def wait(self, watcher: Watcher) -> None:
-        """Queues a watcher."""
+        """Queues a watcher to be resumed when the replay budget has capacity again."""
         self._queue[watcher] = None
 
     def wake(self) -> None:
-        """Resumes as many watchers as there is capacity for.
+        """Resumes as many waiting watchers as the replay memory budget has capacity for.
 
         Also call this after a watcher has continued, because it may not have used the capacity that it was
         given.
@@ -175,9 +175,9 @@ class Hub(Protocol):
 
 
 class Watcher:
-    """One watch.
+    """The state of one watch on a shard: its keys, position and undelivered events.
 
-    `WatchHub.subscribe` creates it; its owner reports with `taken` what the receiver has taken.
+    `WatchHub.subscribe` creates it. Its owner calls `taken` to report what the receiver has consumed.
     """
 
     __slots__ = (
@@ -234,7 +234,7 @@ class Watcher:
         self.closed = False
 
     def wants(self, key: bytes) -> bool:
-        """Returns whether a key of the range `keys` is also in `among`."""
+        """Returns whether a key within the watched range also passes the watch's `among` filter."""
         return self.among is None or is_among(key, self.among)
 
     def taken(self, size_bytes: int) -> None:
@@ -259,7 +259,7 @@ class Watcher:
             budget.wake()
 
     def must_wait(self) -> bool:
-        """Queues the watcher at a replay budget that is full, and returns whether there was one."""
+        """Returns whether one of the watcher's replay budgets is full, and if so queues it there."""
         for budget in self.replay_budgets:
             if budget.is_full:
                 budget.wait(self)

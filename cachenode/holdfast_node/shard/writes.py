@@ -308,7 +308,7 @@ class Writes:
         return self._is_near and self.queue_operations < WAITING_MAX and self.queue_bytes < WAITING_BYTES_MAX
 
     def _pack(self) -> list[_Part]:
-        """Takes from the queue what fits one entry: whole frames, or a part of one that is larger."""
+        """Dequeues the writes for one log entry: whole frames, or a part of an oversized frame."""
         parts: list[_Part] = []
         size = weight = 0
         queue, now = self._queue, self._clock.monotonic()
@@ -486,7 +486,7 @@ class Writes:
                 self._collect(write, part, answers, index)
 
     def _results_of(self, outcome: Applied) -> list[Sequence[OpResult]]:
-        """Returns the results of each run of an entry."""
+        """Returns the operation results of an applied log entry, as one list for each frame in it."""
         results: list[Sequence[OpResult]] = outcome.result  # type: ignore[assignment]  # of `Shard.apply`
         shard = self._shard
         # A sealed shard has errors in the place of results.
@@ -534,7 +534,7 @@ class Writes:
         *,
         more: bool = False,
     ) -> None:
-        """Stores the outcomes of a part, and settles the frame after the last one.
+        """Stores the outcomes for one part of a frame, and completes the frame after its last part.
 
         Pass `more` if another call follows.
         """

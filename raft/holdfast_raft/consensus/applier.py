@@ -38,7 +38,7 @@ class Applier:
         self._node = node
 
     def apply(self) -> int:
-        """Applies the entries of one turn; returns their size in bytes."""
+        """Applies as many committed entries as one turn allows, and returns their size in bytes."""
         group, proposals, now = self._group, self.proposals, self._node.clock.monotonic
         engine, journal = group.engine, group.journal
         applied_bytes, last_index = 0, engine.applied_index + APPLY_ENTRIES_A_TURN

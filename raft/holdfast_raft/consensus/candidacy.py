@@ -68,7 +68,10 @@ class Candidacy:
         return 0.0 if group.members[0] == self._me else FIRST_LEADER_TIMEOUT
 
     def lead_first_term(self) -> None:
-        """Becomes the first leader, now that the creation record, which counts as all votes, is durable."""
+        """Makes this replica the leader of the group's first term, without an election.
+
+        Call it once the creation record, which counts as every member's vote, is durable.
+        """
         self.is_to_lead = False
         engine = self._engine
         if engine.term == self._group.created.first_term and engine.leader is None:

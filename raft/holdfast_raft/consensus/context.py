@@ -1,7 +1,7 @@
-"""The two contracts inside a node: what groups use of their node, and what a group's parts use of the group.
+"""The interfaces that groups need from their node, and that a group's parts need from the group.
 
-The driver and `Group` implement them. Both import the modules that use the contracts, so the contracts have a
-module of their own.
+The driver and `Group` implement them. Both import the modules that use the interfaces, so the interfaces have
+a module of their own.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Post(Protocol):
 
 
 class Rows(Protocol):
-    """Collects the entries of a turn for each peer; see node/entry_rows.py."""
+    """Batches the log entries to send to each peer in this turn; see node/entry_rows.py."""
 
     def add(self, peer: int, head: tuple[int, ...], commands: list[bytes], size_bytes: int) -> None: ...
     def send(self) -> None: ...
@@ -46,7 +46,7 @@ class Delayed(Protocol):
 
 
 class Notices(Protocol):
-    """Collects updates for followers that no commit waits for; see node/commit_notices.py."""
+    """Schedules a leader's non-urgent updates to its followers; see node/commit_notices.py."""
 
     @property
     def notices(self) -> Delayed: ...
@@ -69,7 +69,7 @@ class Promises(Protocol):
 
 
 class DiskState(Protocol):
-    """How the node's disk keeps up; see node/disk_supervisor.py."""
+    """The health of the node's disk: whether it is slow or unusable; see node/disk_supervisor.py."""
 
     fault: str
     refusal: str
@@ -78,7 +78,7 @@ class DiskState(Protocol):
 
 
 class DiskCapacity(Protocol):
-    """The disk space for snapshots; see node/disk_space.py."""
+    """The interface through which groups check and reserve disk space; see node/disk_space.py."""
 
     image_bytes: Callable[[int], int | None]
 
@@ -92,7 +92,7 @@ class DiskCapacity(Protocol):
 
 
 class Sleep(Protocol):
-    """The latest heartbeat exchange of some sleeping groups; see node/sleep.py."""
+    """The heartbeat state that idle (sleeping) groups share; see node/sleep.py."""
 
     def age(self, number: int, now: float, /) -> float:
         """Returns an upper bound on the seconds since a majority confirmed the leader and commit index."""
@@ -209,7 +209,7 @@ class GroupContext(Protocol):
         ...
 
     def flush(self) -> None:
-        """Sends what is queued now instead of at the end of the turn."""
+        """Sends the queued peer messages now instead of at the end of the turn."""
         ...
 
     def is_connected(self, peer: int) -> bool: ...
@@ -218,7 +218,7 @@ class GroupContext(Protocol):
         ...
 
     def mark(self, group: GroupView) -> None:
-        """Requests a turn of this group."""
+        """Asks the driver to call the group's `turn` soon."""
         ...
 
     def mark_log(self, group: GroupView) -> None:
@@ -238,7 +238,7 @@ class GroupContext(Protocol):
         ...
 
     def wake_soon(self) -> None:
-        """Requests a turn of the node."""
+        """Asks the driver to run a turn in the next pass of the event loop."""
         ...
 
     def call_at(self, when: float, act: Callable[[], None]) -> None: ...

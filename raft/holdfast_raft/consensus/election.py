@@ -55,7 +55,7 @@ class Election:
         self._latest_timeout = timing.timeout_max  # the latest random timeout
 
     def start(self, now: float, *, delay: float | None = None) -> None:
-        """Starts the timer with `delay` seconds, or with a random timeout."""
+        """Starts the election timer with `delay` seconds, or with a random timeout."""
         timeout = self._timeout()
         self.due_at = now + (timeout if delay is None else delay)
 
@@ -64,7 +64,7 @@ class Election:
         self.due_at = when + self._rng.random() * self._timing.lost_leader_jitter
 
     def heard_leader(self, now: float) -> None:
-        """Restarts the timer after a message from the current leader."""
+        """Restarts the election timer after a message from the current leader."""
         self._heard_at = now
         self._pre_vote_term = self.timeouts = self._postponed = 0
         self.due_at = now + self._latest_timeout
@@ -78,9 +78,10 @@ class Election:
         self.due_at = min(self.due_at, now + self._rng.random() * self._timing.lost_leader_jitter)
 
     def postpone(self, now: float) -> None:
-        """Extends the timer after a loop stall, because the leader's messages may still be in a socket.
+        """Extends the election timer after a loop stall, as the leader's messages may be unread.
 
-        A node that is starved of CPU stalls in every turn, and must still come to an election.
+        The extensions are limited, because a node that is starved of CPU stalls in every turn and must still
+        start an election eventually.
         """
         self._postponed += 1
         if self._postponed > POSTPONED_MAX:
@@ -111,7 +112,7 @@ class Election:
         return True
 
     def campaigned(self, now: float) -> None:
-        """Restarts the timer when a campaign starts, so that the campaign has time to finish."""
+        """Restarts the election timer when a campaign starts, so that the campaign has time to finish."""
         self._pre_vote_term = 0
         self.due_at = now + self._timeout()
 

@@ -37,7 +37,7 @@ _ROLES = {0: Role.FOLLOWER, 1: Role.CANDIDATE, 2: Role.LEADER}
 
 
 class UnauditedCoreError(ImportError):
-    """The installed PySyncObj is not the audited one."""
+    """The installed PySyncObj differs from the version that Holdfast was audited against."""
 
 
 def check_core(source: Path) -> None:
@@ -88,7 +88,7 @@ class _Answers(CoreTransport):  # type: ignore[misc]  # PySyncObj is not typed
 
 
 class _Core(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
-    """SyncObj, with the parts replaced that Holdfast does itself."""
+    """A subclass of PySyncObj's `SyncObj` that disables the parts which Holdfast implements itself."""
 
     def _SyncObj__generateRaftTimeout(self) -> float:  # noqa: N802
         return float("inf")  # D17: election.py starts elections
@@ -141,7 +141,7 @@ class Engine:
     def __init__(
         self, me: int, members: tuple[int, ...], journal: Journal, applied_index: int | None = None
     ) -> None:
-        """Starts as a follower without a leader.
+        """Creates the engine as a follower that knows no leader.
 
         `applied_index` is the last index that the state machine has applied, and defaults to the journal's
         base (D13). A replica that was a copy until now has applied more.
@@ -357,5 +357,5 @@ class Engine:
         self._copy_state()
 
     def close(self) -> None:
-        """Releases the core."""
+        """Destroys the underlying PySyncObj instance."""
         self._core.destroy()

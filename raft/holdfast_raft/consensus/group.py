@@ -74,7 +74,7 @@ _new = tuple.__new__  # the constructor of a named tuple takes three times as lo
 
 
 def quorum_age_ms(seconds: float) -> int:
-    """Converts the time since a majority confirmed the leader to a heartbeat's capped milliseconds."""
+    """Converts the seconds since a majority confirmed the leader to capped ms, for a heartbeat."""
     return int(min(seconds, AGE_UNKNOWN_SECONDS) * 1000) + 1
 
 
@@ -197,7 +197,7 @@ class Group:
         return self._others
 
     def want_lease(self, *, is_wanted: bool) -> None:
-        """Sets whether `has_lease` may be true. Reads then depend on clocks (reads/leases.py)."""
+        """Enables or disables read leases for the group. They make reads rely on clocks (reads/leases.py)."""
         (self._node.leases.wanted.add if is_wanted else self._node.leases.wanted.discard)(self.id)
 
     def has_lease(self) -> bool:
@@ -516,7 +516,7 @@ class Group:
                 self._owes_apply = True
 
     def advance(self) -> None:
-        """Commits what a majority has, and applies what is committed, in this turn or a later one.
+        """Commits the entries that a majority has stored and applies them, in this turn or a later one.
 
         Both wait together: a leader with unapplied commits has no proven age, and must not hand over.
         """

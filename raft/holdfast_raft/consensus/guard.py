@@ -15,7 +15,7 @@ from holdfast_raft.transport.messages import Append, AppendReply
 
 
 class LogView(Protocol):
-    """The parts of a log that the rules read."""
+    """The read-only interface to a Raft log that the checks of incoming messages need."""
 
     @property
     def base_index(self) -> int: ...
@@ -59,7 +59,7 @@ AppendResult = Extend | Present | Mismatch | Broken
 
 
 def check_append(log: LogView, commit_index: int, term: int, append: Append) -> AppendResult:
-    """Decides what an append of the current term means for this log.
+    """Checks whether a leader's append extends, repeats, mismatches or contradicts this log.
 
     Args:
         log: This replica's log.

@@ -49,7 +49,7 @@ class Leadership:
         )
 
     def committed(self, index: int) -> bool:
-        """Chooses the spare followers again if a follower that is not a spare lacks committed `index`.
+        """Chooses new spare followers if `index` was committed without one of the preferred followers.
 
         A spare is a follower that the majority does not need. Returns True if the spares were chosen again.
         """

@@ -87,7 +87,7 @@ class Journal:
     """
 
     def __init__(self, wal: GroupWal, recovered: RecoveredGroup) -> None:
-        """Starts from what the WAL recovered. All of it is durable: it was synced again at open."""
+        """Builds the log from the WAL's recovered entries, which were all synced again at open."""
         self._wal = wal
         self._group = recovered.group
         base_index, base_term = recovered.base
@@ -108,7 +108,7 @@ class Journal:
 
     @property
     def has_unsynced(self) -> bool:
-        """Whether entries wait for a sync."""
+        """Whether some log entries have not been synced to disk yet."""
         return bool(self._unsynced)
 
     def become_replica(self, term: int, vote: int | None) -> None:

@@ -84,7 +84,7 @@ class OwnSnapshots:
         return None if info is None or is_from_source(info, self._group.created) else info
 
     def applied(self, size_bytes: int) -> bool:
-        """Counts applied entries towards the next snapshot. Returns whether that is due."""
+        """Counts applied bytes towards the next snapshot, and returns whether a snapshot is due."""
         limits = self._node.log_limits
         self._applied_bytes += size_bytes
         self._credit_bytes += size_bytes
@@ -93,7 +93,7 @@ class OwnSnapshots:
         return self._applied_bytes >= limits.snapshot_after_bytes
 
     def _watch_log(self, before_bytes: int) -> None:
-        """Requests an early snapshot if one is due. Otherwise it looks again, as long as the log grows."""
+        """Requests an early snapshot if one is due, or checks again later while the log is growing."""
         log_bytes, is_quiet = self._applied_bytes, self._applied_bytes == before_bytes
         self._is_watching = False
         if self._group.stopped or log_bytes < self._node.log_limits.early_snapshot_bytes:
@@ -125,7 +125,7 @@ class OwnSnapshots:
             self._node.mark(self._group)
 
     def replace(self) -> None:
-        """Requests a snapshot even at the position of the latest, which is unreadable or badly packed."""
+        """Requests a snapshot to replace an unreadable or badly packed one, even at the same position."""
         self.is_unfit = True
         self.want()
 
@@ -135,7 +135,7 @@ class OwnSnapshots:
 
     @property
     def is_copied(self) -> bool:
-        """Whether entries are kept for a copy."""
+        """Whether log entries are kept in memory for another node that is copying this group."""
         return self._keep_after != float("inf")
 
     # ---- taking one ----------------------------------------------------------------------------------

@@ -41,7 +41,7 @@ _QUIET_TICKS_MAX = {
 
 
 class Progress:
-    """One follower, as its leader sees it."""
+    """A leader's record of how much of the log one follower has, and what to send it next."""
 
     __slots__ = (
         "_in_flight",
@@ -104,7 +104,7 @@ class Progress:
         return not reply.matched and self.phase is _PROBE and reply.index < self.match
 
     def replied(self, reply: AppendReply) -> bool:
-        """Handles a reply of this term. Returns whether `match` rose."""
+        """Updates a follower's progress from an append reply of this term. Returns whether `match` rose."""
         if not reply.matched and self.phase is _REPLICATE and reply.index < self.match:
             return False  # older than a success that has arrived
         self._quiet_ticks = 0
@@ -150,13 +150,13 @@ class Progress:
         return self._quiet_ticks >= _QUIET_TICKS_MAX[self.phase]
 
     def reconnected(self) -> None:
-        """Probes from the last match after a reconnect, because earlier messages may have been lost."""
+        """Probes the follower from its last matching index after a reconnect, which may lose messages."""
         self.next = self.match + 1 if self.match else self.next
         self.bulk_until = 0
         self._become(Phase.PROBE)
 
     def restart(self) -> None:
-        """Probes from the last match after a long silence on an open connection."""
+        """Goes back to probing from the last matching index, after a connected follower's long silence."""
         self.next = self.match + 1 if self.match else self.next
         self._become(Phase.PROBE)
 

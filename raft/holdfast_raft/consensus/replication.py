@@ -99,7 +99,7 @@ class Replication:
             self._notices.add(number, self._tell_eager, now)
 
     def _owes_notice(self, leadership: Leadership) -> bool:
-        """Returns whether a connected follower that is not patient lacks the commit index."""
+        """Returns whether a connected follower that wants prompt updates lacks the latest commit index."""
         for peer, progress in leadership.followers.items():
             is_owed = not progress.is_patient and progress.commit_sent < self._engine.commit_index
             if is_owed and self._is_connected(peer):
@@ -192,7 +192,7 @@ class Replication:
                 self._tell_commit(peer, progress)
 
     def send_commit(self, peer: int) -> None:
-        """Sends a follower the commit index, unless an append has brought it."""
+        """Sends a follower the commit index, unless an append has already carried it."""
         leadership = self._group.leadership
         if leadership is not None:
             self._tell_commit(peer, leadership.followers[peer])
@@ -389,7 +389,7 @@ class Replication:
         self._snapshots.remove_older(lsn)
 
     def _load_in_place(self, index: int) -> Builder | None:
-        """Frees the state and builds the next from the received file, or stops the replica on failure.
+        """Frees the current state and loads the received snapshot, or stops the replica on failure.
 
         Returns None if the replica has stopped. This blocks the loop, so that nobody sees the replica without
         a state. The image is not checked before this point. A bad one is removed, so that the next process

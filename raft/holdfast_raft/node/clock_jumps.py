@@ -1,4 +1,4 @@
-"""Keeps a brief forward jump of the wall clocks away from the groups, whose time can never go back.
+"""Hides brief forward jumps of the wall clocks from the groups, whose time can never go back.
 
 A clock that jumps forward by more than JUMP_MS is on probation, and is read as if it had not jumped. The
 probation lasts as long as the clock had been steady, and at most PROBATION_S_MAX. So a clock that is set
@@ -37,7 +37,7 @@ class _Clock:
 
 
 class JumpFilter:
-    """Remembers the believed offset of each node's clock."""
+    """Filters sudden forward jumps out of the nodes' wall clock offsets until they can be trusted."""
 
     def __init__(self) -> None:
         self._clocks: dict[int, _Clock] = {}
@@ -46,7 +46,7 @@ class JumpFilter:
         self._clocks.pop(node, None)
 
     def believed(self, offsets_ms: Mapping[int, float], now: float) -> dict[int, float]:
-        """Returns the offsets that the groups should follow, given the current offsets by node."""
+        """Returns each node's wall clock offset, ignoring forward jumps that are not yet trusted."""
         jumped = {
             node
             for node, offset_ms in offsets_ms.items()

@@ -1,4 +1,4 @@
-"""Decides when a leader sends what no commit waits for: commit indexes, and entries for spare followers.
+"""Schedules a leader's non-urgent messages: commit indexes, and entries for spare followers.
 
 Appends carry the commit index too. So a notice waits COMMIT_DELAY for the group's next append, and steady
 writes need no notices. One message to a peer has the notices of all groups. A follower handles a notice like
@@ -55,7 +55,7 @@ class Delayed:
                 self.due_at = _NEVER
 
     def run(self, now: float) -> None:
-        """Makes all calls if the oldest is due. Call this from `due_at` on."""
+        """Runs all delayed calls if the oldest is due. Call this once `due_at` is reached."""
         self.due_at = next(iter(self.waiting.values()))[0] if self.waiting else _NEVER
         if now >= self.due_at:
             self.run_all()
@@ -75,7 +75,10 @@ class CommitNotices:
     """
 
     def __init__(self, clock: Clock, post: Callable[[int, PeerMessage, int], bool]) -> None:
-        """Sends through `post`, which takes a node, a message, and the LSN that the message depends on."""
+        """Creates the empty queues of delayed messages.
+
+        `post` sends a message. It takes a node, the message, and the LSN that the message depends on.
+        """
         self.notices, self.hedges = Delayed(COMMIT_DELAY), Delayed(HEDGE_DELAY)
         self.patients = Delayed(PATIENT_DELAY)
         self.told: defaultdict[int, list[tuple[int, int, int]]] = defaultdict(list)
@@ -96,7 +99,7 @@ class CommitNotices:
             self.patients.run(now)
 
     def send(self) -> None:
-        """Sends the indexes added by `tell`."""
+        """Sends each peer one message with the commit indexes that `tell` has queued for it."""
         while self.told:
             peer, groups = self.told.popitem()
             self._post(peer, Commits(self._clock.wall_ms(), tuple(groups)), 0)

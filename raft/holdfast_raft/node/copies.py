@@ -66,7 +66,7 @@ class Copies:
         return copy
 
     def drop(self, group: int) -> None:
-        """Ends a copy, also one that an earlier process started. Raises ValueError if it is not a copy."""
+        """Discards a group copy, even an earlier process's. Raises ValueError if there is no such copy."""
         if self._replicas.is_retired(group):
             return
         state = self._wal.group_state(group)

@@ -103,7 +103,7 @@ class Copy:
         state_position: Callable[[int, int], tuple[int, int]],
         applied: Callable[[int, int], None],
     ) -> None:
-        """Writes the COPYING record. The first request follows when it is durable."""
+        """Starts a group copy by writing its COPYING record. Data is requested once that is durable."""
         assert bytes_per_s > 0, "a copy needs a rate above 0"
         self.group = group
         self.source = source
@@ -217,7 +217,7 @@ class Copy:
     # ---- requests ------------------------------------------------------------------------------------
 
     def _remove_old_files(self) -> None:
-        """Removes an earlier copy's files once the COPYING record is durable, then starts requesting."""
+        """Removes an earlier copy's files once the COPYING record is durable, then starts fetching data."""
         if not self.ended:
             self._node.files(lambda: self._node.store.remove_group(self.group), self._removed)
 
@@ -275,7 +275,7 @@ class Copy:
         self._next_request_at = max(self._next_request_at, now - BURST_SECONDS) + size / self._bytes_per_s
 
     def _request_at_rate(self) -> None:
-        """Sends the next request as soon as the rate allows it."""
+        """Requests more data for the copy as soon as its rate limit allows."""
         pause = self._next_request_at - self._node.clock.monotonic()
         if pause > 0:
             self._node.call_later(pause, self._send_request)

@@ -43,7 +43,7 @@ COUNTED_MAX = 1024
 
 @dataclass(slots=True)
 class _Served:
-    """A copy on another node, which needs this log's entries after the index `needs_after`."""
+    """The sender's state for a node that copies a group and needs the entries after `needs_after`."""
 
     group: int
     heard_at: float
@@ -70,7 +70,7 @@ class CopySender:
         return f"<CopySender to {len(self._served)} copies>"
 
     def handle_pull(self, peer: int, number: int, pull: CopyPull) -> None:
-        """Handles a node's request for what follows its position in group `number`."""
+        """Handles a node's request for the next entries or snapshot chunk to copy from group `number`."""
         now = self._node.clock.monotonic()
         copy = self._served.get((peer, pull.copy))
         if copy is not None and copy.group != number:
@@ -86,19 +86,19 @@ class CopySender:
             self._node.call_later(HOLD_SECONDS, _nothing)  # makes sure that a turn comes by then
 
     def turn(self) -> None:
-        """Answers the requests that can be answered now."""
+        """Replies to the pending copy requests that can be answered now."""
         for (peer, _), copy in list(self._served.items()) if self._served else ():
             if copy.request is not None:
                 self._reply(peer, copy, copy.request, is_new=False)
 
     def sweep(self) -> None:
-        """Forgets silent copies."""
+        """Stops serving the group copies whose nodes have sent no request for SILENT_AFTER seconds."""
         silent_since = self._node.clock.monotonic() - SILENT_AFTER
         for key in [key for key, copy in self._served.items() if copy.heard_at < silent_since]:
             self._forget(key)
 
     def disconnected(self, peer: int) -> None:
-        """Forgets the node's copies. They request again after they reconnect."""
+        """Stops serving group copies to a disconnected peer, which asks again after it reconnects."""
         for key in [key for key in self._served if key[0] == peer]:
             self._forget(key)
 
@@ -121,7 +121,7 @@ class CopySender:
     # ---- replies -------------------------------------------------------------------------------------
 
     def _reply(self, peer: int, copy: _Served, pull: CopyPull, *, is_new: bool) -> bool:
-        """Replies if there is something to send, and returns whether it did.
+        """Replies to a copy request if there is something to send, and returns whether it did.
 
         `is_new` marks the first attempt, which may request a snapshot.
         """
@@ -185,7 +185,7 @@ class CopySender:
         )
 
     def _open(self, copy: _Served, group: Group, pull: CopyPull) -> SnapshotInfo | None:
-        """Opens the snapshot to send. Returns None if there is none yet that the log continues."""
+        """Opens the snapshot to send. Returns None if no snapshot reaches the start of the log yet."""
         if copy.reader is not None:
             info = copy.reader.info
             if info.index >= group.journal.base_index and _is_requested(info, pull):
@@ -226,7 +226,7 @@ class CopySender:
 
 
 def _is_requested(info: SnapshotInfo, pull: CopyPull) -> bool:
-    """Returns whether the request continues exactly this snapshot."""
+    """Returns whether a copy request asks for a chunk of exactly this snapshot."""
     return (info.index, info.term, info.crc) == (pull.index, pull.term, pull.crc)
 
 

@@ -144,7 +144,7 @@ class DiskSpace:
         return self._busy()
 
     def refusal_of_all(self) -> RaftError | None:
-        """Returns the error for any entry, once a WAL that cannot grow has used its remaining space.
+        """Returns the error that refuses all log entries once the WAL is full and cannot grow.
 
         Snapshots may still free space, so the first errors are Busy.
         """
@@ -279,7 +279,7 @@ class DiskSpace:
         return self.limit_bytes - self._stored_bytes()
 
     def _hold(self, size_bytes: int) -> None:
-        """Resizes the reserve, in a job that runs before the jobs of a snapshot that starts now.
+        """Resizes the disk space reserve, in a job that runs before any snapshot that starts now.
 
         Nothing is reserved while a leader's snapshot is being received, because its size is unknown.
         """
@@ -311,7 +311,7 @@ class DiskSpace:
         self._node.files(job, ended)
 
     def _measure(self, stored_bytes: int | None) -> None:
-        """Measures `limit_bytes`, on the file thread.
+        """Measures the disk space available to this node (`limit_bytes`), on the file thread.
 
         `stored_bytes` estimates the size of the node's files, which is good enough if there is ample space.
         """

@@ -105,7 +105,7 @@ class DiskSupervisor:
         self._files.hold()
 
     def resume(self) -> None:
-        """Starts the jobs that have waited."""
+        """Ends a suspension of the disk, and starts the disk jobs that were held back."""
         self._suspended = ""
         self._syncs.release()
         self._files.release()

@@ -96,7 +96,7 @@ class Driver:
         log_limits: LogLimits | None = None,
         committed: CommittedIndexes | None = None,
     ) -> None:
-        """Starts without replicas.
+        """Creates the driver of a node, with no replicas open yet.
 
         `fatal` is called once if the disk fails, and the process must then end without sending another
         message. `committed` holds the commit indexes of earlier processes and receives this one's. Without
@@ -226,7 +226,7 @@ class Driver:
         return None if state is None else state.created
 
     def replay(self, group: int, machine: StateMachine) -> bool:
-        """Restores the source's state of a replica that was a copy and has no snapshot of its own yet.
+        """Restores the state that a replica was copied from, if it has no snapshot of its own yet.
 
         `machine` gets the state that the replica was created from. The owner derives from it the machine for
         `open_group`. Returns False, without any effect, if the replica has a snapshot of its own.
@@ -258,7 +258,7 @@ class Driver:
         return self._copies.start(group, source, machine, from_nodes, bytes_per_s, state_position, applied)
 
     def drop_copy(self, group: int) -> None:
-        """Ends a copy for ever and removes its files, even if an earlier process started it. Idempotent."""
+        """Permanently discards a group copy and its files, even an earlier process's. Idempotent."""
         self._copies.drop(group)
 
     def unfinished_copies(self) -> dict[int, int]:
@@ -450,7 +450,7 @@ class Driver:
             self._runner.soon(self._start_rounds)
 
     def _start_rounds(self) -> None:
-        """Sends the read rounds that are due without running a whole turn, unless one is due anyway."""
+        """Sends the read rounds that are due, without running a whole turn unless a turn is due too."""
         self._rounds_soon = False
         if self._turn_soon or self._closed:
             return

@@ -1,4 +1,4 @@
-"""The steady state of replication: one message to a peer has the new entries of all groups, in rows.
+"""The fast path of replication, which sends a peer all groups' new entries as rows of one message.
 
 The peer writes all rows to its WAL, and confirms them in one message after one sync. A row means the same as
 an Append, and a row of the answer the same as an AppendReply. One that does not simply continue its group's
@@ -31,7 +31,10 @@ class EntryRows:
     def __init__(
         self, node: GroupContext, wal: Wal, groups: Mapping[int, Group], fall_back: HandleMessage
     ) -> None:
-        """Keeps a live view of `groups`. Rows that do not fit the fast path are passed to `fall_back`."""
+        """Creates the append batcher.
+
+        `fall_back` handles the rows that do not fit the fast path. `groups` is kept as a live view.
+        """
         self.waiting: dict[int, Appends] = {}
         self._node, self._wal, self._groups, self._fall_back = node, wal, groups, fall_back
         self._size_bytes = 0

@@ -91,7 +91,7 @@ class Handover:
                 self._offer(group, members, now, rounds * OFFER_WITHIN)
 
     def _candidates(self, group: Group, takers: set[int]) -> list[int]:
-        """Returns the members that may take over, best first. Ties rotate, to spread the groups."""
+        """Returns the members that may take over as leader, best first. Ties rotate, to spread groups."""
         peers = self._peers
         members = [member for member in group.others() if member in takers and peers.may_lead(member)]
         voters = len(peers.reached.intersection(group.others()))

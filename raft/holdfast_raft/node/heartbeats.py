@@ -33,13 +33,13 @@ Post = Callable[[int, PeerMessage, int], bool]
 
 
 class HeartbeatExchange:
-    """One node's heartbeats with all its peers."""
+    """Sends this node's heartbeats to its peers, and handles their heartbeats and replies."""
 
     def __init__(
         self, groups: Mapping[int, Group], clock: Clock, post: Post, is_connected: Callable[[int], bool],
         leases: Leases, peers: Peers,
     ) -> None:  # fmt: skip
-        """Keeps a live view of `groups`, the node's replicas."""
+        """Sets up the heartbeat exchange for `groups`, a live view of the node's replicas."""
         self._groups = groups
         self._clock, self._leases = clock, leases
         self._post = post

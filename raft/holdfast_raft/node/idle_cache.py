@@ -1,4 +1,4 @@
-"""Remembers what was derived from a replica for as long as its group sleeps (sleep.py)."""
+"""Caches values computed from a replica for as long as its group is idle (sleep.py)."""
 
 from __future__ import annotations
 

@@ -67,7 +67,7 @@ def verify_log(disk: Disk) -> WalCheck:
 
 
 def holds(log: GroupReplay, snapshots: list[int], entry: CommittedEntry) -> bool:
-    """Returns whether a replica with snapshots at these indexes has the recorded entry.
+    """Returns whether a replica's log or snapshots contain an entry that was recorded as committed.
 
     An entry is recorded only when it is durable here. But that may be in a leader's snapshot, or as the
     position at which the replica was created, before the WAL has the record of either.

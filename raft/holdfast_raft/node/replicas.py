@@ -43,7 +43,7 @@ ANSWER_EVERY = 1.0
 
 
 class GroupIdUsedError(ValueError):
-    """The id was used before on this node and is never used again."""
+    """The group id was already used on this node, and cannot be reused."""
 
 
 class Replicas:
@@ -305,7 +305,7 @@ class Replicas:
         self._node.send(peer, message.group, 0, ReplicaRetired(), lsn, False)
 
     def tidy(self) -> None:
-        """Removes, once, the files that an earlier process left of retired groups."""
+        """Removes the files of retired groups that an earlier process left behind. It runs only once."""
         if not self._is_tidy:
             self._is_tidy = True
             for group in self._node.store.groups():

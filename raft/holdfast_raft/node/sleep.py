@@ -72,7 +72,7 @@ class SleepingLeaders(_Sleepers):
         self._confirmed_at = _NEVER
 
     def admit(self, group: Group, leadership: Leadership, now: float) -> None:
-        """Puts an idle group to sleep if its latest confirmations are exactly the shared ones."""
+        """Puts an idle leader to sleep if its followers' confirmation times match the shared record."""
         for peer, shared in self.connected.items():
             if not _NEVER < shared.confirmed_at == leadership.followers[peer].confirmed_at:
                 return
@@ -147,7 +147,7 @@ class SleepingFollowers(_Sleepers):
         return self._heard_at
 
     def oldest_age(self, now: float) -> float:
-        """Returns an upper bound on the `age` of all the groups."""
+        """Returns an upper bound, in seconds, on the staleness of all these sleeping followers."""
         return now - self._echoed_at + max(self._latest.quorum_ages_ms, default=0) / 1000
 
     def age(self, number: int, now: float) -> float:

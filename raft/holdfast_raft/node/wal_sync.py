@@ -59,11 +59,11 @@ class WalSync:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no sync is running, and no mark is due."""
+        """Whether no WAL sync is running and no sync mark is scheduled."""
         return not self._is_running and self.mark_at == float("inf")
 
     def start(self, now: float) -> None:
-        """Syncs the records that were appended, unless a sync is running. Writes `committed` on the way."""
+        """Starts a WAL sync unless one is running. The same job may also write the commit index file."""
         if self._is_running or self.closed:
             return
         if now >= self.mark_at and self._wal.needs_mark:

@@ -1,4 +1,4 @@
-"""What a node knows of the wall clocks of its peers, and of its own.
+"""Estimates how the wall clocks of a node and its peers differ.
 
 A clock is kept as its offset from `Clock.elapsed`. This node's wall clock is no reference, because it may
 jump at any moment.
@@ -105,7 +105,10 @@ def _likely_ms(known: _Range, own_ms: float) -> float:
 
 
 def _replaces(new: _Range, known: _Range) -> bool:
-    """Returns whether the new range is narrower, or is disjoint because the peer's clock has jumped."""
+    """Returns whether new bounds on a peer's clock offset should replace the known bounds.
+
+    They do if they are narrower, or disjoint because the peer's clock has jumped.
+    """
     if new.low_ms > known.high_ms or new.high_ms < known.low_ms:
         return True
     age_ms = 1000 * (new.heard_at - known.heard_at)

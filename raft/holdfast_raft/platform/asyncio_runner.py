@@ -20,7 +20,7 @@ rounding up, the loop would spin until the deadline.
 
 
 class AsyncioRunner:
-    """A `Runner` on the given loop."""
+    """Runs the driver's callbacks on an asyncio loop, and its blocking jobs on two threads."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class AsyncioRunner:
         self._files.submit(partial(self._run, job, done))
 
     def _run(self, job: Job, done: Done) -> None:
-        """Runs on one of the threads, and reports the result to the loop."""
+        """Runs a job on the current background thread, and passes any error to `done` on the loop."""
         error: BaseException | None = None
         try:
             job()

@@ -11,7 +11,7 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """Two monotonic clocks and a wall clock."""
+    """The interface to a node's time sources: two monotonic clocks and a wall clock."""
 
     def monotonic(self) -> float:
         """Returns a time in seconds that never decreases and is not comparable between nodes."""

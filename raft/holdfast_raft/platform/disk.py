@@ -33,7 +33,7 @@ class File(Protocol):
 
 
 class Disk(Protocol):
-    """A directory tree."""
+    """The interface for file operations within a node's data directory."""
 
     def make_dir(self, path: str) -> None:
         """Creates the directory durably, if it does not exist."""

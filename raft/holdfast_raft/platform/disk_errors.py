@@ -52,7 +52,7 @@ def explain(error: OSError, where: str = "") -> str:
 
 
 def explain_full(where: str, lacking: int) -> str:
-    """Explains that the disk cannot take more and still have room for snapshots."""
+    """Returns the error message for a disk whose remaining space is needed for snapshots."""
     return (
         f"the disk is full: {max(0.1, lacking / MIB):.1f} MiB more are needed in {where}; delete keys or a"
         " namespace, or free space on it. Writes resume automatically"

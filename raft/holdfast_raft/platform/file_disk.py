@@ -141,7 +141,7 @@ class _Allocations:
 
 
 class FileDisk:
-    """A directory of the operating system. Creates it, and its parents, if necessary."""
+    """Implements `Disk` on a real directory, which it creates with its parents if necessary."""
 
     def __init__(self, root: Path) -> None:
         self.root = root

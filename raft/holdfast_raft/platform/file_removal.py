@@ -53,7 +53,7 @@ class FileRemoval:
             self._add(left)
 
     def remove(self, path: Path) -> None:
-        """Moves the file away from its name immediately, and frees its blocks later."""
+        """Renames the file into the removal folder immediately, and frees its blocks in the background."""
         self._folder.mkdir(mode=0o700, exist_ok=True)
         self._numbers += 1
         gone = self._folder / f"{time.time_ns()}-{os.getpid()}-{self._numbers}"

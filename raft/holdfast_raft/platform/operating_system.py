@@ -208,7 +208,7 @@ def local_address(name: str) -> str:
 
 @contextlib.contextmanager
 def local_listener(name: str) -> Iterator[socket.socket]:
-    """Listens at `local_address(name)`, and leaves no file behind. Raises OSError."""
+    """Listens on the Unix socket `local_address(name)`, leaving no file behind. May raise OSError."""
     address = local_address(name)
     with socket.socket(socket.AF_UNIX) as listening, contextlib.ExitStack() as cleanup:
         if not IS_LINUX:

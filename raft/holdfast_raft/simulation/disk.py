@@ -21,7 +21,7 @@ from holdfast_raft.simulation.world import MachineGone
 
 
 class _SimFile:
-    """Written and synced contents. Zeros up to the size are not stored."""
+    """A simulated file's written and synced contents. Trailing zeros up to its size are implicit."""
 
     __slots__ = ("size", "synced", "synced_size", "unsynced", "written")
 
@@ -211,7 +211,7 @@ class SimDisk:
         self.done("sync", path)
 
     def need_power(self, path: str) -> None:
-        """Raises MachineGone without power."""
+        """Raises MachineGone if the simulated disk has lost power."""
         if not self.powered:
             raise MachineGone(path)
 

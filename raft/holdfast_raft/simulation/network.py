@@ -37,7 +37,7 @@ SPLIT_ABOVE_BYTES = 1024
 
 
 class _Lane:
-    """One lane in one direction. `batch` holds the last messages sent, which arrive at `arrival`."""
+    """One direction of a simulated lane. `batch` holds the latest messages, which arrive at `arrival`."""
 
     __slots__ = ("arrival", "batch")
 
@@ -60,7 +60,7 @@ class _Connection:
 
 
 class _Stall:
-    """An interruption of one direction. `waiting` holds the messages and their lanes, in order."""
+    """A simulated one-way network stall. `waiting` holds the delayed messages and lanes, in order."""
 
     __slots__ = ("breaks_at", "cancel", "waiting")
 
@@ -148,7 +148,7 @@ class SimNetwork:
         self.world.at(again, lambda: self._try_connect(a, b))
 
     def stall(self, source: int, target: int) -> None:
-        """Holds back messages that are sent from now on. Those under way arrive."""
+        """Holds back new messages from `source` to `target`. Messages already in flight still arrive."""
         if (source, target) not in self._stalls:
             breaks_at = self.world.now + self._rng.uniform(*self.keepalive_seconds)
             pair = self.pair(source, target)
@@ -204,7 +204,7 @@ class SimNetwork:
     # ---- messages ------------------------------------------------------------------------------------
 
     def carry(self, source: int, target: int, message: PeerMessage, *, bulk: bool) -> None:
-        """Sends a message."""
+        """Sends a message over the simulated network, which may delay, alter or lose it."""
         if self.observe is not None:
             self.observe(source, target, message)
         end = self.ends.get(source)

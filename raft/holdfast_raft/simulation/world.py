@@ -57,7 +57,7 @@ class _Machine:
 
 
 class World:
-    """The clock, the event queue and the processes of all nodes."""
+    """A simulation's virtual clock, event queue and node processes."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -92,7 +92,7 @@ class World:
         return event.cancel
 
     def step(self, until: float = FOREVER) -> bool:
-        """Runs the next event up to that time. Returns False if there is none."""
+        """Runs the next event that is due by `until`. Returns False if there is none."""
         events, boots, paused = self._events, self._boots, self._paused
         while events and events[0][0] <= until:
             item = heappop(events)
@@ -245,7 +245,7 @@ class SimRunner:
         self._run("files", job, done)
 
     def _run(self, thread: str, job: Job, done: Done) -> None:
-        """Runs the job as one event at its end, then `done` on the loop.
+        """Schedules a job to run when its simulated duration has passed, followed by `done` on the loop.
 
         After MachineGone there is no loop for `done`. An AssertionError ends the run: it shows a defect, not
         a fault of the disk that the code should handle.

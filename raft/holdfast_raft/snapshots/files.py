@@ -120,7 +120,7 @@ class SnapshotWriter:
         return lambda: self._write(buffers)
 
     def finish(self) -> SnapshotInfo:
-        """Writes the rest and makes the file durable under its final name. Runs on the file thread."""
+        """Writes the remaining chunks and footer, then syncs and renames the file, on the file thread."""
         footer = _FOOTER.pack(_FOOTER_LENGTH, self._count, self.size_bytes, self.crc)
         buffers, self._buffers = [*self._buffers, footer, _CRC.pack(crc32(footer))], []
         self._write(buffers)

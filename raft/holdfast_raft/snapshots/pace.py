@@ -38,7 +38,7 @@ class SnapshotPace:
     """Decides which group may work on its snapshot, and for how long.
 
     Attributes:
-        is_resting: groups must `wait` instead of `work`.
+        is_resting: Whether snapshot work is paused, so that groups must call `wait` instead of `work`.
     """
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ class SnapshotPace:
                 wake()
 
     def wait(self, group: int, turn: Callable[[], None], *, is_under_way: bool) -> None:
-        """Calls `turn` when the group may work. A group is in line only once."""
+        """Queues a group, at most once, and calls `turn` when it may work on its snapshot."""
         self._line[group] = turn
         if is_under_way:
             self._line.move_to_end(group, last=False)

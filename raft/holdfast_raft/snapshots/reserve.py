@@ -20,7 +20,7 @@ class Reserve:
     """
 
     def __init__(self, disk: Disk, chunk_bytes: int) -> None:
-        """Adopts the files of an earlier process."""
+        """Creates the disk space reserve, reusing the placeholder files that an earlier process left."""
         self.chunk_bytes = chunk_bytes
         self._disk = disk
         self._chunks: set[int] = set()

@@ -52,7 +52,7 @@ class ChunkWriter:
 
 
 class SnapshotCapture:
-    """Writes the state machine's image at (index, term), while the group continues to apply entries."""
+    """Writes a frozen state to a snapshot file in steps, while the group keeps applying entries."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class SnapshotCapture:
         self._done = done
 
     def step(self) -> None:
-        """Encodes at most one more chunk."""
+        """Encodes at most one more chunk of the frozen state for the snapshot file."""
         if self._chunks is None:
             return
         if self._writing.failed is not None:
@@ -91,11 +91,11 @@ class SnapshotCapture:
 
     @property
     def wants_turn(self) -> bool:
-        """Whether `step` has something to do."""
+        """Whether the snapshot is unfinished and its writer can accept another chunk from `step`."""
         return self._chunks is not None and self._writing.may_add()
 
     def cancel(self) -> None:
-        """Stops and deletes the unfinished file."""
+        """Stops taking the snapshot and deletes its unfinished file."""
         if self._chunks is not None:
             self._chunks = None
             self._image.release()
@@ -190,5 +190,5 @@ class SnapshotReceiver:
         self._writing.finish(done)
 
     def abort(self) -> None:
-        """Stops and deletes the unfinished file."""
+        """Stops receiving the snapshot and deletes its unfinished file."""
         self._writing.abort()

@@ -38,7 +38,7 @@ _CLOSING: Final = Goodbye("this node is shutting down", closing=True)
 
 
 class _RefusedError(Exception):
-    """The stream is refused; `goodbye` is the answer."""
+    """Raised to refuse an incoming stream. `goodbye` is the message to send to the peer."""
 
     def __init__(self, goodbye: Goodbye) -> None:
         super().__init__(goodbye.why)

@@ -19,7 +19,10 @@ from holdfast_raft.transport.messages import PeerMessage, ReadRound, ReadRoundRe
 
 
 class Receiver(Protocol):
-    """The driver, as the transport uses it. All calls are made on the loop thread."""
+    """The callbacks by which a transport reports messages and link changes, on the loop thread.
+
+    The driver implements them.
+    """
 
     def connected(self, peer: int) -> None:
         """Handles a new link to `peer`. Both lanes are open, and no message has been delivered yet."""
@@ -38,7 +41,7 @@ class Transport(Protocol):
     """Carries messages to the other nodes."""
 
     def attach(self, receiver: Receiver) -> None:
-        """Sets the receiver. Call it once, before the transport starts."""
+        """Sets the receiver of messages and link events. Call it once, before the transport starts."""
         ...
 
     def is_connected(self, peer: int) -> bool: ...

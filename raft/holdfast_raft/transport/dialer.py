@@ -32,7 +32,7 @@ class Dialer:
     def __init__(
         self, rules: HandshakeRules, peer: int, addresses: Mapping[int, str], owner: LinkOwner
     ) -> None:
-        """Keeps `addresses`, the HOST:PORT of each peer's peer port, and rereads it at each attempt."""
+        """Creates a dialer for `peer`, which looks up its HOST:PORT in `addresses` at each attempt."""
         self._rules = rules
         self._peer = peer
         self._addresses = addresses
@@ -45,7 +45,7 @@ class Dialer:
         self._retry_now.set()
 
     async def run(self) -> None:
-        """Dials until it is cancelled."""
+        """Connects to the peer, and reconnects with backoff after every failure, until cancelled."""
         backoff = Backoff()
         while True:
             peer = self._describe_peer()

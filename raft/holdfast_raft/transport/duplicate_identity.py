@@ -53,7 +53,7 @@ def is_same_process(one: Hello, other: Hello) -> bool:
 
 
 async def refusal(link: Link | None, hello: Hello) -> Goodbye | None:
-    """Returns a refusal of `hello` if `link` leads to another live process with its identity, or None.
+    """Returns a refusal if a connected, live process already has the sender's identity, or None.
 
     If that process does not answer, its link is ended.
     """
@@ -85,7 +85,7 @@ async def _is_alive(link: Link) -> bool:
 
 
 async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodbye | None:
-    """Asks the peer at `address` for another process with our identity, and reports our addresses.
+    """Asks a peer whether another process has this node's identity, and reports our addresses.
 
     `peer` is its node id. Returns None if the peer does not answer.
     """

@@ -18,7 +18,7 @@ _GOODBYE_TAG: Final = bytes([pb.Envelope.GOODBYE_FIELD_NUMBER << 3 | 2])
 
 
 class WireError(ValueError):
-    """Received bytes that no peer of this version sends."""
+    """Raised when received bytes are not valid in this version of the peer protocol."""
 
 
 class Hello(NamedTuple):

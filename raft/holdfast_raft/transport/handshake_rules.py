@@ -122,7 +122,7 @@ class HandshakeRules:
         return self._known.cluster_incarnation if self._known.active_level else 0
 
     def certificate_objection(self, certificate: Certificate | None, hello: Hello) -> str:
-        """Returns why the certificate does not prove the hello, or '' if it does.
+        """Returns why the certificate does not identify the hello's sender, or '' if it does.
 
         Call this before `objection`, which stores what it reads. `certificate` is None for a plaintext stream
         that this node permits.
@@ -173,7 +173,7 @@ class HandshakeRules:
         self._met_other_cluster(hello.address or hello.http, hello.boot, 0)
 
     def handle_refusal(self, goodbye: Goodbye, address: str) -> None:
-        """Reports a refusal by the node at `address` that shows a removal, or another cluster."""
+        """Notifies the node if a peer's refusal shows that it was removed or has met another cluster."""
         if goodbye.epoch_without:
             self._left_out(goodbye.epoch_without)
         if goodbye.other_cluster or goodbye.why.startswith(_not_admitted(self.hello)):
@@ -186,7 +186,7 @@ class HandshakeRules:
         return is_unknown and hello.met == self.hello.incarnation
 
     def log_refusal(self, peer: str, why: str) -> None:
-        """Logs a refusal. Does not repeat the same reason at every attempt."""
+        """Logs a refused handshake, unless the peer's previous refusal had the same reason."""
         why = why[:REFUSAL_CHARS_MAX]
         if self._refusals.get(peer) != why:
             if len(self._refusals) >= REFUSALS_MAX:
@@ -199,7 +199,7 @@ class HandshakeRules:
         self._refusals.pop(peer, None)
 
     def next_epoch(self, last: int) -> int:
-        """Returns an epoch above `last` and above the epochs of this node's earlier starts."""
+        """Returns a connection epoch above `last` and above those of this node's earlier processes."""
         return max(last + 1, self._clock.wall_ms() << 20)
 
 

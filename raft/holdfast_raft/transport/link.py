@@ -201,7 +201,7 @@ class Link:
             asyncio.get_running_loop().call_later(GOODBYE_SECONDS, self._end, link_end_of(error))
 
     def _receive(self, lane: Lane, envelope: bytes) -> None:
-        """Delivers the messages of an envelope. Raises WireError, which ends the link."""
+        """Delivers the messages of an envelope. A malformed one raises WireError, which ends the link."""
         lane.missed_checks = 0
         self.envelopes_received += 1
         if not envelope:
@@ -218,7 +218,7 @@ class Link:
 
 
 class LinkOwner(Protocol):
-    """The transport, as the dialers and the acceptor use it."""
+    """The interface that the dialers and the acceptor need from the transport."""
 
     def open_link(self, hello: Hello, control: PeerStream, bulk: PeerStream) -> Link:
         """Opens a link after a successful handshake. It may already have ended when this returns."""
@@ -244,7 +244,7 @@ class LinkOwner(Protocol):
 
 
 def link_end_of(error: Exception | None) -> LinkEnd:
-    """Interprets the end of a connection without a goodbye.
+    """Infers from the socket error whether the peer died, when a link ends without a goodbye.
 
     If a process dies, the kernel closes or resets its connections. If the network fails, they time out. A
     wrong guess in one direction costs a pre-vote that the others refuse, in the other an election timeout.

@@ -15,7 +15,7 @@ ROUNDS_LEVEL: Final = 6
 
 
 class Append(NamedTuple):
-    """Entries that follow (prev_index, prev_term): (term, data) of index prev_index + 1, + 2, ..."""
+    """A leader's request to append `entries`, each a (term, data), after (prev_index, prev_term)."""
 
     prev_index: int
     prev_term: int
@@ -224,7 +224,7 @@ class Heartbeat(NamedTuple):
 
 
 class Heartbeats(NamedTuple):
-    """One message to a peer for all groups that the sender leads. Each field of Heartbeat is a column.
+    """A message with the heartbeats of all groups that the sender leads, one tuple per field.
 
     `leased` lists the groups that ask for a promise (consensus/reads/leases.py).
     """
@@ -259,7 +259,7 @@ class HeartbeatReplies(NamedTuple):
 
 
 class Appends(NamedTuple):
-    """An Append for each of several groups; see peer.proto. Nobody changes it once it is sent."""
+    """A message that batches the appends of several groups (peer.proto). It must not change once sent."""
 
     heads: list[int]
     commands: list[bytes]
@@ -298,7 +298,7 @@ def append_reply_of(group: int, term: int, index: int) -> RaftMessage:
 
 
 class Commits(NamedTuple):
-    """A leader's new commit indexes that no append has carried: (group, term, index). It gets no answer."""
+    """A one-way message with the commit indexes that no append has carried, as (group, term, index)."""
 
     wall_ms: int
     groups: tuple[tuple[int, int, int], ...]

@@ -329,6 +329,6 @@ async def dial(address: str, ips: Sequence[str], lane: str, tls: PeerTls | None)
 
 
 def _tune(peer: socket.socket) -> None:
-    """Sends small messages without delay, and lets the kernel detect a host that is gone."""
+    """Configures a peer socket to send small messages without delay and to detect a dead host."""
     operating_system.send_without_delay(peer)
     operating_system.close_if_unanswered(peer, UNANSWERED_MS)

@@ -80,7 +80,7 @@ class PeerListener(Protocol):
         ...
 
     def left_out(self, epoch: int) -> None:
-        """Handles a peer's refusal of this node, which the member list of `epoch` lacks."""
+        """Handles a peer's report that this node is missing from the member list of `epoch`."""
         ...
 
     def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
@@ -93,7 +93,10 @@ class PeerListener(Protocol):
 
 
 class TcpTransport:
-    """Implements `base.Transport` for the driver, and `link.LinkOwner` for the dialers and the acceptor."""
+    """Carries messages between this node and its peers over TCP, with one link per peer.
+
+    It implements `base.Transport` for the driver, and `link.LinkOwner` for the dialers and the acceptor.
+    """
 
     def __init__(
         self,
@@ -214,7 +217,7 @@ class TcpTransport:
         return self._hellos.get(peer)
 
     def last_certificate(self, peer: int) -> Certificate | None:
-        """Returns the certificate that proved `last_hello`, or None if there was no hello or no TLS."""
+        """Returns the peer's certificate from its last handshake, or None without a handshake or TLS."""
         return self._certificates.get(peer)
 
     def check_certificates(self) -> None:
@@ -272,7 +275,7 @@ class TcpTransport:
             self._dial(peer)
 
     def renew_links(self) -> None:
-        """Replaces the open links after a change of certificates: one a second, so majorities remain."""
+        """Reconnects to the peers after a certificate change, one per second to preserve majorities."""
         self._loop.call_later(HANDSHAKE_SECONDS, self._mark_outdated)  # also those in their handshake now
 
     def _mark_outdated(self) -> None:
@@ -327,7 +330,7 @@ class TcpTransport:
             self._dialers[hello.node][0].retry_now()
 
     def identity_taken(self, goodbye: Goodbye) -> None:
-        """Decides which of two processes must end.
+        """Decides whether this process must exit when a peer reports another with the same identity.
 
         If both have peers, the younger one ends. A process without peers always ends.
         """
@@ -430,7 +433,7 @@ class TcpTransport:
 
 
 class _NoReceiver:
-    """The receiver before `attach`. Every call is a programming error."""
+    """A placeholder for the transport's receiver until `attach`. Any call is a programming error."""
 
     def connected(self, peer: int) -> None:
         raise AssertionError(f"node {peer} connected before a receiver was attached")

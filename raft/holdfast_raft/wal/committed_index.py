@@ -62,7 +62,7 @@ class CommittedIndexes:
     """The stored commit index of each group. Call all methods on the loop thread."""
 
     def __init__(self, file: File | None = None, wal_id: bytes = b"", data: bytes = b"") -> None:
-        """Parses the file's `data`; callers use `open`. Without a file, nothing survives this process."""
+        """Parses the commit index file's `data`; callers use `open`. Without a file, nothing persists."""
         self._file = file
         self._seed = crc32(wal_id)  # the checksum includes the WAL id, so a slot of another WAL is invalid
         self._slots: dict[int, int] = {}  # group -> offset
@@ -89,7 +89,7 @@ class CommittedIndexes:
 
     @classmethod
     def open(cls, disk: Disk, wal_id: bytes) -> CommittedIndexes:
-        """Opens or creates the file, and reads the previous process's values. This blocks.
+        """Opens or creates the commit index file, and reads the previous process's values. This blocks.
 
         There are no values if the file belongs to another WAL or the disk fails.
         """
@@ -112,7 +112,7 @@ class CommittedIndexes:
 
     @classmethod
     def read(cls, disk: Disk, wal_id: bytes) -> dict[int, CommittedEntry]:
-        """Returns the values that `open` would find, by group. It blocks, and changes nothing."""
+        """Reads the stored commit index of each group. It blocks, and does not change the file."""
         try:
             with closing(disk.open(PATH)) as file:
                 data = file.read_at(0, file.size())
@@ -125,11 +125,11 @@ class CommittedIndexes:
         return f"<Committed of {len(self._entries)} groups{'' if self._file else ', not kept'}>"
 
     def get(self, group: int) -> CommittedEntry | None:
-        """Returns the group's latest recorded entry, which after `open` is the previous process's."""
+        """Returns the group's last recorded commit position, which may be from the previous process."""
         return CommittedEntry(*self._entries[group]) if group in self._entries else None
 
     def entries(self) -> dict[int, CommittedEntry]:
-        """Returns the latest recorded entry of every group."""
+        """Returns the last recorded commit position of every group."""
         return {group: CommittedEntry(*fields) for group, fields in self._entries.items()}
 
     def record(self, group: int, index: int, term: int, complete_at_ms: int) -> None:
@@ -138,13 +138,13 @@ class CommittedIndexes:
         self.unwritten.add(group)
 
     def write(self) -> None:
-        """Writes the recorded entries. No job may be running. Blocks."""
+        """Writes the changed commit indexes to their file. It blocks, and no other job may be running."""
         self._is_busy = False  # a node that stops does not hear of the end of its last job
         if (job := self.write_job()) is not None:
             job()
 
     def write_job(self) -> Job | None:
-        """Returns a job that writes all recorded entries in one call, or None if none can be written.
+        """Returns a job that writes the changed commit indexes in one call, or None if it cannot.
 
         The job may run on any thread, and never fails.
         """
@@ -179,7 +179,7 @@ class CommittedIndexes:
                 self._free.append(offset)
 
     def save(self, on_file_thread: RunJob, *, syncs: bool = True) -> None:
-        """Writes and syncs the file if it has changed. Call it once a second."""
+        """Writes the commit index file if it has changed, and syncs it if `syncs`. Call it once a second."""
         file, write = self._file, self.write_job()
         if file is None or self._is_busy or not (write or (syncs and self._unsynced)):
             return
@@ -194,7 +194,7 @@ class CommittedIndexes:
         on_file_thread(job, self._saved)
 
     def _saved(self, error: BaseException | None) -> None:
-        """Finishes a save. After a failed sync the file is unreliable, so it is no longer used."""
+        """Handles the end of a commit index save. A failed sync makes the file unreliable and disables it."""
         self._is_busy = False
         if error is not None:
             logger.warning("the committed indexes are not stored for the next start any more: %s", error)
@@ -208,7 +208,7 @@ class CommittedIndexes:
 
 
 def _write(file: File, image: bytearray, start: int, end: int) -> None:
-    """Writes a range of the image to the file.
+    """Writes a byte range of the in-memory copy of the commit index file to disk.
 
     The bytes are copied only now, so that a job which has waited does not undo the other thread's write.
     """

@@ -40,7 +40,7 @@ class Segment:
 
 
 class LiveRange:
-    """Entries first..last of a group, all in one segment."""
+    """A run of a group's log entries, `first` to `last`, that are still needed and share a segment."""
 
     __slots__ = ("bytes", "first", "last", "segment")
 
@@ -63,7 +63,7 @@ class LiveRange:
 
 
 class GroupLog:
-    """A group's state and live ranges, for the writer of the WAL."""
+    """The WAL writer's record of one group: its state, and which segments hold its live entries."""
 
     __slots__ = ("hard_lsn", "ranges", "state", "tail")
 
@@ -74,7 +74,7 @@ class GroupLog:
         self.tail: LiveRange | None = None  # the last live range, which the hot path extends
 
     def add_range(self, segment: Segment, index: int) -> LiveRange:
-        """Adds a new, empty range at the end."""
+        """Appends and returns an empty range of live log entries that starts at `index` in `segment`."""
         live = LiveRange(segment, index)
         segment.range_count += 1
         self.ranges.append(live)
@@ -82,7 +82,7 @@ class GroupLog:
         return live
 
     def extend(self, segment: Segment, index: int, size: int) -> None:
-        """Adds the next entry, which is in `segment`."""
+        """Records that the group's next log entry is stored in `segment`."""
         live = self.tail
         if live is None or live.segment is not segment:
             live = self.add_range(segment, index)

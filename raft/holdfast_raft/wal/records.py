@@ -144,7 +144,7 @@ class Header(NamedTuple):
 
 
 class Record(NamedTuple):
-    """One record and its offset in the segment."""
+    """A decoded WAL record and its offset in the segment file."""
 
     kind: int
     group: int
@@ -265,7 +265,7 @@ def mark_at(data: bytes, offset: int, wal_id: bytes, segment: int) -> int | None
 
 
 def highest_mark(data: bytes, start: int, wal_id: bytes, segment: int) -> int:
-    """Returns the highest LSN in any mark after `start`, or 0 if there is no mark."""
+    """Returns the highest LSN in any sync mark after offset `start`, or 0 if there is no mark."""
     highest = 0
     position = data.find(wal_id, start)
     while position >= 0:

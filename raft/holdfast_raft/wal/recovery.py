@@ -31,7 +31,7 @@ class WalOptions:
     total_bytes_max: int = 1 << 30
 
     def within(self, space_bytes: int) -> WalOptions:
-        """Returns these options with segments small enough to leave snapshots space in `space_bytes`."""
+        """Returns these options with WAL segments small enough that snapshots also fit in `space_bytes`."""
         fitting = max(SEGMENT_BYTES_MIN, 1 << (space_bytes // SEGMENTS_IN_DISK | 1).bit_length() - 1)
         return replace(self, segment_bytes=min(self.segment_bytes, fitting))
 

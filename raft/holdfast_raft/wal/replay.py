@@ -55,7 +55,7 @@ from holdfast_raft.wal.records import (
 
 
 class Stored(NamedTuple):
-    """An entry, and the segment and LSN of its record."""
+    """A log entry read from the WAL, with the segment and LSN of its record."""
 
     data: bytes
     term: int

@@ -89,7 +89,7 @@ class SegmentFiles:
         return f"{self._folder}/{segment_name(segment)}"
 
     def finish_open(self, unused: list[int]) -> SegmentFiles:
-        """Finishes an open: deletes the unused segments, except for a blank spare. Returns itself."""
+        """Deletes unused segments after the WAL is opened, except a blank spare, and returns `self`."""
         earlier = [number for number in unused if number < self._current]
         # The last one first: after a crash, a spare without the segment before it would look like a loss.
         later = sorted((number for number in unused if number > self._current), reverse=True)
@@ -170,7 +170,7 @@ class SegmentFiles:
         self._zeroed_to = end + length
 
     def keep_spare(self) -> None:
-        """Creates the spare if there is none. A full disk is not an error: `shortage` reports it."""
+        """Preallocates a spare segment if needed. A full disk is not an error: `shortage` reports it."""
         if self._spare is not None or not self.wants_spare:
             return
         try:
@@ -250,7 +250,7 @@ class SyncJob:
         self.lsn = lsn
 
     def run(self) -> None:
-        """Writes and syncs the data.
+        """Writes the buffered WAL records to their segment files and syncs them.
 
         Pass a `NoSpace` error to `Wal.postpone`, and run the job again later. After any other OSError nothing
         may be appended or synced any more.
@@ -260,12 +260,12 @@ class SyncJob:
 
 
 def temporary_name(folder: str, number: int) -> str:
-    """Returns the name of a segment file until it is complete. The next start deletes such files."""
+    """Returns the temporary name of an unfinished segment file. The next start deletes such files."""
     return f"{folder}/{number:010d}.new"
 
 
 def create_first(disk: Disk, folder: str, number: int, size: int, *, may_be_short: bool) -> File | None:
-    """Creates the file for `SegmentFiles.begin`. Returns None if the disk has no space.
+    """Creates this process's first segment file, or returns None if the disk has no space.
 
     Pass `may_be_short` for the very first segment. There is no older segment to continue in, and a short one
     is enough for votes.

@@ -99,7 +99,7 @@ class Wal:
     """The node's write-ahead log. Open it with `Wal.open`, and call its methods on the loop thread."""
 
     def __init__(self, disk: Disk, options: WalOptions, replay: Replay) -> None:
-        """Starts from the replay and begins the segment that this process writes."""
+        """Initializes the WAL from its replayed content, and opens the segment to append to."""
         self._options = options
         self._wal_id = replay.wal_id or self._new_id()
         self._lsn = self._durable = self._marked = replay.last_lsn
@@ -240,7 +240,7 @@ class Wal:
         return lsn
 
     def retire(self, group: int) -> int:
-        """Ends the replica. A tombstone remains for ever."""
+        """Drops a group's log from the WAL, and appends a permanent tombstone for the group."""
         log = self._log_of(group)
         self._reserve()
         log.state.retire()
@@ -332,7 +332,7 @@ class Wal:
 
     @property
     def is_short(self) -> bool:
-        """Whether the WAL cannot count on another segment. If so, append only entries that add no data."""
+        """Whether the WAL may be unable to add a segment. If so, append only entries that add no data."""
         return not self._may_grow or bool(self._no_space_message or self.files.shortage)
 
     @property
@@ -369,7 +369,7 @@ class Wal:
 
     @property
     def spare_bytes(self) -> int:
-        """The size of the spare, or 0 if there is none or the buffered records already use it."""
+        """The size of the spare segment, or 0 if there is none or buffered records already use it."""
         return self.files.next_bytes if self.files.newest > self._segment.id else 0
 
     def log_bytes(self, group: int) -> int:
@@ -446,7 +446,10 @@ class Wal:
         return log
 
     def _reserve(self, body_bytes: int = _SMALL_BODY_BYTES) -> None:
-        """Makes room before a group's state changes, because a new segment must begin with the old state."""
+        """Makes room in the WAL for a record.
+
+        Call it before changing a group's state, because a new segment must begin with the old state.
+        """
         if self._offset + body_bytes + OVERHEAD_BYTES > self._writable_to:
             self._make_room(body_bytes + OVERHEAD_BYTES)
 
@@ -462,7 +465,7 @@ class Wal:
         return self._lsn
 
     def _make_room(self, size: int) -> int:
-        """Opens a batch with its mark if none is open. Continues in a new segment if this one is full."""
+        """Makes room for a record, by starting a sync batch or a new segment if necessary."""
         if size > self._options.segment_bytes // 4:
             raise ValueError(
                 f"a record of {size} bytes does not fit in a segment of {self._segment.size} bytes"
@@ -497,7 +500,7 @@ class Wal:
         self.on_segment()
 
     def _begin_segment(self, segment: int, size: int, previous: int, previous_end: int) -> None:
-        """Writes the header and the state of every group."""
+        """Starts a new WAL segment by buffering its header and the state of every group."""
         header = header_bytes(Header(self._wal_id, segment, previous, previous_end, self._lsn + 1))
         self._segment = self._segments[segment] = Segment(segment, size)
         self._segment_end = self._writable_to = size - END_BYTES
@@ -538,7 +541,7 @@ class Wal:
         return files.finish_open([*replay.unused, *(file.id for file in replay.chain[len(kept) :])])
 
     def _resume(self, disk: Disk, replay: Replay) -> SegmentFiles:
-        """Continues in the last segment, which needs no space: so a node can start on a full disk."""
+        """Reopens the last WAL segment for appending, so that a node can start on a full disk."""
         last = replay.chain[-1]
         self._segments.update((file.id, Segment(file.id, file.size)) for file in replay.chain)
         self._segment, self._segment_end = self._segments[last.id], last.size - END_BYTES
@@ -555,7 +558,7 @@ class Wal:
         return self.files
 
     def _locate_entries(self, replay: Replay, kept_ids: set[int]) -> None:
-        """Copies the entries that have to move, and records the segment of each entry."""
+        """Records the segment of each replayed entry, copying it to the new segment if necessary."""
         for group, replayed in replay.groups.items():
             log = self._logs[group]
             for index, stored in sorted(replayed.entries.items()):

@@ -48,7 +48,7 @@ class Recall:
     )  # fmt: skip
 
     def __init__(self, group: int, notes: CommittedIndexes, clock: Clock) -> None:
-        """Starts as for a new replica, which may be read. Call `committed` for a reopened replica."""
+        """Initializes the state of a new, readable replica. For a reopened one, also call `committed`."""
         self.reads_from = 0
         self._group = group
         self._committed_indexes = notes
@@ -103,7 +103,7 @@ class Recall:
             self._committed_indexes.record(self._group, index, term, self._complete_ms)
 
     def proven(self, age_ms: int, journal: Journal, applied_index: int) -> None:
-        """Records a majority's proof that the state has all writes acknowledged over `age_ms` ago."""
+        """Records, for the next restart, that the state has all writes acknowledged over `age_ms` ago."""
         if age_ms > HEARD_WITHIN_MS:
             return
         self.reads_from = 0

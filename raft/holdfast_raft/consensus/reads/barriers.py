@@ -24,14 +24,17 @@ from holdfast_raft.transport.messages import ReadRoundReply
 
 
 class _Barrier(NamedTuple):
-    """A `Waiter` that is only a callback."""
+    """A callback and its deadline, which wait for a read round. Implements `Waiter`."""
 
     deadline: float
     done: Done
 
 
 class Barriers:
-    """One replica's part in read rounds. Its `member` is truthy while reads are waiting."""
+    """Adds a replica's linearizable reads to read rounds, and answers its followers' rounds.
+
+    `member` is truthy while reads are waiting.
+    """
 
     def __init__(
         self, group: GroupView, node: GroupContext, rounds: ReadRounds, replication: Replication
@@ -44,7 +47,7 @@ class Barriers:
         self._is_pair_enough = len(group.members) // 2 < 2
 
     def join(self, waiter: Waiter) -> None:
-        """Calls `waiter.done` once a majority has confirmed the leader after this call. It must not raise.
+        """Calls `waiter.done`, which must not raise, once a majority has newly confirmed the leader.
 
         The index is usually applied by then, but the waiter must check that.
         """

@@ -40,7 +40,7 @@ class _PromiseRequest(NamedTuple):
 
 
 class _Granted(NamedTuple):
-    """A peer's promise, and how long it may be used."""
+    """A peer's promise not to elect another leader, and how long a read lease may rely on it."""
 
     groups: frozenset[int]
     sent_at: float
@@ -50,7 +50,7 @@ class _Granted(NamedTuple):
 
 
 class Leases:
-    """The promises that one node has given and received.
+    """Tracks the promises not to elect another leader, given and received, on which read leases rely.
 
     Attributes:
         wanted: The groups that may use a lease when they are led here. The owner changes this set.

@@ -40,7 +40,7 @@ class Waiter(Protocol):
 
 
 class Position(Protocol):
-    """The state of a replica's engine."""
+    """The term, role and log indexes that a read round needs from a replica's consensus engine."""
 
     term: int
     is_leader: bool
@@ -49,7 +49,10 @@ class Position(Protocol):
 
 
 class Replica(Protocol):
-    """A group as read rounds see it. `is_leader` implies that it has applied an entry of its term."""
+    """The interface that a read round needs from a local replica.
+
+    `is_leader` implies that the replica has applied an entry of its own term.
+    """
 
     id: int
     is_leader: bool
@@ -84,7 +87,7 @@ class _Peer:
 
 
 class Member:
-    """One group's part in the rounds.
+    """One group's waiting linearizable reads, and the state of its current read round attempt.
 
     Attributes:
         waiting: The reads for the group's next attempt.
@@ -133,10 +136,10 @@ class Member:
 
 
 class ReadRounds:
-    """The rounds of one node.
+    """Schedules and tracks a node's read rounds, which confirm leadership for linearizable reads.
 
     Attributes:
-        due_at: from this time on, `requests` has work.
+        due_at: The time at which `requests` must next be called.
     """
 
     def __init__(
@@ -147,7 +150,7 @@ class ReadRounds:
         wake: Callable[[], None],
         retry_s: float,
     ) -> None:
-        """Starts without reads.
+        """Creates the scheduler of a node's read rounds, with no reads waiting.
 
         Args:
             me: This node's id.
@@ -368,7 +371,7 @@ class ReadRounds:
         self._end_attempt(member, error)
 
     def fail_all(self, member: Member, error: RaftError) -> None:
-        """Ends all reads of a group."""
+        """Fails all queued and in-flight reads of a group with `error`."""
         self._active.pop(member.group.id, None)
         member.waiting[:0], member.in_flight = member.in_flight, []
         self._end_waiting(member, error)

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 
 class Contact(NamedTuple):
-    """What one heartbeat proves about freshness."""
+    """The data from one leader heartbeat with which a follower bounds the age of its state."""
 
     sent_at: float  # own clock: when this replica sent the reply that it echoes
     quorum_age: float  # seconds since the leader's last confirmed message
@@ -29,7 +29,7 @@ class Contact(NamedTuple):
 
 
 class LeaderContact:
-    """What a follower knows of its current leader."""
+    """Tracks the leader's heartbeats, from which a follower proves the age of its state."""
 
     def __init__(self) -> None:
         self._reached: Contact | None = None
@@ -40,7 +40,7 @@ class LeaderContact:
         self._ahead.append(contact)
 
     def forget(self) -> None:
-        """Discards all proofs after a leader change."""
+        """Discards the heartbeats that proved the state's age, because the leader has changed."""
         self._reached = None
         self._ahead.clear()
 
