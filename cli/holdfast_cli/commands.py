@@ -195,7 +195,7 @@ class Options:
 
     @cached_property
     def pin(self) -> Pin:
-        """The pin that ties all of the command's connections to the first cluster that it reached."""
+        """The `Pin` that restricts the command's connections to the first cluster that it reached."""
         return identity.Pin()
 
     @property

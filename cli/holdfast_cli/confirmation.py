@@ -1,4 +1,4 @@
-"""Asks for the name of a namespace before all its keys are deleted."""
+"""Makes the user confirm the deletion of all keys of a namespace by typing its name."""
 
 from __future__ import annotations
 

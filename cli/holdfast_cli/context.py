@@ -186,7 +186,7 @@ def _typed(options: Options, field: str) -> str | None:
 
 
 def _print(options: Options, name: str, text: str) -> None:
-    """Reports a change: the context as it is now, and whether commands use it."""
+    """Prints a context that has just been changed, and whether it is the current context."""
     known = context_file.read()
     if options.is_json:
         print_json(_fields(known.named[name], known.current))

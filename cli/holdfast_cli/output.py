@@ -221,7 +221,7 @@ def _cells(columns: Columns[Item], item: Item, row: Fields) -> list[object]:
 
 
 def print_result(options: Options, document: object, *sentences: str | None) -> None:
-    """Prints a JSON document for a program, or sentences for a person."""
+    """Prints `document` with `-o json`, and otherwise prints the sentences to stderr."""
     if options.is_json:
         print_json(document)
     print_notes(options, *sentences)

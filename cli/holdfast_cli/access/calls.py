@@ -53,7 +53,7 @@ def change(options: Options, work: Work[Message], done: str) -> Fields:
 
 
 def warn_of_nodes_behind(options: Options, fields: Fields) -> None:
-    """Warns of nodes that lack the latest change."""
+    """Warns about nodes that have not yet received the latest access control change."""
     if nodes := ", ".join(map(str, fields["nodes_behind"])):
         warn(
             options,

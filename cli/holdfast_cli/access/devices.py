@@ -50,7 +50,7 @@ def names_of(user: str, device: str | None, file: Path | None) -> list[str]:
 
 
 def key_of(device: str) -> str:
-    """Returns the device's entry in the list of revoked keys."""
+    """Returns the key that identifies a device in the cluster's list of revocations."""
     if error := device_name_error(device):
         raise click.UsageError(error)
     return revocation_key(device)

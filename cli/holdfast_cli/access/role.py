@@ -1,4 +1,4 @@
-"""`holdfast role ...`: roles and their permissions."""
+"""`holdfast role ...`: manages roles and their permissions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`holdfast token ...`: API tokens."""
+"""`holdfast token ...`: manages API tokens."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`holdfast user ...`: users and their roles."""
+"""`holdfast user ...`: manages users and their roles."""
 
 from __future__ import annotations
 

@@ -36,9 +36,10 @@ QUIET_S = 2.0
 
 
 async def compare_all(admin: Connection, wait_s: float) -> tuple[Overview, list[Comparison]]:
-    """Compares all groups. Waits up to `wait_s` for nodes that do not answer or are at another index.
+    """Compares the digests of the replicas of every Raft group.
 
-    The time that nodes need for their first digests does not count, because it depends on their data.
+    Waits up to `wait_s` for nodes that do not respond or are at another log index. The time that nodes need
+    for their first digests does not count, because it depends on their data.
     """
     seen: dict[int, list[NodeReplica]] = {}  # the replicas that reported a digest, by group
     until = time.monotonic() + wait_s

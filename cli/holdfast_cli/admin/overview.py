@@ -108,7 +108,7 @@ def replica_fields(replica: NodeReplica) -> Fields:
 
 
 def node_fields(node: Node) -> Fields:
-    """Returns a node's JSON fields, with None for what the responding node does not know."""
+    """Returns a node's JSON fields, with None for any value that the responding node lacks."""
     known = has_settings(node)
     reports = is_placed(node) and has_report(node)
     return {

@@ -150,7 +150,7 @@ class _Imaging:
         return catalog, tuple(image for image in self._images if image in used)
 
     async def _step(self, attempt: int) -> bool:
-        """Saves the image of one shard. Returns False if a fresh catalog shows none missing."""
+        """Backs up one more shard. Returns False if a fresh catalog shows that none is left."""
         self._unread = None
         if attempt or not self._missing:
             self._adopt(await self._sources.catalog())

@@ -23,7 +23,7 @@ NEARLY_EMPTY: Final = 10
 
 
 class Backup(NamedTuple):
-    """A folder with a manifest that can be read."""
+    """A complete backup: its folder, and the summary from its manifest."""
 
     folder: Folder
     summary: Summary

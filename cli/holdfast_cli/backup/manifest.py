@@ -94,7 +94,7 @@ class Summary(NamedTuple):
 
     @property
     def series(self) -> tuple[str, int, list[str]]:
-        """A value that is equal for backups that can replace each other."""
+        """The key that groups backups for retention: only backups with equal keys replace each other."""
         return self.cluster_id, self.incarnation, sorted(self.keys) if self.partial else []
 
     @classmethod

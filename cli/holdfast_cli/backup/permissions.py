@@ -96,6 +96,6 @@ def namespace_settings(
 
 
 def add_settings(catalog: pb.Catalog, settings: list[access_pb2.NamespaceAccess]) -> None:
-    """Adds the settings to the catalog's access table, which will replace the cluster's table."""
+    """Adds namespace access settings to the catalog, whose access table will replace the cluster's."""
     for each in settings:
         catalog.access[_SETTINGS + each.name] = each.SerializeToString()

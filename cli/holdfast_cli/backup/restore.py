@@ -203,7 +203,10 @@ def _check_cluster(saved: pb.Catalog, present: pb.Catalog, *, other_cluster: boo
 
 
 def _check_no_consumers(names: Collection[str], known: pb.GetCatalogResponse) -> None:
-    """Refuses targets that have consumers. The cluster would only do so once the restore begins."""
+    """Refuses to restore into namespaces that have consumers.
+
+    The cluster would only refuse once the restore begins.
+    """
     for target in known.catalog.namespaces:
         if target.consumers and target.name in names and target.name not in known.restore.staged:
             raise _refused(has_consumers_text(target.name, [each.name for each in target.consumers]))
@@ -323,7 +326,7 @@ class _Steps:
             await asyncio.gather(*writing, return_exceptions=True)
 
     async def _count(self, name: str, revision: int) -> int:
-        """Sends a write without records to each shard, and returns the namespace's number of keys."""
+        """Counts a namespace's keys by sending each shard an empty write that carries `revision`."""
         place, keys = b"", 0
         while True:
             place, held = await with_retries(
@@ -350,7 +353,7 @@ class _Steps:
     async def _send(
         self, name: str, place: bytes, records: pb.Records, stamp_ms: int, revision: int, attempt: int
     ) -> tuple[bytes, int]:
-        """Sends the shard that holds `place` its share of the records.
+        """Writes to the shard that holds `place` the records that fall within its key range.
 
         Returns the end of the shard's range and its number of keys.
         """

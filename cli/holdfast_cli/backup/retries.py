@@ -1,4 +1,4 @@
-"""Retries the steps of a backup or a restore while elections and reshapes make them fail."""
+"""Retries the steps of a backup or restore that fail during elections or shard changes."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ NAME: Final = "running.lock"
 
 @contextlib.contextmanager
 def held(folder: Path) -> Iterator[None]:
-    """Creates the file, and holds its lock during the block if the file system has locks."""
+    """Creates the backup's lock file, and locks it during the block if the file system can."""
     with (folder / NAME).open("xb", buffering=0) as file:
         if _try_lock(file):
             file.write(b"\n")

@@ -98,7 +98,10 @@ class Sources:
         return copies
 
     def replica_of(self, shard: Shard) -> Replica | None:
-        """Returns the replica to read next, or None if a salvage found none that ever had data."""
+        """Chooses the replica from which to back up a shard.
+
+        Returns None if a salvage found no replica that ever had data.
+        """
         if self.salvage:
             best = max(shard.replicas, key=lambda each: self._applied.get((shard.group, each.node), 0))
             return best if self._applied.get((shard.group, best.node)) else None

@@ -47,7 +47,7 @@ T = TypeVar("T")
 
 
 class DamagedBackupError(CommandError):
-    """The backup cannot be restored."""
+    """Raised when a backup is damaged and cannot be restored."""
 
     def __init__(self, what: str) -> None:
         super().__init__(f"{what}. Copy the backup again, or use another one")
@@ -183,7 +183,7 @@ class Folder:
             raise DamagedBackupError(f"{self.shown}/{MANIFEST} {error}") from None
 
     def finish(self, manifest: Manifest) -> None:
-        """Makes the backup complete, and removes the images that it does not use."""
+        """Completes the backup by deleting unused shard images and writing the manifest."""
         needed = {run_lock.NAME, *(self._file(image.group) for image in manifest.images)}
         with contextlib.suppress(CommandError):  # a store may forbid deleting
             self._remove(set(self._names()) - needed)

@@ -82,7 +82,10 @@ def revoke(
 
 
 def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
-    """Revokes all earlier certificates with the same names, even if the folder lacks them."""
+    """Revokes every earlier certificate that has the same names as the given one.
+
+    This includes certificates that are not in the CA's folder.
+    """
     if named["kind"] == "ca":
         raise CommandError(
             f"{named['file']} is a CA: revoke an earlier one by its key, from `certs show -o json`"
@@ -105,7 +108,7 @@ def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
 
 
 def forget(options: Options, undone: Fields, folder: Path) -> None:
-    """Brings the folder's records in line with a revocation that was undone."""
+    """Removes the CA folder's records of a revocation that has been undone."""
     records.record_unrevoked(folder, undone["key"])
     if issued := undone.get("earlier_than"):
         known = [each for _, each in _certificates_in(folder) if _keys(each)[-1].startswith(issued["names"])]

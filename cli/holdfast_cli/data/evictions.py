@@ -33,7 +33,7 @@ async def eviction_counters(options: Options, client: Client) -> Counters | None
 
 
 def evicted_between(before: Counters | None, after: Counters | None) -> int | None:
-    """Returns how many keys any writes evicted between two readings, or None if unknown.
+    """Returns how many keys were evicted between two readings of the counters, or None if unknown.
 
     All replicas of a shard evict the same keys, so the greatest difference counts. A node that restarted
     counts from 0, and a shard that was split or moved has new replicas.

@@ -155,7 +155,7 @@ def _load(
     options: Options, file: OpenFile, progress: LoadProgress, warnings: RowReporter, namespace: str,
     session_file: Path | None,
 ) -> None:  # fmt: skip
-    """Writes the rows, and reports the result."""
+    """Writes the file's rows to the cluster, and prints the result."""
     problems = RowReporter(progress.report, unit=warnings.unit)
     rows = loader.Loader(progress, problems)
     stopped: Exception | None = None

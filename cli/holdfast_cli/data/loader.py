@@ -31,7 +31,7 @@ _SHOW_S: Final = 0.2
 
 
 class LoadStoppedError(Exception):
-    """No further row can be loaded."""
+    """Raised when a load must stop because no further row can be written."""
 
 
 class Loader:

@@ -88,7 +88,10 @@ def exclusively(file: Path) -> Iterator[None]:
 async def saving(
     file: Path | None, position: Callable[[], T], write: Callable[[Path, T], None]
 ) -> AsyncIterator[None]:
-    """Stores a watch's position at the end, and every SAVE_INTERVAL_S in case the process is killed."""
+    """Saves a watch's position to `file` when the block ends.
+
+    It also saves every SAVE_INTERVAL_S, in case the process is killed.
+    """
     if file is None:
         yield
         return

@@ -187,9 +187,9 @@ def read_points(file: Path, keys: str, *, or_snapshot: bool = False) -> tuple[Wa
 
 
 def write_points(file: Path, points: Iterable[WatchPoint], keys: str, *, has_gap: bool = False) -> None:
-    """Saves the position of a watch of `keys`, or raises CommandError.
+    """Saves the resume points of a watch of `keys` to a file, or raises CommandError.
 
-    `has_gap` says that some shard has no point yet.
+    `has_gap` says that some shard has no resume point yet.
     """
     document = {
         "keys": keys,

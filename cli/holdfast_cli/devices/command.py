@@ -173,7 +173,7 @@ def _print_update(options: Options, device: str, done: Updated, *, is_new: bool 
 def _warn_of_merge(
     words: tuple[str, ...], patch: Fields, before: Fields, replaced: list[patches.Path]
 ) -> None:
-    """Lists the fields that a merge keeps, because PATH={...} looks as if it replaced the object."""
+    """Tells the user which old fields a merge keeps, as PATH={...} looks like a replacement."""
     kept = patches.fields(patches.merged(before, patch)).keys() - patches.fields(patch).keys()
     for word in words if assignments.are_assignments(words) else ():
         path = assignments.path_of(word.partition("=")[0])

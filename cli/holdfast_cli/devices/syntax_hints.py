@@ -182,7 +182,10 @@ def _refuse_foreign_syntax(path: patches.Path, current: patches.Json) -> None:
 
 
 def _right_spelling(path: patches.Path, current: patches.Json, *, may_be_new: bool) -> str:
-    """Returns advice for a missing path if another tool's syntax would find it in the section."""
+    """Suggests the right spelling of a path that seems to be written in another tool's syntax.
+
+    Returns an empty string if there is nothing to suggest.
+    """
     meant = _other_reading(path)
     meant = meant if _known_levels(current, meant) else _within_section(meant)
     known = _known_levels(current, meant)
@@ -208,7 +211,7 @@ def _known_levels(values: Any, path: patches.Path) -> int:
 
 
 def _within_section(path: patches.Path) -> patches.Path:
-    """Strips from a path the levels that a whole document has above its settings."""
+    """Makes a path relative to its section by removing leading levels such as `desired`."""
     if path[:1] == ("features",) and path[2:3] in (("properties",), ("desiredProperties",)):
         return (path[1], *path[3:])  # this is how `device import` stores a Ditto thing
     return next((path[len(each) :] for each in _WRAPPERS if path[: len(each)] == each), path)

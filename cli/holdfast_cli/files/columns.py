@@ -114,7 +114,7 @@ def _words(name: str) -> str:
 
 
 def find_columns(names: Sequence[str], places: Sequence[Place]) -> Columns[Place]:
-    """Finds the fields among a file's column names. Raises RowError if a name is ambiguous.
+    """Finds the key, value and TTL columns by name. Raises RowError if a name is ambiguous.
 
     Args:
         names: The names of all columns.

@@ -68,14 +68,14 @@ class RowReporter:
         return f"<Problems {dict(self.counts)}>"
 
     def add(self, line: int, cause: str, text: str) -> None:
-        """Counts a row, and reports `text` if the row is among the first with this cause."""
+        """Records a row's error or warning, and reports it if it is among the first with this cause."""
         self.counts[cause] += 1
         self._last[cause] = line
         if self.counts[cause] <= self._shown:
             self._report(f"{self.unit} {line}: {text}")
 
     def finish(self) -> None:
-        """Reports how many more rows had each cause than were shown."""
+        """Reports, for each cause of an error or warning, how many rows were not shown."""
         for cause, count in self.counts.items():
             if count > self._shown:
                 more = count - self._shown

@@ -39,7 +39,7 @@ class Export(NamedTuple):
     chunks: Callable[[Iterable[str]], Iterable[str]] = iter
 
     def rows(self, items: Iterable[Parsed], warn: WarningCallback) -> Iterator[Parsed]:
-        """Yields each element of the array with its fields renamed, or a BadRow."""
+        """Yields each row of the export with Holdfast's field names, or a BadRow."""
         for item in items:
             if isinstance(item, BadRow):
                 yield item
@@ -73,14 +73,17 @@ def _is_base64(text: str) -> bool:
 
 
 def _etcd_fields(row: dict[str, Any]) -> dict[str, Any] | None:
-    """Converts a row from etcd, whose API omits empty values."""
+    """Converts a row of an etcd export to Holdfast's fields, or returns None for any other row.
+
+    The etcd API omits empty values.
+    """
     if not {"key", "mod_revision"} <= row.keys():
         return None
     return {"key_b64": row["key"], "value_b64": row.get("value", ""), "revision": row["mod_revision"]}
 
 
 def _consul_fields(row: dict[str, Any]) -> dict[str, Any] | None:
-    """Converts a row from `consul kv export` or Consul's HTTP API.
+    """Converts a row from `consul kv export` or Consul's HTTP API to Holdfast's fields.
 
     The two capitalize names differently, and the API writes null for an empty value.
     """

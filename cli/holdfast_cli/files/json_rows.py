@@ -48,7 +48,7 @@ Parsed = tuple[int, Any] | BadRow
 
 
 def by_line(lines: Iterable[str]) -> Iterator[Parsed]:
-    """Yields the value in each line, with the line's number."""
+    """Parses each line as JSON, and yields the line number and value, or a BadRow."""
     for line, text in enumerate(lines, 1):
         try:
             yield line, _DECODER.decode(text.removeprefix("\ufeff"))
@@ -120,7 +120,7 @@ class _ValueReader:
         self._buffer_budget = max(len(rest), 256) if rest.endswith(("\n", "\r")) else 0
 
     def values(self) -> Iterator[Parsed]:
-        """Yields the values that are complete."""
+        """Parses the buffered text, and yields each complete JSON value in it."""
         self._text = self._text[self._at :] + "".join(self._waiting)
         self._at = 0
         self._waiting.clear()
@@ -151,7 +151,7 @@ class _ValueReader:
             self._advance(end)
 
     def _crosses_page(self, page: re.Pattern[str]) -> bool:
-        """Steps into or out of a result page's array of rows, and returns whether it did."""
+        """Moves past the start or end of a result page's array of rows, and returns whether it did."""
         if not self._page_head and (head := page.match(self._text, self._at)):
             self._page_head = head[0][:-1].replace("\n", " ")
             self._advance(head.end())
@@ -202,7 +202,7 @@ class _ValueReader:
 
 
 def _opened(text: str) -> int:
-    """Returns how many more objects begin than end in this text."""
+    """Returns the number of opening braces minus closing braces in JSON text, ignoring strings."""
     if "{" not in text and "}" not in text:
         return 0
     bare = _STRING.sub("", text)

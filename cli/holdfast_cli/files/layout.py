@@ -29,7 +29,7 @@ Numbered = tuple[int, list[str]]
 
 
 class _Reading(NamedTuple):
-    """The first rows, split at one separator.
+    """The first rows of a table, as split at one candidate separator.
 
     Attributes:
         width: The most common number of cells in a row.
@@ -158,7 +158,7 @@ def _below_header(reading: _Reading, at: int, names: Sequence[str] | None) -> Ta
 
 
 def _is_title(row: Sequence[str], below: Sequence[str]) -> bool:
-    """Returns whether a row is really a comment, a labelled text, or a phrase with the separator."""
+    """Returns whether a row looks like a title or a comment rather than table data."""
     return row[0].startswith("#") or row[0].endswith(":") or (_is_phrase(row) and not _is_phrase(below))
 
 
@@ -262,7 +262,10 @@ def _refuse_unknown_header(rows: Sequence[Numbered]) -> None:
 
 
 def _stands_out(first: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
-    """Returns whether the first row has only words while the others have compound keys or numbers."""
+    """Returns whether the first row differs from the others enough to be a header.
+
+    That is the case if it has only words, while the others have compound keys or numbers.
+    """
     names = [cell.strip(BLANKS) for cell in first if cell]
     if not names or not all(map(_WORDS.match, names)):
         return False

@@ -20,7 +20,7 @@ _BETWEEN_UPDATES_S = 0.1
 
 
 class LoadProgress:
-    """Shows the share that is done, the number of rows or other things, and their rate."""
+    """A progress bar that shows the fraction done, the number of rows or other items, and their rate."""
 
     def __init__(
         self, total: int | None, done: Callable[[], int], doing: str = "loading", things: str = "rows"
@@ -55,7 +55,7 @@ class LoadProgress:
             self._bar = None
 
     def show(self, rows: int) -> None:
-        """Updates the bar, at most ten times a second."""
+        """Updates the progress bar with the row count and rate, at most ten times a second."""
         now = time.monotonic()
         if self._bar is None or now < self._shown + _BETWEEN_UPDATES_S:
             return

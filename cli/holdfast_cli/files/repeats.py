@@ -10,9 +10,10 @@ _PARTS: Final = 64
 
 
 class Repeats:
-    """Remembers a 64-bit hash and the line of each key, up to ROWS_MAX rows.
+    """Detects duplicate keys in a file by storing a 64-bit hash and the line number of each key.
 
-    The hashes are in several parts, so that looking for equal ones needs little memory at a time.
+    Only the first ROWS_MAX rows are tracked. The hashes are partitioned, so that the search for duplicates
+    needs little memory at a time.
     """
 
     def __init__(self) -> None:
@@ -24,7 +25,7 @@ class Repeats:
         return f"<Repeats over {self._rows} rows>"
 
     def add(self, key: bytes, line: int) -> None:
-        """Remembers the key of a row."""
+        """Records the hash of a row's key and its line number, so that `find` can detect duplicates."""
         if self._rows < ROWS_MAX:
             self._rows += 1
             number = hash(key)

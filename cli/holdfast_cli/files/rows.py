@@ -59,7 +59,7 @@ class BadRow(NamedTuple):
 
 
 class Number(str):
-    """A number in JSON, with the digits that the file has."""
+    """A JSON number that is kept as text, exactly as the file has it."""
 
     __slots__ = ()
 
@@ -68,7 +68,7 @@ class RepeatedFields(dict[str, Any]):
     """A JSON object that has a field twice. `json` alone would silently take the last one."""
 
     def error(self) -> RowError:
-        """Returns the error to raise when the object is actually used."""
+        """Returns the RowError that reports the duplicate field, to raise if the object is used."""
         return RowError("an object has a field twice", f"its fields are {', '.join(self)}"[:80])
 
 
@@ -88,7 +88,10 @@ def bad_row(line: int, error: Exception) -> BadRow:
 
 
 def bytes_of(text: str, field: str, base64_text: Base64Text = "text") -> bytes:
-    """Encodes text as UTF-8, treating `base64:` as `base64_text` says, or raises RowError."""
+    """Converts a field's text to bytes, or raises RowError.
+
+    `base64_text` determines whether text that starts with `base64:` is decoded, kept as text or refused.
+    """
     if text.startswith(BASE64) and base64_text != "text":
         if base64_text == "bytes":
             return decode_base64(text[len(BASE64) :], field)

@@ -165,7 +165,7 @@ def _first_swallowed(row: list[str], row_lines: list[str], separator: str) -> in
 
 
 def table_rows(lines: Iterable[str], table: Table, warn: WarningCallback) -> Iterator[Row | BadRow]:
-    """Yields the rows below the header."""
+    """Converts each data row of a table to a `Row` or a `BadRow`, and yields it."""
     dialect = table.dialect
     for item in cells(lines, dialect):
         if isinstance(item, BadRow):
@@ -212,7 +212,7 @@ def _next_table(line: int, names: list[str], table: Table, warn: WarningCallback
 
 
 def is_rule(row: list[str]) -> bool:
-    """Returns whether the row is just the rule below the header of a human-readable table."""
+    """Returns whether the row is just the horizontal line that underlines a table's header."""
     return all(_RULE.match(cell.strip(BLANKS)) for cell in row)
 
 
@@ -315,7 +315,7 @@ def _warn_export(line: int, cell: str, warn: WarningCallback) -> None:
 
 
 def _ttl_of(cell: str) -> int | None:
-    """Parses a time to live, and refuses it if its point may be a thousands separator."""
+    """Parses a time to live, and refuses it if its decimal point may be a thousands separator."""
     if _THOUSANDS.match(cell):
         raise RowError(
             "ttl: the point may separate thousands or decimals", f"{cell!r}: add a unit, such as s"

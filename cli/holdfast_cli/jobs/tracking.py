@@ -27,7 +27,7 @@ _EXIT_CODES: Final[dict[type, int]] = {ObstacleError: EXIT_REFUSED, UnfinishedEr
 
 @asynccontextmanager
 async def open_tracker(options: Options, namespace: str | None = None) -> AsyncIterator[Tracker]:
-    """Connects a `Tracker`, and converts the errors of its procedures to command errors."""
+    """Yields a connected job `Tracker`, and converts job errors to command-line errors."""
     async with open_client(options, namespace or options.namespace) as client:
         try:
             yield Tracker(client, note, lambda: dev_worker.folder_of(parse_endpoints(options.endpoints)))

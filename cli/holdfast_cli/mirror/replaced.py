@@ -1,4 +1,4 @@
-"""Saves the keys of a namespace that a copy of another cluster will replace.
+"""Saves a namespace's keys to a file before a mirror's initial copy replaces them.
 
 The namespace refuses writes by then, so the list is complete. The file is durable before a key changes.
 """
@@ -26,7 +26,7 @@ NOTHING: Final[dict[str, Any]] = {"overwritten": 0, "deleted": 0, "unmirrored": 
 
 
 async def save(here: Side, source: Side, consumer: str | None, keys: int, folder: Path) -> dict[str, Any]:
-    """Saves the keys that the copy will replace, and returns their counts and the file's name.
+    """Saves the keys that a mirror's copy will replace, and returns their counts and file name.
 
     This implements `setup.Save`. It raises CommandError or HoldfastError on failure.
     """

@@ -88,7 +88,7 @@ def advise(options: Options, name: str) -> None:
 
 
 async def _samples(admin: Connection, name: str) -> tuple[list[pb.GetReadSampleResponse], list[Fields]]:
-    """Fetches each node's read sample, and also returns the nodes that provided none."""
+    """Fetches each node's sample of a namespace's reads, and lists the nodes that gave none."""
     samples, unanswered, last_failure = [], [], None
     for node in (await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))).nodes:
         error = node.problem
@@ -137,7 +137,7 @@ def _print_ratios(prediction: Prediction, setting: str, size: int) -> None:
 
 
 def advice_of(prediction: Prediction, setting: str, size: int, used: float | None) -> str:
-    """Returns one sentence of advice on the namespace's size.
+    """Returns one sentence of advice on the namespace's size, based on the predicted hit ratios.
 
     `used` is the fraction of its capacity that the namespace fills, or None if that is unknown.
     """

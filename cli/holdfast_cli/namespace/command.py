@@ -1,4 +1,4 @@
-"""`holdfast namespace ...`: separate sets of keys, each with its own policy."""
+"""`holdfast namespace ...`: manages namespaces, the separate key sets with their own policies."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ class Prediction(NamedTuple):
 
 
 class _Shard(NamedTuple):
-    """The sample of one shard.
+    """The sampled key accesses of one shard, with its size scaled down for simulation.
 
     Attributes:
         rate: The fraction of the shard's keys that is sampled.
@@ -134,7 +134,7 @@ def predict(
 
 
 def _complete_chunks(samples: Sequence[Any]) -> list[list[Any]]:
-    """Returns each node's chunks, except for periods that another node skipped or has dropped."""
+    """Returns each node's read sample chunks, except for periods that any node skipped or dropped."""
     gaps = [(0, sample.chunks[0].began_ms) for sample in samples if sample.is_cut]
     gaps += [(c.began_ms, c.ended_ms) for sample in samples for c in sample.chunks if c.is_paused]
 
@@ -146,7 +146,7 @@ def _complete_chunks(samples: Sequence[Any]) -> list[list[Any]]:
 
 
 def _shards(nodes: list[list[Any]], limit_bytes: float, used: float) -> list[_Shard]:
-    """Merges the nodes' chunks into one sample per shard.
+    """Merges the nodes' read samples into one sample per shard.
 
     Shards that a split, merge or move has ended are included, because they served some of the reads.
     """
@@ -169,7 +169,7 @@ def _shards(nodes: list[list[Any]], limit_bytes: float, used: float) -> list[_Sh
 
 
 def _events(chunks: list[Any], thresholds: dict[int, int]) -> dict[int, list[Event]]:
-    """Decodes one node's chunks into events, by group."""
+    """Decodes the chunks of one node's read sample into key access events, by shard."""
     events: dict[int, list[Event]] = defaultdict(list)
     for chunk in chunks:
         groups = {group & 0xFFFF: group for group in chunk.shards}
@@ -214,7 +214,11 @@ def _refills(shards: list[_Shard]) -> bool:
 
 
 def _explained(events: list[Event], *, refills: bool) -> list[Event]:
-    """Returns the events, reclassified as _FILL, _REPEAT or _UNSEEN where that applies."""
+    """Returns the sampled events, with kinds refined from the other events of the same key.
+
+    A write that a miss caused becomes _FILL, a repeated miss in one request becomes _REPEAT, and a hit whose
+    write is not in the sample becomes _UNSEEN.
+    """
     explained = list(events)
     kinds: dict[bytes, int] = {}
     misses: dict[bytes, list[int]] = defaultdict(list)  # indexes of each key's latest run of misses

@@ -51,7 +51,10 @@ def fields_of(answer: GetNamespaceFiguresResponse) -> Fields:
 
 
 def json_of(fields: Fields) -> Fields:
-    """Moves incomplete sums under `partial`, so that no script mistakes them for totals."""
+    """Returns a namespace's stats for JSON output, with incomplete sums moved under `partial`.
+
+    This keeps scripts from mistaking them for totals.
+    """
     if not fields["unanswered"] or fields["total"] is None:
         return fields | {"partial": None}
     unknown = {"watches": None, **{name: dict.fromkeys(fields[name]) for name in ("total", "recent")}}

@@ -131,7 +131,10 @@ def _print_not_restored(options: Options, rollout: Rollout, devices: Sequence[Ro
 
 @contextmanager
 def _after(done: str) -> Iterator[None]:
-    """Rewrites errors of the reads after a write, which would claim that nothing was changed."""
+    """Converts a read error in the block to a CommandError that says the write succeeded.
+
+    The original error would claim that nothing was changed.
+    """
     try:
         yield
     except HoldfastError as error:
@@ -157,7 +160,10 @@ async def _wait_for_worker(client: Client, name: str) -> Rollout:
 
 
 async def _wait_until_settled(client: Client, name: str) -> Rollout:
-    """Prints progress until the rollout has ended or is standing. Short outages do not end the wait."""
+    """Prints progress until the rollout ends or reaches the state `standing`.
+
+    Short outages do not end the wait.
+    """
     clock = asyncio.get_running_loop().time
     worked_at, printed_at, printed = clock(), clock(), ""
     while True:

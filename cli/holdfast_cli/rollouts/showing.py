@@ -92,7 +92,7 @@ def _selection_text(chosen: dict[str, Any]) -> str:
 
 
 def _rules_text(plan: dict[str, Any]) -> str:
-    """Formats the rules as options of `rollout start`."""
+    """Formats a rollout's pacing and failure limits as options of `rollout start`."""
     canary = plan.get("canary_devices") or f"{plan['canary_percent']:g}%"
     words = [
         f"--canary {canary} --growth {plan['growth']:g} --rate {plan['rate']:.12g}",

@@ -186,7 +186,7 @@ def _check_config(file: Path, text: bytes, replace: bool) -> bool:
 
 
 def _check_authority(file: Path, bundle: bytes) -> None:
-    """Refuses a file that shares no CA with the installed ca.crt.
+    """Refuses a host file that has no CA in common with the installed ca.crt.
 
     A running node loads new certificates immediately, and loses its cluster if another CA issued them.
     """

@@ -62,7 +62,7 @@ def shell(
 
 
 def _prompt() -> Callable[[Interpreter], None]:
-    """Loads prompt_toolkit, which scripts do not need."""
+    """Imports and returns `run_prompt` on demand, because scripts do not need prompt_toolkit."""
     try:
         from holdfast_cli.shell.prompt import run_prompt
     except ModuleNotFoundError as error:

@@ -17,13 +17,16 @@ _LINE: Final = re.compile(rf"[ \t]*#[^\n]*|(?:{_QUOTED.pattern}|[^\n])+", re.DOT
 
 
 def lines_of(text: str) -> list[str]:
-    """Splits pasted text into non-blank lines, which continue in quotes and after a backslash."""
+    """Splits pasted text into non-blank command lines.
+
+    A line break inside quotes or after a backslash does not end a line.
+    """
     lines = (line for line in _LINE.findall(text) if line.strip())
     return [_QUOTED.sub(lambda quoted: "" if quoted[0] == "\\\n" else quoted[0], line) for line in lines]
 
 
 def words_of(line: str) -> list[str]:
-    """Splits a line into words, of which a comment has none. Raises ValueError for bad syntax."""
+    """Splits a line into words, or returns [] for a comment. Raises ValueError for bad syntax."""
     if line.lstrip().startswith("#"):
         return []
     if unreadable := undecoded(line):

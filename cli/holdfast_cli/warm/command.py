@@ -159,6 +159,9 @@ def _report(options: Options, work: warming.Warming) -> None:
 
 
 def _version(file: Path, file_settings: FileOptions) -> tuple[object, ...]:
-    """Returns the values that must stay the same for a saved position in a file to be valid."""
+    """Returns the file's path, size, modification time and any options for reading it.
+
+    A saved position in the file is valid only while these stay the same.
+    """
     version = str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns
     return version if file_settings == FileOptions() else (*version, *file_settings)

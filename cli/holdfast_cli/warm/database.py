@@ -1,4 +1,4 @@
-"""Reads the rows of a query as `Cached` would store them, or as the settings of devices.
+"""Reads a SQL query's rows as cache values in the format of `Cached`, or as device settings.
 
 The query runs once, at the database's pace, into a temporary SQLite file. So a low rate keeps no transaction
 open, the first row of each key is found in bounded memory, and the order of the keys gives a position that
@@ -156,7 +156,7 @@ class _Spool:
 
 
 class _DeviceSpool(_Spool):
-    """A spool that keeps the newest row of each device, or the reason why one of its rows is bad."""
+    """A temporary table with each device's newest row, or the reason why one of its rows is bad."""
 
     def fill(self, result: drivers.Result) -> None:
         if device_rows.VERSION_COLUMN not in result.names[1:] or len(result.names) < 3:

@@ -1,4 +1,4 @@
-"""Writes the pages of a source at a limited rate, and saves its position.
+"""Writes a source's rows to the cache at a limited rate, and saves a position to resume from.
 
 Invariant: the saved position never passes a row that has no outcome yet.
 

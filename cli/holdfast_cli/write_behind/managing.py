@@ -29,7 +29,7 @@ LINE_EVERY_S: Final = 10.0
 
 @dataclass(frozen=True)
 class CreateOptions:
-    """The options of `create`."""
+    """The options of `holdfast write-behind create`."""
 
     name: str
     namespace: str

@@ -48,7 +48,7 @@ def sections_of(document: pb.DeviceDocument) -> Sections:
 
 
 def merged(before: Sections, given: Sections) -> Sections:
-    """Returns the result of merging each given section into the stored one."""
+    """Returns a device's sections after the imported ones are merged into the stored ones."""
     return {
         name: patches.merged(before.get(name), _without_redundant_nulls(before.get(name), patch))
         for name, patch in given.items()

@@ -32,7 +32,7 @@ Identical messages are counted together, so they must not name a device or a val
 
 @dataclass(slots=True)
 class Entry:
-    """A document that has not been checked yet.
+    """A device document from an import file, before validation.
 
     Attributes:
         form: The human-readable name of its format.

@@ -69,7 +69,7 @@ _HOLDFAST_FIELDS: Final = frozenset(
 
 
 class Formats:
-    """Reads the JSON values of all files of an import.
+    """Extracts devices from the JSON values in an import's files, in any supported format.
 
     Attributes:
         decoder: A JSON decoder that refuses duplicate names and notices numbers that lose digits.
@@ -84,7 +84,7 @@ class Formats:
 
     @property
     def lacks_last_page(self) -> bool:
-        """Whether every page of search results points to a next page."""
+        """Whether the last page of search results is missing: every page read names a next one."""
         return self._pages_go_on == {True}
 
     def entries(self, value: Any, name_of_file: Callable[[], str]) -> Iterator[Entry]:
@@ -201,7 +201,10 @@ class Formats:
                 yield self._twin({**twin, "deviceId": name, "moduleId": module})
 
     def _twin(self, twin: Json) -> Entry:
-        """Converts a twin, a query result with parts of one, or a line from Azure's export job."""
+        """Converts an Azure device twin to an `Entry`.
+
+        The twin may also be a partial one from a query, or a line from Azure's export job.
+        """
         name = twin.get("deviceId", twin.get("id"))
         if str(twin.get("importMode")).lower().startswith("delete"):
             raise RowError(f"{shown(name)} has the importMode delete, but an import deletes nothing")
@@ -253,7 +256,7 @@ class Formats:
     # ---- Holdfast ----
 
     def _holdfast_device(self, value: Json) -> Entry:
-        """Converts a device from `device export`, or from `device list` or `show` with -o json."""
+        """Converts the JSON of `device export`, `device list` or `device show` to an `Entry`."""
         self._leave_out(value, _HOLDFAST_FIELDS)
         entry = Entry("Holdfast device", value["device"], version=value.get("version"))
         entry.row_version = value.get("row_version")

@@ -100,7 +100,7 @@ def matching(name: str, titles: Sequence[str]) -> list[str]:
 
 
 class Header:
-    """One line of column names."""
+    """Interprets the header row of a device table, to decide what each column holds."""
 
     def __init__(self, titles: Sequence[str], options: TableOptions, warn: WarningCallback) -> None:
         self._titles, self._options, self._warn = titles, options, warn

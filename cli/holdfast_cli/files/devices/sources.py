@@ -168,14 +168,17 @@ class Sources:
 
 
 class _ShadowName:
-    """Names a shadow after its file, because the output of get-thing-shadow has no thing name."""
+    """Derives an AWS shadow's device name from its file name, as get-thing-shadow omits the name."""
 
     def __init__(self, file: str, is_nested: bool, warn: WarningCallback) -> None:
         self._file, self._is_nested, self._warn = file, is_nested, warn
         self.is_taken = False
 
     def take(self) -> str:
-        """Derives the name from the path and marks it as used. Raises RowError if that is not possible."""
+        """Returns the device name derived from the file's path, and marks the name as used.
+
+        Raises RowError if the path gives no clear name.
+        """
         path = Path(self._file)
         if self._file in (STDIN, "/dev/stdin") or not path.is_file():
             no_name()

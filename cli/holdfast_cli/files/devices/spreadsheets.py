@@ -162,7 +162,10 @@ class Spreadsheet:
         return entry
 
     def _or(self, advice: str) -> str:
-        """Returns ", or ADVICE" for an import, and nothing for a list, which lacks the option."""
+        """Returns ", or ADVICE" to append to an error message, or "" when reading a device list.
+
+        Commands that read a list lack the option that the advice names.
+        """
         return "" if self._options.is_list else f", or {advice}"
 
     def _read_cell(self, entry: Entry, column: Column, cell: str) -> None:
@@ -198,7 +201,7 @@ class Spreadsheet:
 
 
 def _advice(column: Column, error: RowError) -> str:
-    """Suggests the option that gets past a refused cell without editing the file."""
+    """Suggests a --column option that avoids a cell's error, so that the file need not be edited."""
     if isinstance(error, cells.DecimalSignError) or column.role not in SECTIONS:
         return ""
     if not column.path:

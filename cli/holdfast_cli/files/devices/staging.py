@@ -88,7 +88,7 @@ class Staging:
         return set(filter(None, row))
 
     def __iter__(self) -> Iterator[tuple[str, pb.DevicesImportRequest]]:
-        """Yields each request with its location, in file order."""
+        """Yields each staged import request with its location in the input files, in file order."""
         for place, data in self._database.execute("SELECT place, request FROM devices ORDER BY rowid"):
             yield place, pb.DevicesImportRequest.FromString(data)
 

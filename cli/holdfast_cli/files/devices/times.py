@@ -1,4 +1,4 @@
-"""Reads the times of fields from other systems' metadata, in ms since 1970, or 0 if absent."""
+"""Reads field timestamps from other systems' metadata, in ms since 1970, or 0 if absent."""
 
 from __future__ import annotations
 

@@ -104,7 +104,7 @@ def _escaped(match: re.Match[bytes]) -> bytes:
 
 
 class _Replay:
-    """Replays commands in memory to compute the resulting keys."""
+    """Replays Redis commands in memory to compute the resulting keys."""
 
     def __init__(self) -> None:
         self._keys: dict[tuple[int, bytes], RedisKey] = {}

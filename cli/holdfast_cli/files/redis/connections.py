@@ -27,7 +27,7 @@ Command = tuple[str | bytes | int, ...]
 
 
 class Connection:
-    """Sends read-only commands, which can safely be retried. Failures are raised as FileError.
+    """A Redis connection for read-only commands, which it can safely retry. Failures are raised as FileError.
 
     Attributes:
         info: The fields of INFO at the last check.
@@ -153,7 +153,10 @@ class Connection:
         return FileError(f"cannot connect to {self.address} ({cause}): {advice}")
 
     def _without_secrets(self, error: Exception) -> str:
-        """Returns the error text without arguments, which a server that lacks AUTH would echo."""
+        """Returns a Redis error's text without the command's arguments, which may hold a password.
+
+        A server that lacks AUTH would echo them.
+        """
         return str(error).partition(", with args beginning")[0]
 
 

@@ -40,7 +40,10 @@ def _length(data: mmap.mmap, at: int) -> tuple[int, int]:
 
 
 def _key(data: mmap.mmap, at: int) -> bytes:
-    """Decodes the key at this position, or returns b"" unless a key and a time are there."""
+    """Decodes the key at offset `at` of a Redis snapshot.
+
+    Returns b"" unless the bytes there look like a key followed by an expiry time.
+    """
     form = data[at]
     if form in _NUMBER_BYTES:
         size, at = _NUMBER_BYTES[form], at + 1

@@ -46,7 +46,7 @@ class RedisKey(NamedTuple):
 
 
 def now_ms() -> int:
-    """Returns the current time on the clock of `RedisKey.expires_ms`."""
+    """Returns the current time in ms since 1970, for comparison with `RedisKey.expires_ms`."""
     return time.time_ns() // 1_000_000
 
 
@@ -61,7 +61,7 @@ def ttl_now_ms(row: Row) -> int:
 
 
 def rows(keys: Iterable[RedisKey | BadRow], db: int | None, warn: WarningCallback) -> Iterator[Row | BadRow]:
-    """Yields the rows of one database.
+    """Converts the keys of one Redis database to rows, and yields them.
 
     If `db` is None, the first key's database is used, and keys in other databases are bad rows.
     """

@@ -23,7 +23,7 @@ _MOVING: Final = "the Redis Cluster is moving slots or has changed a primary: lo
 
 
 class Server:
-    """Reads one database from a server, or from all primaries of its cluster.
+    """Reads one database from a Redis server, or from all primaries of a Redis Cluster.
 
     Attributes:
         total: The number of keys in the database at the start.
@@ -111,7 +111,10 @@ class Server:
             )
 
     def _slots_now(self) -> list[tuple[int, int, str, int]]:
-        """Returns the first slot, last slot, host and port of each range, or [] if it is not a cluster."""
+        """Fetches the slot ranges of a Redis Cluster, or returns [] for a standalone server.
+
+        Each range is (first slot, last slot, host, port).
+        """
         if self._mode() != "cluster" and self._first.info.get("cluster_enabled") != "1":
             return []
         own = "localhost" if self._first.address.port is None else self._first.address.host
@@ -126,7 +129,7 @@ class Server:
         return slots
 
     def _check(self) -> None:
-        """Checks all nodes, and raises FileError if slots are moving or have moved.
+        """Checks all Redis nodes, and raises FileError if hash slots are moving or have moved.
 
         A key that moves to a node that was already read would be missed.
         """

@@ -44,7 +44,7 @@ def read(content: BinaryIO) -> Iterator[RedisKey]:
 
 
 def _check(decoder: Callable[[Path], Iterator[Any]], path: Path) -> dict[int, int]:
-    """Validates the snapshot, and returns how many keys the library skips in each database."""
+    """Validates a Redis snapshot, and returns how many keys rdb-py skips in each database."""
     missing: dict[int, int] = {}
     db = 0
     try:

@@ -24,7 +24,7 @@ _FORM: Final = "write redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://... for
 
 @dataclass(frozen=True)
 class Address:
-    """The address and credentials of a server.
+    """The address and credentials of a Redis server.
 
     Attributes:
         host: The host name, or the path of a Unix socket if `port` is None.
@@ -47,7 +47,7 @@ class Address:
         return self.tls is not None and not self.tls["ssl_check_hostname"]
 
     def of_primary(self, host: str, port: int) -> Address:
-        """Returns the address of a primary that this server announces."""
+        """Returns a copy of this address that points to a primary of the same Redis Cluster."""
         return replace(self, host=host, port=port, cluster_host=self.host)
 
     def __str__(self) -> str:
@@ -56,7 +56,7 @@ class Address:
 
 
 def parse(url: str, db: int | None) -> Address:
-    """Parses a URL that matches BEGINS, or raises FileError.
+    """Parses a Redis, Valkey or Unix socket URL that matches BEGINS, or raises FileError.
 
     Unlike redis-py's parser, it accepts a password with an unescaped `/`, `#` or `?`. `db` is the value of
     --redis-db.

@@ -47,7 +47,7 @@ class _Plan(NamedTuple):
 
 
 def read(server: Connection, names: list[bytes]) -> Iterator[Value]:
-    """Yields one value for each name, in any order, or raises FileError."""
+    """Fetches the named keys from Redis and yields their values in any order, or raises FileError."""
     group: list[_Plan] = []
     size = 0
     for plan in _plans(server, names):
@@ -175,7 +175,10 @@ def _content(server: Connection, plan: _Plan, reply: Any) -> Any:
 def _lasting_fields(
     server: Connection, fields: dict[bytes, bytes], left_ms: int, reply: Any
 ) -> tuple[Any, int]:
-    """Returns the unexpired fields and their common time to live, or a RowError if the times differ."""
+    """Returns a Redis hash's unexpired fields and their common time to live.
+
+    A RowError replaces the fields if their times differ.
+    """
     if left_ms == _NO_KEY or (isinstance(reply, Exception) and "unknown command" in str(reply).lower()):
         return fields, left_ms  # before Redis 7.4 and Valkey 9, fields do not expire
     if _has_other_type(server, reply):

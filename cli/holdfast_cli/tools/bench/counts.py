@@ -38,7 +38,10 @@ class Counts:
         self.not_begun = 0
 
     def merge(self, other: Counts) -> None:
-        """Adds other counts, but not their duration, because processes run concurrently."""
+        """Adds the counts of `other` to these counts.
+
+        The duration is not added, because processes run concurrently.
+        """
         for kind, latencies in other.latencies.items():
             self.latencies[kind].merge(latencies)
         self.failed.update(other.failed)

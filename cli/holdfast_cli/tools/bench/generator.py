@@ -26,7 +26,10 @@ SECOND_S: Final = 1.0
 
 
 class Generator:
-    """Runs a plan. `report` receives the counts of each second; the last one may be shorter."""
+    """Generates the load of one benchmark process.
+
+    `report` receives the counts of each second; the last one may be shorter.
+    """
 
     def __init__(self, client: Client, plan: Plan, report: Callable[[Counts], None]) -> None:
         self._client = client
@@ -55,7 +58,10 @@ class Generator:
         self._loops.stop()
 
     async def fill(self, report: Callable[[int], None]) -> None:
-        """Writes this process's keys and reports their number every second. Raises HoldfastError."""
+        """Writes this process's share of the benchmark keys, and reports progress every second.
+
+        Raises HoldfastError if a write fails.
+        """
         keys = self._plan.to_fill()
         written, reported_at = 0, clock()
 
@@ -79,7 +85,7 @@ class Generator:
             await asyncio.gather(*writers, return_exceptions=True)
 
     async def run(self) -> None:
-        """Warms up and measures. Returns when all operations are answered."""
+        """Runs the warm-up and then the measured load, until all operations have completed."""
         start = clock()
         self._reported_at = start + self._plan.warmup_s
         reporting = asyncio.ensure_future(self._report_seconds())

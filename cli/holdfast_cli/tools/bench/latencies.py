@@ -18,7 +18,7 @@ HALF: Final = 1 << (BITS - 1)
 
 
 def greatest_of(bucket: int) -> int:
-    """Returns the largest latency in a bucket."""
+    """Returns the largest latency, in microseconds, that falls into a histogram bucket."""
     if bucket < 2 * HALF:
         return bucket
     shift = bucket // HALF - 1
@@ -26,7 +26,7 @@ def greatest_of(bucket: int) -> int:
 
 
 class Latencies:
-    """Counts how often each latency occurred."""
+    """A histogram of operation latencies, in microseconds."""
 
     __slots__ = ("_counts", "count", "max_us", "sum_us")
 
@@ -37,7 +37,7 @@ class Latencies:
         self._counts: dict[int, int] = {}
 
     def add(self, micros: int) -> None:
-        """Counts one latency."""
+        """Records one latency, given in microseconds, in the histogram."""
         shift = micros.bit_length() - BITS
         bucket = micros if shift <= 0 else shift * HALF + (micros >> shift)
         counts = self._counts

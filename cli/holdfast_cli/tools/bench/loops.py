@@ -25,7 +25,10 @@ Operate = Callable[[float, bool], Awaitable[None]]
 
 
 class Loops:
-    """Runs the callers of one measurement. The arguments mean the same as in `plan.Plan` and `Pace`."""
+    """Runs the concurrent tasks that issue a benchmark's operations.
+
+    The arguments mean the same as in `plan.Plan` and `Pace`.
+    """
 
     def __init__(
         self,
@@ -57,7 +60,10 @@ class Loops:
             self._schedule.stop(self._end)
 
     async def run(self, start: float) -> int:
-        """Runs from `start` until all operations are answered. Returns how many were not begun."""
+        """Runs the load from the time `start` until all operations have completed.
+
+        Returns the number of operations that were due but never started.
+        """
         self._measure_from = start + self._warmup_s
         if self._seconds is not None:
             self._end = min(self._end, self._measure_from + self._seconds)

@@ -99,7 +99,7 @@ def bench_options(function: Function) -> Function:
 
 
 def plan_of(options: Options, values: dict[str, Any]) -> Plan:
-    """Makes a plan from the options. Raises click.UsageError."""
+    """Builds the benchmark plan from the command's options, or raises click.UsageError."""
     weights = {kind: values[kind] for kind in KINDS if values[kind]}
     if not weights:
         if any(values[kind] is not None for kind in KINDS):

@@ -21,7 +21,7 @@ GRACE_S: Final = 0.02
 
 
 class Pace(NamedTuple):
-    """The due times of an open loop, at equal intervals from `start`.
+    """The evenly spaced times, from `start`, at which a fixed-rate load's operations are due.
 
     `phase` is an offset, as a fraction of an interval, that interleaves the processes of a benchmark.
     """
@@ -50,14 +50,14 @@ class Loop(Protocol):
     """The methods of an event loop that `Schedule` uses."""
 
     def create_future(self) -> asyncio.Future[DueOperation | None]:
-        """Creates the future of a waiting caller."""
+        """Creates a future on which a caller task can wait for its next operation."""
 
     def call_later(self, delay: float, callback: Callable[[], object], /) -> Any:
-        """Sets a timer."""
+        """Schedules `callback` to run after `delay` seconds."""
 
 
 class Schedule:
-    """Hands each operation of an open loop to one free caller when it is due."""
+    """Assigns each operation of a fixed-rate load to an idle caller task when it is due."""
 
     def __init__(
         self, pace: Pace, end: float, last: int | None, loop: Loop, clock: Callable[[], float]
@@ -99,7 +99,7 @@ class Schedule:
         self._release_callers()
 
     def skip_before(self, before: float) -> None:
-        """Drops operations that were due earlier: a backlog of the warm-up must not delay the measurement."""
+        """Drops the operations due before `before`, so that no warm-up backlog delays the measurement."""
         self._started = max(self._started, self._pace.due_before(before)) - 1
         self._advance()
         self._release_callers()

@@ -89,13 +89,13 @@ class Plan(NamedTuple):
         )
 
     def key(self, index: int) -> bytes:
-        """Returns the key with this number, which must be less than `keys`."""
+        """Returns the benchmark key with this index, which must be less than `keys`."""
         return b"%b%012d" % (self.prefixes[index % len(self.prefixes)], index)
 
     def counter(self, index: int) -> bytes:
-        """Returns the key to increment for this number.
+        """Returns the counter key with this index, for increment operations.
 
-        It is a separate key, because its value must be a number.
+        Counters are separate from the other keys, because their values must be numbers.
         """
         return b"%bn%012d" % (self.prefixes[index % len(self.prefixes)], index)
 

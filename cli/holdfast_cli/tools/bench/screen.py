@@ -20,7 +20,7 @@ SHORT_S = 0.5
 
 
 class Screen:
-    """The display of one bench. Use as a context manager, which restores the terminal."""
+    """Shows the progress of a running benchmark. Use it as a context manager, which restores the terminal."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
@@ -48,7 +48,7 @@ class Screen:
             self._say(f"warming up for {self._plan.warmup_s:g} s")
 
     def second(self, counts: Counts, whole: Counts) -> None:
-        """Shows the counts of a second."""
+        """Shows the latest second's stats, in the live table or as a line of text."""
         if counts.seconds < SHORT_S:
             return
         self._second += 1

@@ -70,7 +70,7 @@ def summary_fields(timeline: Timeline) -> dict[str, Any]:
 
 
 def second_fields(number: int, counts: Counts) -> dict[str, Any]:
-    """Returns the JSON fields for one second. The last second of a run may be shorter."""
+    """Returns one second's benchmark stats as JSON fields. The last second of a run may be shorter."""
     latencies = counts.all_latencies()
     return {
         "second": number,

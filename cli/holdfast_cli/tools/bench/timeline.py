@@ -26,7 +26,10 @@ class Timeline:
         self._open: dict[int, Counts] = {}
 
     def add(self, process: int, counts: Counts) -> list[Counts]:
-        """Adds a process's counts for its next second, and returns the seconds that all have now reported."""
+        """Records a process's counts for its next second, and returns the newly completed seconds.
+
+        A second is complete once every running process has reported it.
+        """
         second = self._seconds_of[process]
         self._seconds_of[process] += 1
         self._took_s[process] += counts.seconds
@@ -38,7 +41,10 @@ class Timeline:
         return self._complete()
 
     def end(self, process: int) -> list[Counts]:
-        """Marks a process as ended, and returns the counts of the seconds that waited only for it."""
+        """Marks a process as ended, and returns the counts of the seconds that are now complete.
+
+        A second is complete once every running process has reported it.
+        """
         self._running.discard(process)
         return self._complete()
 

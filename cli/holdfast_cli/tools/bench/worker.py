@@ -46,7 +46,7 @@ def _command() -> bytes:
 
 
 async def work() -> None:
-    """Reads the plan, connects and runs the load."""
+    """Reads the benchmark plan from stdin, connects to the cluster and runs the load."""
     plan = Plan.from_json(_command().decode())
     try:
         async with connect(
@@ -85,7 +85,10 @@ async def _run(generator: Generator, plan: Plan) -> None:
 
 
 def _loop_runner() -> Callable[[Coroutine[Any, Any, None]], None]:
-    """Uses uvloop if it is installed: it leaves more CPU time to nodes on the same machine."""
+    """Returns `uvloop.run` if uvloop is installed, or else `asyncio.run`.
+
+    Using uvloop leaves more CPU time to nodes on the same machine.
+    """
     try:
         import uvloop
     except ModuleNotFoundError:

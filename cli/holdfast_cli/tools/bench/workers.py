@@ -62,7 +62,10 @@ class Workers:
         await self._read_all(read)
 
     async def measure(self, second: Callable[[Counts, Counts], None]) -> Timeline:
-        """Runs the load. `second` receives each second's counts and the sum so far. Raises CommandError."""
+        """Runs the load in all benchmark processes, or raises CommandError.
+
+        `second` is called with each second's counts and the sum so far.
+        """
         timeline = Timeline(len(self._processes))
 
         def report(complete: list[Counts]) -> None:
@@ -82,7 +85,7 @@ class Workers:
         return timeline
 
     def stop(self) -> None:
-        """Ends the load early. The processes still report what they measured."""
+        """Tells the benchmark's processes to stop early. They still report what they measured."""
         self.is_stopped = True
         for process in self._processes:
             self._send(process, "stop")

@@ -59,9 +59,9 @@ class Zipf:
 
 
 def stride_of(n: int) -> int:
-    """Returns a step that visits each of n numbers once.
+    """Returns a step size whose multiples, modulo `n`, visit every number below `n` once.
 
-    The step is near the golden section of n, which scatters neighbours.
+    The step is near the golden section of `n`, which scatters neighbouring numbers.
     """
     stride = max(round(n * 0.618_033_988_7), 1)
     while math.gcd(stride, n) > 1:

@@ -66,7 +66,7 @@ class Chaos:
     """Injects a seeded random sequence of faults into a dev cluster, and records them."""
 
     def __init__(self, seed: int, healed: Callable[[Fault], None]) -> None:
-        """Prepares the faults for `seed`. `healed` is called with each fault when it ends."""
+        """Creates a fault injector with this random seed. `healed` is called with each fault when it ends."""
         self.seed = seed
         self.faults: list[Fault] = []
         self._healed = healed

@@ -47,7 +47,7 @@ REMOVED_FILE = "data/removed"  # as in holdfast_node.node.data_directory
 
 
 class Shape(NamedTuple):
-    """The nodes, shards and ports of a dev cluster.
+    """The topology of a dev cluster: its nodes, shards and ports.
 
     `made` is True once the nodes have their data directories.
     """
@@ -90,7 +90,7 @@ class Shape(NamedTuple):
 
 
 class RequestedShape(NamedTuple):
-    """The shape that the command line asks for.
+    """The nodes, shards and ports that the command line requests for a dev cluster.
 
     A field that is None takes the stored value, or else the default.
     """
@@ -103,14 +103,14 @@ class RequestedShape(NamedTuple):
 
 
 def even_splits(shards: int) -> tuple[bytes, ...]:
-    """Returns the `shards` - 1 keys that divide names of digits and lowercase letters evenly."""
+    """Returns the `shards` - 1 split keys that spread lowercase alphanumeric keys evenly."""
     width = len(ALPHABET)
     places = (i * width * width // shards for i in range(1, shards))
     return tuple((ALPHABET[p // width] + ALPHABET[p % width]).rstrip("0").encode() or b"0" for p in places)
 
 
 def resolve_shape(folder: Path, requested: RequestedShape) -> Shape:
-    """Returns the stored shape, or a new one at the first start.
+    """Returns the dev cluster's stored topology, or builds a new one at the first start.
 
     Raises CommandError if `requested` contradicts the stored shape.
     """
@@ -185,7 +185,7 @@ def _read(folder: Path) -> Shape | None:
 
 
 def write(folder: Path, shape: Shape) -> None:
-    """Writes the shape and the configuration of every node."""
+    """Writes the dev cluster's cluster.json and the config file of every node."""
     document = {
         "cluster_id": shape.cluster_id,
         "nodes": shape.nodes,

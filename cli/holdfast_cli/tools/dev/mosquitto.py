@@ -36,7 +36,10 @@ _DIE_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.whi
 
 
 class Mosquitto:
-    """A broker that keeps its port and its files from one start to the next. `with` starts and stops it."""
+    """A Mosquitto broker process that keeps its port and files across restarts.
+
+    Use it as a context manager to start and stop it.
+    """
 
     def __init__(self, folder: Path, config: str = OPEN, *, port: int = 0) -> None:
         """Chooses the port and writes the configuration file, or raises OSError.

@@ -86,7 +86,7 @@ async def _create_if_missing(admin: Connection, request: CreateNamespaceRequest)
 
 
 def check_existing(existing: Namespace, wanted: Namespace) -> None:
-    """Raises CommandError if the namespace of an earlier start lacks a guarantee that is now asked for."""
+    """Raises CommandError if an existing namespace lacks a guarantee that --namespace requests."""
     if missing := sorted(_guarantees(wanted) - _guarantees(existing)):
         raise CommandError(
             f"the namespace {wanted.name} already exists without {' '.join(missing)}. Choose another --data,"

@@ -110,7 +110,7 @@ class Program:
             asyncio.get_running_loop().add_signal_handler(number, self._send, number)
 
     def _follow_stop(self, number: int) -> None:
-        """Handles a stopped command by giving it the terminal that it needs.
+        """Gives the terminal to the user's command after a signal has suspended it, and resumes it.
 
         If that is not possible, or after Ctrl-Z, this process stops too.
         """

@@ -1,4 +1,4 @@
-"""Runs what accompanies the nodes of a dev cluster: the worker, a fleet, faults and the command."""
+"""Runs a dev cluster with its worker, simulated devices, faults and the user's command."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class Run:
         }
 
     async def _token(self, first: str | None) -> str:
-        """Returns a token for the faults and the command, or an empty string if none is needed.
+        """Returns an API token for fault injection and the user's command, or "" if none is needed.
 
         `first` is the administrator's initial token, which only the first start has.
         """
@@ -133,7 +133,7 @@ class Run:
             await chaos.run(processes, admin)
 
     async def _prepare_fleet(self) -> bool:
-        """Creates the fleet's namespace and the bridge, which the command may need.
+        """Creates the fleet's namespace and the MQTT bridge job, which the user's command may need.
 
         Returns whether the simulated devices should start.
         """

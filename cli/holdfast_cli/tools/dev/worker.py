@@ -57,7 +57,10 @@ def _socket_name(port: int | str) -> str:
 
 
 async def tell_folder(folder: Path, shape: Shape) -> None:
-    """Serves the cluster's directory to `folder_of` on Unix sockets, until it is cancelled."""
+    """Sends the dev cluster's directory path to each Unix socket client, until it is cancelled.
+
+    `folder_of` is the client.
+    """
 
     def answer(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(os.fsencode(folder.absolute()))
@@ -87,7 +90,7 @@ def folder_of(addresses: Iterable[str]) -> Path | None:
 
 
 def add_destination(folder: Path, key: str, address: str) -> str:
-    """Adds a destination to the worker's file unless it is there already, and returns its name.
+    """Adds a job destination to the worker's config file if it is missing, and returns its name.
 
     `key` is the setting that holds the address, as listed in GIVEN_AS. Raises CommandError on failure.
     """
@@ -115,7 +118,7 @@ def add_destination(folder: Path, key: str, address: str) -> str:
 
 
 def write_config(folder: Path) -> None:
-    """Creates the worker's file if it is missing.
+    """Creates the worker's config file if it is missing.
 
     Errors are ignored, so that a full disk does not keep the cluster from starting.
     """

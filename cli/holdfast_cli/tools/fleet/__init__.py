@@ -1,4 +1,4 @@
-"""`holdfast simulate-devices`: devices that sync, watch, report, fail and return."""
+"""`holdfast simulate-devices`: simulates devices that sync settings, go offline and reconnect."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ class Firmware:
         self._version = 0
 
     async def run(self) -> None:
-        """Stays connected until it is cancelled."""
+        """Connects to the MQTT broker, and reconnects whenever necessary, until it is cancelled."""
         while True:
             client = Client(CallbackAPIVersion.VERSION2, self._name, clean_session=not self._resumes)
             try:
@@ -84,7 +84,10 @@ class Firmware:
         self._send_request("get", {})
 
     def report(self, fields: dict[str, Any]) -> None:
-        """Sends the values, plus any report that is not accepted yet. Does nothing while offline."""
+        """Publishes the fields as reported state, together with any report not yet accepted.
+
+        Does nothing while the device is offline.
+        """
         earlier = self._open["update"].body["state"]["reported"] if "update" in self._open else {}
         self._send_request("update", {"state": {"reported": earlier | fields}})
 

@@ -159,7 +159,7 @@ class Fleet:
         return sorted(left)
 
     def _hangs(self, device: Simulated) -> bool:
-        """Returns whether the device has the bad setting.
+        """Returns whether the simulated device has applied the setting that makes it hang.
 
         Such a device still fetches, as in a reboot loop, but reports nothing.
         """

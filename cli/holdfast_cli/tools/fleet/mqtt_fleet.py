@@ -1,4 +1,7 @@
-"""The simulated fleet behind an MQTT broker. Each device has a connection; the operator uses the SDK."""
+"""Simulates a fleet whose devices each have their own connection to an MQTT broker.
+
+The simulated operator uses the SDK.
+"""
 
 from __future__ import annotations
 
