@@ -76,7 +76,10 @@ class Transaction(NamedTuple):
 
 
 class Take(NamedTuple):
-    """A decoded holdfast.v1.Take. If `is_set_aside` is true, it requests the changes that were refused."""
+    """A consumer's request for a page of changes, decoded from holdfast.v1.Take.
+
+    If `is_set_aside` is true, it requests the changes that were refused.
+    """
 
     consumer: int
     is_set_aside: bool = False
@@ -88,7 +91,10 @@ class Take(NamedTuple):
 
 
 class Confirm(NamedTuple):
-    """A decoded holdfast.v1.Confirm. `refusals` holds the refused places, each with its reason."""
+    """A consumer's acknowledgement of a page of changes, decoded from holdfast.v1.Confirm.
+
+    `refusals` holds the refused places, each with its reason.
+    """
 
     consumer: int
     revision: int
@@ -100,7 +106,7 @@ class Confirm(NamedTuple):
 
 
 class MirroredChange(NamedTuple):
-    """A change in a page for a mirror. `kind` is the kind of its event."""
+    """A change to one key, as it is sent to a mirror. `kind` is the kind of its event."""
 
     kind: int
     key: bytes
@@ -109,7 +115,7 @@ class MirroredChange(NamedTuple):
 
 
 class MirrorStep(NamedTuple):
-    """A decoded holdfast.v1.MirrorStep."""
+    """A mirror's operation on a shard's key range, decoded from holdfast.v1.MirrorStep."""
 
     action: int
     mirror: Mirror

@@ -43,7 +43,7 @@ class Eviction(IntEnum):
 
 
 class Size(NamedTuple):
-    """An amount in each of the two units in which a namespace can be limited."""
+    """A number of bytes and a number of keys, the two measures that a namespace can limit."""
 
     bytes: int = 0
     keys: int = 0
@@ -121,7 +121,7 @@ class Mirror(NamedTuple):
 
     @property
     def source(self) -> tuple[int, int]:
-        """The identity of the source that sends the pages.
+        """The incarnation and consumer ID that identify the mirror's source.
 
         The revisions of two sources cannot be compared.
         """
@@ -135,7 +135,7 @@ class Mirror(NamedTuple):
         return self.is_copy != before.is_copy or self.role == Role.SUPERSEDED != before.role
 
     def after_loss(self) -> Mirror:
-        """Returns the setting after a restore or recovery, which breaks a mirror that is following."""
+        """Returns the mirror setting after a restore or recovery: a following mirror is now broken."""
         return self._replace(is_broken=self.role == Role.FOLLOWING)
 
     def refusal_text(self) -> str:
@@ -198,7 +198,10 @@ class Policy(NamedTuple):
     mirror: Mirror = NO_MIRROR
 
     def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
-        """Returns the policy with a new slice, capped by the limits, and a budget capped by that slice."""
+        """Returns the policy with `sizes` as the shard's share of the namespace's limits.
+
+        The share is capped by those limits, and the budget is capped by the share.
+        """
         granted = Size(*map(min, sizes, self.limit))
         if self.limit.bytes:
             return self._replace(slice=granted, budget_bytes=max(1, min(budget_bytes, granted.bytes)))

@@ -1,4 +1,4 @@
-"""Applies the writes of one run, each at most once: the records of its session recognise retried ones."""
+"""Applies a run of one session's writes, using the session's records to detect retries."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Writes = Sequence[Op | DecodeError]
 
 
 def apply(space: Content, sessions: Sessions, run: Run, ops: Writes) -> Sequence[OpResult]:
-    """Applies a run, whose decoded operations are `ops`, and returns the result of each write."""
+    """Applies a run of one session's writes, decoded as `ops`, and returns their results."""
     session_id = run.session
     if run.author:
         first = len(space.history.events)

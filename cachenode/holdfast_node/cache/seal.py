@@ -1,4 +1,4 @@
-"""How a shard ends: seals, and the plans that its log has aborted.
+"""Tracks whether a split, merge or move has sealed a shard, and which plans were aborted.
 
 A plan (a split, merge or move) takes effect if its Seal is applied in the log of the source before its Abort.
 SealState decides that. It is part of the state, so every replica decides the same, also after a restore.
@@ -51,7 +51,7 @@ class Target(NamedTuple):
 # Not a named tuple, because that would have a method `index`.
 @dataclass(frozen=True, slots=True)
 class OtherSource:
-    """Another source of a merge, and the log position of its Seal."""
+    """Another source shard of the same merge, and the log position of its Seal entry."""
 
     group: int
     index: int
@@ -59,7 +59,10 @@ class OtherSource:
 
 
 class Seal(NamedTuple):
-    """The content of a Seal entry; see command.proto."""
+    """The content of a Seal log entry, which freezes a shard for a split, merge or move.
+
+    See command.proto.
+    """
 
     plan: int
     decides: bool
@@ -84,7 +87,7 @@ class Seal(NamedTuple):
 
 
 class Abort(NamedTuple):
-    """The content of an Abort entry: the plan can never take effect here."""
+    """The content of an Abort log entry, after which the plan can never seal this shard."""
 
     plan: int
 
@@ -117,7 +120,10 @@ class Sealed:
 
 
 class SealState:
-    """What a shard's log has decided about plans. The methods return '', or why the command is refused."""
+    """Tracks which plan has sealed a shard, and which plans were aborted.
+
+    The methods return '', or why the command is refused.
+    """
 
     __slots__ = ("max_aborted_plan", "sealed")
 
@@ -136,14 +142,17 @@ class SealState:
         return ""
 
     def abort(self, plan: int) -> str:
-        """Applies an Abort. This also works while another plan has sealed the shard."""
+        """Applies an Abort log entry, so that the plan can no longer seal the shard.
+
+        This also works while another plan has sealed the shard.
+        """
         if self.sealed is not None and self.sealed.plan == plan:
             return f"sealed by plan {plan}"
         self.max_aborted_plan = max(self.max_aborted_plan, plan)
         return ""
 
     def unseal(self, plan: int) -> str:
-        """Applies an Unseal."""
+        """Applies an Unseal log entry, which aborts the plan and lifts its seal unless that is final."""
         if self.sealed is not None and self.sealed.plan == plan:
             if self.sealed.decides:
                 return f"the seal of plan {plan} has decided and cannot be lifted"

@@ -248,7 +248,7 @@ class Sessions:
         return [session for session in large if session.session_id in self.idempotent]
 
     def open(self, session_id: bytes, answered_below: int, until: int, stamp_ms: int) -> Session:
-        """Returns a run's session, after raising its mark and dropping answered or expired records.
+        """Returns or creates a session, and drops its acknowledged and expired write records.
 
         `until` is the latest not_after of the run's operations.
         """
@@ -339,7 +339,7 @@ class Sessions:
 
     @staticmethod
     def joined(parts: Sequence[tuple[Sessions, int]]) -> Sessions:
-        """Merges the tables of several sources, moving each source's times later by its `shift_ms`.
+        """Merges the session tables of several shards, moving the times in each by its `shift_ms`.
 
         The result may exceed the table's bound. Then new writes with a session wait, as they do whenever it
         is full.
@@ -387,7 +387,7 @@ class Sessions:
         self.record_count += 1
 
     def _drop(self, session: Session, sequences: Sequence[int]) -> None:
-        """Drops existing records."""
+        """Removes a session's records for these sequence numbers, all of which must exist."""
         applied = session.writable() if session.shared else session.applied
         for sequence in sequences:
             if (kept := applied.pop(sequence)[3]) is not None:

@@ -195,7 +195,7 @@ class State:
         return [[OpResult(int(Reason.CONDITION_FAILED), message=refusal) if refusal else OpResult()]]
 
     def _apply_own(self, entry: Entry) -> None:
-        """Applies an entry that the leader has proposed on its own."""
+        """Applies a maintenance log entry from the leader, such as an expiry or an eviction."""
         space = self._space
         if entry.kind == commands.TOUCH_SAMPLES:
             eviction.touch_samples(space, entry.keys)
@@ -222,7 +222,7 @@ class State:
 
     @property
     def stamp_ms(self) -> int:
-        """The last stamp applied."""
+        """The stamp of the last applied log entry, which is the state's current time."""
         return self._space.stamp_ms
 
     @property
@@ -299,7 +299,10 @@ class State:
         return all(queue.has_missed(self._space.pages, self._space.lost, key, revision) for queue in queues)
 
     def verdicts(self, key: bytes, revision: int) -> dict[str, str | None]:
-        """Returns the `ChangeQueue.verdict` on a write for each consumer that stores the key, by name."""
+        """Returns whether a write is confirmed, refused or pending at each consumer that stores the key.
+
+        The result maps each consumer's name to its `ChangeQueue.verdict`.
+        """
         return {
             queue.consumer.name: queue.verdict(self._space.pages, key, revision)
             for queue in self._space.storing(key)
@@ -338,7 +341,7 @@ class State:
 
     @property
     def max_aborted_plan(self) -> int:
-        """The highest plan that was aborted in this log."""
+        """The highest ID of a split, merge or move plan that this shard's log has aborted."""
         return self._seal_state.max_aborted_plan
 
     def over_budget(self, more_bytes: int = 0, more_keys: int = 0) -> bool:
@@ -457,12 +460,12 @@ class State:
         return operations.expected_steps(self._space, op)
 
     def size_of(self, key: bytes) -> int:
-        """Returns the size of a key against the budget, or 0 if it does not exist."""
+        """Returns the bytes that a key counts against the shard's budget, or 0 if it is absent."""
         record = self._space.pages.get(key)
         return 0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
 
     def sizes_of(self, keys: Collection[bytes]) -> list[int]:
-        """Returns the size of each key against the budget, with 0 for an absent key."""
+        """Returns the bytes that each key counts against the shard's budget, or 0 if it is absent."""
         return [
             0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
             for key, record in zip(keys, self._space.pages.get_all(keys), strict=True)
@@ -531,7 +534,7 @@ class State:
     # ---- reshapes ---------------------------------------------------------------------------------------
 
     def cut(self, start: bytes, end: bytes, source: int) -> State:
-        """Returns the initial state of the target for [start, end). This state must be sealed.
+        """Returns the initial state of a new shard for [start, end). This state must be sealed.
 
         `source` is this state's group. The cost depends on the number of pages, sessions and events. This
         state can still be read and frozen afterwards.
@@ -589,7 +592,10 @@ class State:
         return Image(self._space, self._sessions, self._seal_state, self._freezes)
 
     def builder(self) -> Builder:
-        """Starts a restore. `State.restored` turns the finished builder into a state."""
+        """Returns a builder for loading a snapshot.
+
+        `State.restored` turns the finished builder into a state.
+        """
         return Builder()
 
     def digest(self) -> str:

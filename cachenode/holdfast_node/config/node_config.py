@@ -381,7 +381,7 @@ def _check_seeded(top: Mapping[str, Any], raw: Mapping[str, Any], errors: ErrorC
 
 
 def _check_listed(top: Mapping[str, Any], nodes: list[NodeEntry], errors: ErrorCollector) -> NodeEntry | None:
-    """Checks a node of the list [[nodes]], and returns its entry."""
+    """Validates the [[nodes]] list, and returns this node's entry in it."""
     with errors:
         if top["advertise"]:
             raise ConfigError(
@@ -416,7 +416,7 @@ def _check_entries(nodes: list[NodeEntry], errors: ErrorCollector) -> None:
 
 
 def _check_joining(top: Mapping[str, Any], raw: Mapping[str, Any], errors: ErrorCollector) -> None:
-    """Checks a node that joins a running cluster."""
+    """Validates the settings of a node that joins a running cluster."""
     with errors:
         split_address("join", top["join"])
     with errors:

@@ -1,4 +1,4 @@
-"""Computes updates from the leader's copy of their documents, without a read round.
+"""Computes device updates from the leader's copy of each document, without a read round.
 
 The compare-and-set proves that the copy was current. So only an update that writes is prepared. A refusal, a
 retry, or an update that changes nothing needs a linearizable read, and is left to the service.

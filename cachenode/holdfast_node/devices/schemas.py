@@ -1,4 +1,4 @@
-"""The schemas that a node has read recently."""
+"""Caches the device document schemas that a node has read recently."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The handlers of holdfast.v1.Devices. Any node serves any device, and keeps nothing of it between calls."""
+"""The handlers of holdfast.v1.Devices.
+
+Any node can serve any device, and keeps no per-device state between calls.
+"""
 
 from __future__ import annotations
 

@@ -44,14 +44,14 @@ class Signal(asyncio.Event):
 
 
 class Signals:
-    """Opens signals for keys, on a local replica if possible and otherwise on another node."""
+    """Subscribes to changes of a key, on a local replica if possible and otherwise on another node."""
 
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context, self._forwarder = context, forwarder
         self._remotes: list[_Remote] = []
 
     def open(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
-        """Opens a signal for a key. It fires once the subscription has started, and after each change.
+        """Returns a signal that fires when its watch on the key starts, and after each change.
 
         Raises HoldfastError if no replica can provide it.
         """
@@ -103,7 +103,7 @@ class Signals:
 
 
 class _Remote:
-    """The signals that share one stream to another node. It ends with the last of them."""
+    """A watch stream to another node, shared by several key signals. It ends with the last of them."""
 
     def __init__(self, node: int, forwarder: Forwarder, context: NodeContext) -> None:
         self.node = node

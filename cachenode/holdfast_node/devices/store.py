@@ -149,7 +149,7 @@ class ClusterStore:
         self._followed = key
 
     def origin(self, *, is_narrow: bool) -> Origin | None:
-        """Returns the origin of the latest result for the followed key.
+        """Returns the node and log position that last served the key passed to `follow`.
 
         `is_narrow` omits the shard's bounds, because they name other devices.
         """
@@ -159,7 +159,7 @@ class ClusterStore:
         return replace(self._origin, span=(start, start + b"\0"))
 
     def token(self, *, is_narrow: bool) -> bytes:
-        """Returns the `origin` as an encoded holdfast.v1.Token."""
+        """Returns an encoded session token that covers the latest access to the key passed to `follow`."""
         if (origin := self.origin(is_narrow=is_narrow)) is None:
             return b""
         return wire.token_bytes(

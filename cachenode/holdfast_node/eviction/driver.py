@@ -81,7 +81,7 @@ class Replica(Protocol):
     def group(self) -> RaftGroup: ...
     @property
     def state(self) -> State:
-        """The present state. Installing a snapshot replaces the object, so do not keep it."""
+        """The replica's cache state. Installing a snapshot replaces the object, so do not keep it."""
         ...
 
     def request_turn(self) -> None:
@@ -154,7 +154,10 @@ class EvictionDriver:
             self._tasks.request_turn_at(self._touch_at)
 
     def propose_samples(self, now: float) -> float:
-        """Proposes the samples for CLOCK, if they are due. Returns when eviction needs its next turn."""
+        """Proposes a log entry with the sampled reads for CLOCK eviction, if one is due.
+
+        Returns when eviction needs its next turn.
+        """
         if self._samples and self._group.refusal_of_growth() is not None:
             self._samples.clear()  # the rest of the WAL is for deletes
         if self._samples and now >= self._touch_at:
@@ -181,7 +184,7 @@ class EvictionDriver:
     def with_victims(
         self, runs: Sequence[Sequence[Op]], done: ProposalDone
     ) -> tuple[Victims | None, ProposalDone]:
-        """Returns the victims for an entry with these writes, and the callback to propose it with."""
+        """Returns the keys to evict for these writes, and the callback for proposing their log entry."""
         if (evictor := self._evictor) is None or (choice := self._choose(evictor, runs)) is None:
             return None, done
 
@@ -217,7 +220,7 @@ class EvictionDriver:
         return name in POLICIES and name != self._failed_policy and self._shard.state.level >= EVICTION_LEVEL
 
     def needs_evictor(self) -> bool:
-        """Returns whether there is an evictor, or `keep_evictor` may start one."""
+        """Returns whether the shard has an evictor, or is full enough for `keep_evictor` to start one."""
         return bool(self._shard.eviction_policy) and (self._evictor is not None or self._is_near_budget())
 
     def _is_near_budget(self, factor: int = 1) -> bool:
@@ -286,7 +289,7 @@ class EvictionDriver:
             self._tasks.request_turn_at(self._touch_at)
 
     def _pass_hits(self) -> None:
-        """Gives the samples to the evictor, or sends them to the leader."""
+        """Passes the sampled key accesses to the local evictor, or sends them to the leader."""
         evictor, state, now = self._evictor, self._shard.state, self._clock.monotonic()
         if evictor is not None and evictor.overwritten:
             self._guarded(
@@ -316,7 +319,7 @@ class EvictionDriver:
         self._tasks.request_turn_at(self._touch_at)
 
     def send_samples(self, now: float) -> None:
-        """Sends a follower's samples to the leader, if they are due."""
+        """Sends a follower's sample of recently read keys to the leader, if it is due."""
         if not (self._samples or self.hits or self.misses):
             return
         if now < self._touch_at:

@@ -58,7 +58,7 @@ class Sampler:
         self._evicted = 0
 
     def sample(self, keys: list[bytes], state: State, now: float) -> list[bytes]:
-        """Returns as many of the keys as the allowance permits, dropping repeated keys first."""
+        """Samples the accessed keys within the rate limit, dropping repeated keys first."""
         evicted = state.removals()[0]
         earned = (now - self._at) * USES_PER_SECOND + max(
             0, evicted - self._evicted
@@ -72,7 +72,7 @@ class Sampler:
 
 
 class Choice(NamedTuple):
-    """The victims for an entry, the keys that it writes, and by how much it will change the shard."""
+    """The keys that a log entry will evict and write, and how it will change the shard's size."""
 
     victims: Victims
     written: Collection[bytes]
@@ -128,7 +128,7 @@ class Evictor:
         return self._next_adopted is not None
 
     def follow(self, changes: list[Change]) -> None:
-        """Passes an entry's changes to the policy."""
+        """Tells the eviction policy which keys a log entry has added, changed or removed."""
         policy, overwritten, leaving = self.policy, self.overwritten, self._leaving
         self._overwrites += len(changes)
         for change in changes:
@@ -146,7 +146,7 @@ class Evictor:
                     self._overwrites = 0
 
     def choose(self, runs: Iterable[Sequence[Op]], stamp_ms: int) -> Choice:
-        """Chooses the victims for an entry with these writes.
+        """Chooses the keys to evict in the log entry that carries these writes.
 
         Pass the result to `settle` once the entry has an outcome.
         """
@@ -275,7 +275,7 @@ class Evictor:
         return Victims(search.before, search.after, is_all=not search.is_exhausted)
 
     def _evict(self, search: _Search) -> None:
-        """Takes victims from the policy until all fits, or the entry's allowance is used up."""
+        """Selects keys to evict until the shard fits its budget or the log entry's limit is reached."""
         state, policy, writing = self._state, self.policy, self._writing
         is_behind = self.is_behind
         while is_behind and search.steps_left and search.victims_left:
@@ -301,7 +301,7 @@ class Evictor:
 
 
 class _Search:
-    """The search for the victims of one entry."""
+    """The state of a search for the keys that one log entry will evict."""
 
     def __init__(self, spared: set[bytes]) -> None:
         self.spared = spared

@@ -282,7 +282,10 @@ class Adaptive(Lru):
             misses.popitem(last=False)
 
     def overwrite(self, keys: Sequence[bytes]) -> None:
-        """Records overwrites without ending a probation, because loaders write a marker before the value."""
+        """Records that keys were overwritten, without ending their probation.
+
+        The reason is that loaders write a marker before the value.
+        """
         self._count(len(keys))
         self._keys.set_but_lowest_bit(keys, self._now)
 
@@ -339,7 +342,10 @@ class Adaptive(Lru):
         keys.push(self._queue_on_return(key, size, used) if used else _PROBATION, key, size, now, now)
 
     def _queue_on_return(self, key: bytes, size: int, used: int) -> int:
-        """Returns the queue for a returning key last used at `used`, and adapts the probation to the miss."""
+        """Chooses the queue for an evicted key that is stored again, and resizes the probation queue.
+
+        `used` is the time of the key's last use.
+        """
         is_frequent = used > self._keys.first_rank(_PROTECTED)
         one_key = 1 / (len(self) + 1)
         if self._margins[_PROBATION].pop(key, self._now) and is_frequent:
@@ -353,13 +359,13 @@ class Adaptive(Lru):
         self._share = min(self._share + keys / (len(self) + 1), self._SHARE_MAX)
 
     def _has_capacity(self, size: int) -> bool:
-        """Returns whether `size` more bytes may be kept outside the probation."""
+        """Returns whether `size` more bytes fit in the protected and waiting queues."""
         sizes = self._keys.sizes
         return sizes[_PROTECTED] + sizes[_WAITING] + size <= (1 - self._share) * self._capacity
 
 
 def _time_of(age: float) -> int:
-    """Converts the age of a key that is older than the policy to a time before the policy's start."""
+    """Returns an access time before the policy's start for an existing key of this age."""
     return max(2, _START - 2 - 2 * int(age * _TICKS))
 
 

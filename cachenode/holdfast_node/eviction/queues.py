@@ -1,4 +1,4 @@
-"""What a policy remembers about keys: their order, a number for each, and which keys it has evicted.
+"""Stores the eviction order of keys, their access times or counts, and recently evicted keys.
 
 A key costs its own bytes in a chunk of its queue, and a cell of about 12 bytes in a hash table.
 
@@ -83,7 +83,7 @@ class Queues:
         return _SIZES[group[at + _SIZE_AT]] if at >= 0 and group[at + _LABEL_AT] % _QUEUES == queue else 0
 
     def set(self, keys: Iterable[bytes], number: int) -> None:
-        """Sets the number of each key. Unknown keys are ignored."""
+        """Stores `number` as the access time or count of each key. Unknown keys are ignored."""
         groups, mask, width, packed = self._groups, self._mask, self._width, self._number.pack(number)
         for hashed in map(hash, keys):  # `_find` is repeated here, because this runs for every read
             group = groups[hashed & mask]
@@ -92,7 +92,7 @@ class Queues:
                 group[at + _NUMBER_AT : at + width] = packed
 
     def set_but_lowest_bit(self, keys: Iterable[bytes], even: int) -> None:
-        """Sets the number of each known key to `even`, but keeps the number's lowest bit."""
+        """Stores `even` as the access time of each known key, keeping the stored lowest bit."""
         packed = self._number.pack(even), self._number.pack(even + 1)
         groups, mask, width = self._groups, self._mask, self._width
         for hashed in map(hash, keys):
@@ -110,7 +110,7 @@ class Queues:
             group[at + _SIZE_AT] = index
 
     def push(self, queue: int, key: bytes, size: int, rank: int, number: int) -> None:
-        """Puts a key behind the others of its rank. Does nothing if it is known."""
+        """Adds a key to a queue, behind the others of its rank. A known key is ignored."""
         hashed = hash(key) & _HASH_MASK
         group, name = self._groups[hashed & self._mask], _packed(hashed)
         if not group.find(name) % self._width:
@@ -184,14 +184,14 @@ class Queues:
                 visited += 1 + self._tidy()
 
     def _find(self, key: bytes) -> tuple[bytearray, int]:
-        """Returns the key's group and the offset of its cell, which is -1 if it has no cell."""
+        """Returns the key's hash bucket and its offset there, which is -1 if the key is unknown."""
         hashed = hash(key)
         group = self._groups[hashed & self._mask]
         at = group.find(_packed(hashed & _HASH_MASK))
         return group, -1 if at % self._width else at
 
     def _split(self, index: int) -> None:
-        """Divides a group by the next bit of the hashes."""
+        """Splits a bucket of the hash table in two, by the next bit of its keys' hashes."""
         groups, width = self._groups, self._width
         group, bit = groups[index], len(groups)
         while bit > 1 and groups[index ^ (bit // 2)] is group:
@@ -239,14 +239,14 @@ class Ghosts:
         self._cells = array("I", [0])
 
     def add(self, key: bytes, time: int, capacity: int) -> None:
-        """Remembers a key. Forgets all others if `capacity` has changed much."""
+        """Remembers an evicted key with a time. It forgets all other keys if `capacity` has changed much."""
         if not 0.75 * capacity <= len(self._cells) <= 1.25 * capacity + 1:
             self._cells = array("I", [0]) * (capacity | 1)
         hashed = crc32(key)
         self._cells[hashed % len(self._cells)] = hashed & ~self._TIME_MASK | time & self._TIME_MASK
 
     def pop(self, key: bytes, now: int) -> int:
-        """Forgets a key and returns its time, or 0 if it is not known."""
+        """Forgets an evicted key, and returns the time recorded for it, or 0 if it is unknown."""
         hashed = crc32(key)
         at = hashed % len(self._cells)
         cell = self._cells[at]

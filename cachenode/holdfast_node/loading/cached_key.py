@@ -31,7 +31,7 @@ class CachedKey:
         self._context, self._gateway = context, gateway
 
     def detached(self) -> CachedKey:
-        """Returns the same key for work that continues when the caller has gone."""
+        """Returns a `CachedKey` for the same key whose operations can outlive the client's call."""
         call = Call(self.call.caller, self._context.now())
         call.is_admitted, call.spans = True, self.call.spans
         return CachedKey(self._context, self._gateway, call, self.namespace, self.key)

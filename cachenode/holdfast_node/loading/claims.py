@@ -29,7 +29,7 @@ _Name = tuple[str, bytes]
 
 
 class Claims:
-    """The markers that this node is writing or polling."""
+    """Writes and polls the markers with which callers claim a key for loading."""
 
     def __init__(self) -> None:
         self._writes: dict[_Name, asyncio.Task[Success | None]] = {}
@@ -81,7 +81,7 @@ class Claims:
                     self.wake(key)
 
     def wake(self, key: CachedKey) -> None:
-        """Ends the key's poll, and with it the wait of its calls."""
+        """Stops polling the key's loading marker, which wakes the calls that wait for it."""
         if poll := self._polls.pop((key.namespace, key.key), None):
             poll.cancel()
 

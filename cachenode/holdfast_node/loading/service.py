@@ -81,7 +81,10 @@ class LoadingService:
     async def _miss(
         self, key: CachedKey, current: Success, request: pb.LoadRequest, until: float
     ) -> pb.LoadResponse | None:
-        """Decides who loads. Returns None if the key must be read again."""
+        """Handles a cache miss by deciding whether this caller loads the value or waits for it.
+
+        Returns None if the key must be read again.
+        """
         if current.origin.level > Level.LINEARIZABLE:
             return await self._without_storing(key, until, "another cluster takes the namespace's writes")
         stored = current.raw

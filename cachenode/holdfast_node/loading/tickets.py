@@ -1,4 +1,7 @@
-"""A ticket names the marker that a Fill may replace. It grants no permission."""
+"""Defines the ticket with which a Fill identifies the loading marker that it may replace.
+
+A ticket grants no permission.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ _FIELDS: Final = struct.Struct(">QQQ")
 
 
 class Ticket(NamedTuple):
-    """The revision of a marker, with the cluster and the shard in which that revision has a meaning."""
+    """Identifies a key's loading marker by its revision, shard and cluster incarnation."""
 
     incarnation: int
     group: int

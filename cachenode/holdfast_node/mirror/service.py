@@ -1,4 +1,4 @@
-"""The handlers of holdfast.v1.Mirrors that any node answers: pages and renewals. roles.py has the others."""
+"""Serves Mirrors.Apply and Mirrors.Renew on any node. roles.py has the service's other methods."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ class Steps:
     def in_order(
         self, step: pb.MirrorStep, span: KeyRange, changes: Sequence[pb.Change]
     ) -> AsyncIterator[tuple[pb.MirrorStepResult, bytes]]:
-        """Runs a step on one part of the range after another.
+        """Runs a mirror step on consecutive parts of a key range, one at a time.
 
         Yields each part's result with the start of the next part, or with b'' after the last part.
         """

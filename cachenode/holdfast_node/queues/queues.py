@@ -1,4 +1,4 @@
-"""The queues of a consumer in all shards, as one node reaches them through its gateway."""
+"""Accesses a consumer's change queues in all shards through the node's gateway."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ OPERATION_REFUSALS_MAX: Final = 500
 
 
 class TakenPage(NamedTuple):
-    """A shard's page. The other fields are as in ChangesTakeResponse."""
+    """A page of changes from one shard's queue. The other fields are as in ChangesTakeResponse."""
 
     page: pb.ChangePage
     complete_ms: int
@@ -47,7 +47,10 @@ class TakenPage(NamedTuple):
 
 
 class Queues:
-    """Takes and confirms pages across shards. Its methods raise HoldfastError, and check no permissions."""
+    """Reads and confirms pages of change queues across shards.
+
+    Its methods raise HoldfastError, and check no permissions.
+    """
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway) -> None:
         self._context, self._core, self._gateway = context, core, gateway
@@ -95,7 +98,7 @@ class Queues:
     # ---- pages ----
 
     async def pages(self, namespace: str, take: pb.Take, call: Call) -> AsyncGenerator[TakenPage]:
-        """Yields pages that cover the Take's places without a gap."""
+        """Yields pages of changes that cover the requested key range without a gap."""
         rest, width = KeyRange(take.places.start, take.places.end), 1
         while True:
             entries = self._context.routing.map.overlapping(namespace, rest)[:width]

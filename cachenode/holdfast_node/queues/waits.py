@@ -83,7 +83,7 @@ class QueueWaits:
         self._waiters: dict[Shard, _Waiters] = {}
 
     async def for_page(self, request: pb.ChangesTakeRequest, consumer: int, until: float, call: Call) -> None:
-        """Waits until the request's places may have a page, or until the time `until`."""
+        """Waits until the consumer may have changes in the requested range, or until time `until`."""
         context, span = self._context, KeyRange(getattr(request, "from"), request.until)
 
         def has_page(shard: Shard) -> bool:
@@ -112,7 +112,11 @@ class QueueWaits:
                 abandon(forwarded)
 
     async def gather(self, request: pb.ChangesTakeRequest, consumer: int, timeout_s: float) -> None:
-        """Lets changes accumulate, unless there are enough for a page or a call here waits for a write."""
+        """Waits for more changes to accumulate in the consumer's queue.
+
+        The wait ends early if there are enough for a page, or if a call on this node is waiting for a write
+        to be stored.
+        """
         span = KeyRange(getattr(request, "from"), request.until)
         entries = self._context.routing.map.overlapping(request.namespace, span)
         shards = [shard for shard in map(self._local, entries) if shard is not None]

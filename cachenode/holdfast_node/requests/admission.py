@@ -141,7 +141,7 @@ class Ticket:
 
 
 class Queue:
-    """Calls of devices that wait for their batch. A waiting call has no task and no timer."""
+    """A queue that starts device calls in batches. A waiting call has no task and no timer."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now

@@ -124,11 +124,11 @@ class Answers(Generic[R]):
 
     @property
     def is_empty(self) -> bool:
-        """Whether no reply waits."""
+        """Whether the queue has no replies waiting to be sent."""
         return not (self._replies or self._large)
 
     def add(self, reply: Reply | R) -> None:
-        """Appends a reply."""
+        """Queues a reply for sending, and wakes the sender."""
         self._replies.append(reply)
         self._wake()
 

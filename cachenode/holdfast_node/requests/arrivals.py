@@ -42,7 +42,7 @@ It is narrow because the batch's deadline is what ends them.
 
 
 class Arrivals:
-    """Takes requests from their arrival to their first attempt, and counts them until they end."""
+    """Admits the gateway's new requests, and counts them against the node's limits until they end."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class Arrivals:
         request.cohort = cohort
 
     def release(self, request: Request) -> None:
-        """Stops counting a request that has ended."""
+        """Removes a finished request from its cohort, and releases the capacity that it held."""
         cohort = request.cohort
         del cohort.requests[request]
         if (tenant := cohort.tenant) is None:

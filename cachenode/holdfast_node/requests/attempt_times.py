@@ -41,7 +41,10 @@ class AttemptTimes:
     def record_attempt(
         self, request: Request, batch: RequestBatch, reply: Reply | None, reason: str, ended: float
     ) -> None:
-        """Ends the spans of an attempt, and lists it if it was slow. A success includes earlier attempts."""
+        """Ends an attempt's trace spans, and adds it to the slow operations if it was slow.
+
+        The time of a successful attempt includes the earlier attempts.
+        """
         context, call = self._context, request.call
         began = batch.began if reason and request.is_retried else call.waits_since
         spans = batch.spans.pop(request.op.sequence, []) if batch.spans else []

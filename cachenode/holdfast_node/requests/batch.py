@@ -1,4 +1,4 @@
-"""The batch, in which every operation travels through a node, and the reply of one shard to it."""
+"""Defines the batch that carries operations through a node, and a shard's reply to it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Times = tuple[float, EntryTimes | None, EntryTimes | None]
 
 
 class Batch:
-    """What the operations of a batch share. Most fields come from holdfast.v1.StreamRequest.
+    """The context shared by all operations of a batch, mostly from holdfast.v1.StreamRequest.
 
     Attributes:
         began: When the batch began, in monotonic seconds.

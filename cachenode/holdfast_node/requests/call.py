@@ -1,4 +1,4 @@
-"""One call as its handler sees it, whichever port it came through."""
+"""Defines `Call`, the interface that handlers use for a call from any port."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class Metadata(Struct, frozen=True):
     def of(
         cls, headers: Mapping[str, str], arrived: float, may_be_old: Callable[[], bool]
     ) -> Metadata | None:
-        """Extracts the two headers, or returns None if neither was sent."""
+        """Extracts the idempotency key and namespace headers, or returns None if neither was sent."""
         values = headers.get(IDEMPOTENCY_KEY), headers.get(NAMESPACE_KEY)
         return None if values == (None, None) else cls(*values, arrived, may_be_old)
 

@@ -1,4 +1,4 @@
-"""What all requests of a node share: its identity, its shards, its counters and clocks."""
+"""The state that all requests on a node share: its identity, shards, counters and clocks."""
 
 from __future__ import annotations
 
@@ -141,7 +141,10 @@ class NodeContext:
             watches.close()
 
     def hold(self, tenant: Tenant, operations: int, size_bytes: int) -> None:
-        """Counts unanswered requests, for `admission.refusal`. Negative numbers release them."""
+        """Adds requests to the in-flight totals that `admission.refusal` checks.
+
+        Negative numbers release them.
+        """
         traffic = self.traffic
         traffic.in_flight_operations += operations
         traffic.in_flight_bytes += size_bytes
@@ -183,7 +186,7 @@ class NodeContext:
         return 0 if self.routing.hashed_by(namespace) is None else HASH_BYTES
 
     def set_cluster(self, feature_level: int, incarnation: int) -> None:
-        """Applies what the placement group has published."""
+        """Stores the cluster's feature level and incarnation, and marks the cluster as formed."""
         self.feature_level, self.incarnation = feature_level, incarnation
         self._has_formed.set()
 

@@ -296,7 +296,7 @@ class Gateway:
         return request.is_write and not (request.attempts and request.attempts.in_doubt)
 
     def _stamp_ms(self, request: Request, shard: Shard | None, address: str) -> int:
-        """Returns the time of the request's group.
+        """Estimates the current time on the clock of the request's Raft group.
 
         After a wrong stamp, it uses the clock of the node that receives the attempt.
         """

@@ -84,7 +84,7 @@ def error_of(result: OpResult) -> HoldfastError:
 
 
 def _with_state_of_key(message: str, revision: int) -> str:
-    """Makes a message of cache/operations.py name the key's revision once, or say that it is absent."""
+    """Rewords a failed condition's message to state the key's revision, or its absence, once."""
     if revision:
         return message if message.startswith(_REVISION_IS) else f"{message} (present revision {revision})"
     message = message.replace(f"{_REVISION_IS} 0, not", f"{_ABSENT}, so its revision is not")

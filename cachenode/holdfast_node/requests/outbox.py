@@ -65,7 +65,7 @@ class Outboxes:
 
     @property
     def chunk_bytes(self) -> int:
-        """How much a call may pass to its connection at a time."""
+        """The number of bytes that a call may pass to its connection at a time."""
         return max(CHUNK_BYTES_MIN, min(limits.WATCH_BATCH_BYTES, self._chunks_bytes // (len(self.busy) + 1)))
 
     def enter(self, outbox: Outbox) -> None:
@@ -74,7 +74,7 @@ class Outboxes:
         self._check_soon()
 
     def make_room(self) -> None:
-        """Ends the slowest calls if the limit is exceeded."""
+        """Ends the calls of the slowest watchers if unsent events exceed their memory limit."""
         if self.bytes <= self.bytes_max:
             return
         slowest = sorted(self.busy, key=lambda each: (each.is_stalled, each.held_bytes), reverse=True)
@@ -106,7 +106,10 @@ class Outboxes:
 
 
 class Outbox:
-    """What one call has yet to send. `held_bytes` counts shared events at their full size."""
+    """Sends the events of one call, and accounts for their memory.
+
+    `held_bytes` counts shared events at their full size.
+    """
 
     __slots__ = (
         "_all", "_drop", "_private_bytes", "_sending", "_stream", "held_bytes", "is_writing",
@@ -139,14 +142,14 @@ class Outbox:
         return self.waited_checks * CHECK_S > STALLED_S
 
     def hold(self, events: Events) -> None:
-        """Counts events that have joined the queue. Afterwards call `Outboxes.make_room`."""
+        """Accounts for the memory of newly queued events. Afterwards call `Outboxes.make_room`."""
         if not events.holders:
             self._recount(events)
         events.holders += 1
         self._count(events.size_bytes, REFERENCE_BYTES)
 
     def release(self, events: Events) -> None:
-        """Stops counting events that have left the queue."""
+        """Releases the memory accounted for events that have left the call's queue."""
         events.holders -= 1
         if not events.holders:
             self._all.bytes -= events.counted_bytes

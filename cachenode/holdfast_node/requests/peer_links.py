@@ -142,7 +142,7 @@ class PeerLink(Link):
         self._tags = itertools.count(1)
 
     def push(self, batch: RequestBatch) -> None:
-        """Queues a frame."""
+        """Queues a batch to be sent to the other node as one frame."""
         if batch.session != self.session and not self._takes_tags:
             self._owner.send(batch, batch.session)
         else:

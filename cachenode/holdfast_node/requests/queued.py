@@ -23,7 +23,10 @@ Item = TypeVar("Item")
 
 
 class Source(Protocol[Item]):
-    """A frame, whose items are encoded operations, or calls that have arrived together."""
+    """The interface to a source of queued operations: a frame, or calls that arrived together.
+
+    The items of a frame are encoded operations.
+    """
 
     def is_wanted(self, item: Item, /) -> bool:
         """Returns whether somebody still waits for the item's result."""
@@ -35,7 +38,7 @@ class Source(Protocol[Item]):
         """Splits an item that is too large for a chunk into smaller ones. Returns nothing if it fits."""
 
     def start_chunk(self, items: list[Item], ops: list[Op | DecodeError], chunk: Chunk, /) -> None:
-        """Starts the items, and ends the chunk once they are answered."""
+        """Starts a chunk of queued operations, and ends the chunk once all have their results."""
 
     def refuse_chunk(self, items: list[Item], ops: list[Op | DecodeError], refusal: HoldfastError, /) -> None:
         """Answers the items with the refusal."""

@@ -30,7 +30,10 @@ class Reachability:
     def __init__(
         self, context: NodeContext, links: PeerLinks, peers: Peers, others: Callable[[], Mapping[int, str]]
     ) -> None:
-        """Subscribes to the links' welcomes. `others` returns the addresses of the other nodes by ID."""
+        """Arranges for a node to be marked reachable when its link receives a welcome message.
+
+        `others` returns the addresses of the other nodes by ID.
+        """
         self._context = context
         self._links = links
         self._peers = peers

@@ -40,7 +40,10 @@ def ranked(context: NodeContext, nodes: Iterable[int], leader: int | None) -> li
 
 
 class ReplicaChoice:
-    """The gateway's choice of a node. In all methods, `shard` is the local replica, if there is one."""
+    """Chooses the node to which the gateway sends a request.
+
+    In all methods, `shard` is the local replica, if there is one.
+    """
 
     def __init__(self, context: NodeContext, is_unresponsive: Callable[[str], bool]) -> None:
         """Stores `is_unresponsive`, which tells whether the node at an address has just failed to respond."""

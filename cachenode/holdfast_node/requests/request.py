@@ -216,7 +216,7 @@ class Request(Struct, eq=False):
 
 
 class Sender(Protocol):
-    """Receives the outcomes of its batches."""
+    """The interface through which the gateway learns the outcomes of the batches that it sends."""
 
     def expire(self, request: Request) -> None:
         """Ends a request whose deadline has passed."""

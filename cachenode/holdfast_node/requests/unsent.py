@@ -34,7 +34,10 @@ RETRY_MS_MAX = 1000
 
 
 class Ticket:
-    """A position in the queue. `wake` is called when memory is available; then use it or call `leave`."""
+    """A position in the queue for response memory.
+
+    `wake` is called when memory is available. The holder must then use the memory or call `leave`.
+    """
 
     __slots__ = ("granted", "wake")
 
@@ -83,7 +86,7 @@ class Unsent:
         return self.bytes + self._granted * limits.RESPONSE_BYTES < self.bytes_max
 
     def hold(self, holder: Hashable, size_bytes: int, now: float) -> None:
-        """Counts a response that `holder` has begun to send."""
+        """Accounts for the memory of a response that `holder` has begun to send."""
         self.bytes += size_bytes
         self._held[holder] = (size_bytes, now)
 
@@ -96,14 +99,14 @@ class Unsent:
             self._grant()
 
     def queue(self, wake: Callable[[], None]) -> Ticket:
-        """Joins the queue for memory, and returns the ticket."""
+        """Joins the queue of streams that wait for response memory, and returns the ticket."""
         ticket = Ticket(wake)
         self._tickets.append(ticket)
         self._grant()
         return ticket
 
     def leave(self, ticket: Ticket) -> None:
-        """Leaves the queue, or returns memory that was granted."""
+        """Removes a ticket from the queue for memory, or gives back the memory granted to it."""
         if ticket.granted:
             self._granted -= 1
         elif ticket in self._tickets:

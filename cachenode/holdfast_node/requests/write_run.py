@@ -32,7 +32,7 @@ W = TypeVar("W", bound=Hashable)
 
 
 class OpenBatch(Protocol):
-    """What a run needs to know of a batch."""
+    """The interface that a `WriteRun` needs from a batch of requests."""
 
     def has_capacity(self) -> bool:
         """Returns whether another operation can join the batch."""
@@ -68,7 +68,7 @@ class WriteRun(Generic[W, B]):
         self._doubted = -1  # the latest position that has had an unknown outcome
 
     def add(self, write: W) -> None:
-        """Appends a write."""
+        """Appends a write to the key's waiting list."""
         self._positions[write] = next(self._numbers)
         self._waiting.append(write)
 

@@ -55,7 +55,7 @@ class UnknownEntryError(ValueError):
 
 
 class Run(Struct, frozen=True):
-    """The operations that one frame contributes to a batch.
+    """The writes that one client frame contributes to a log entry.
 
     Attributes:
         session: The ID of the client's session. If it is empty, retried writes are not recognised.
@@ -70,7 +70,7 @@ class Run(Struct, frozen=True):
 
 
 class Victims(NamedTuple):
-    """The keys that a batch evicts; see Victims in command.proto."""
+    """The keys that a log entry evicts along with its writes; see Victims in command.proto."""
 
     before: Sequence[bytes]
     after: Sequence[bytes]
@@ -213,7 +213,7 @@ def encode_abort(stamp_ms: int, plan: int) -> bytes:
 
 
 def encode_unseal(stamp_ms: int, plan: int) -> bytes:
-    """Encodes an entry that reopens a shard whose Seal did not decide its plan."""
+    """Encodes a log entry that reopens a sealed shard, provided that its seal is not final."""
     return _CONTAINER.pack(UNSEAL, VERSION, stamp_ms) + stored.Unseal(plan=plan).SerializeToString()
 
 

@@ -1,4 +1,4 @@
-"""Stores the events of one line of a history, compressing all but the oldest and the newest."""
+"""Stores a sequence of a shard's change events, compressing all but the oldest and newest."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ TOUCHED = int(EventKind.TOUCHED)
 
 
 class Chunk(NamedTuple):
-    """Consecutive events of a line. Readers must ignore the events outside `keys`."""
+    """Consecutive events from a shard's history. Readers must ignore the events outside `keys`."""
 
     events: EventLog
     keys: KeyRange = EVERYWHERE
@@ -242,11 +242,11 @@ class History:
 
     @property
     def event_count(self) -> int:
-        """The number of events in all lines, excluding inherited events that are still being filtered."""
+        """The number of events in the history, except inherited ones that are still being filtered."""
         return len(self.events) + self.closed_events
 
     def add(self, event: Change) -> None:
-        """Adds the newest event."""
+        """Appends an event to the shard's history."""
         self.events.newest.append(event)
         self.byte_count += event[5]
 
@@ -263,7 +263,7 @@ class History:
         self.byte_count += line.byte_count
 
     def add_to_closed(self, line: ClosedLine, event: Change) -> None:
-        """Adds the newest event of a closed line."""
+        """Appends an event to the history of a shard that ended in a merge."""
         line.events.newest.append(event)
         line.byte_count += event[5]
         self.closed_events += 1
@@ -294,7 +294,7 @@ class History:
                 self._absorb_inherited(line)
 
     def _absorb_inherited(self, line: ClosedLine | History) -> None:
-        """Moves inherited events into the line once all of them are filtered."""
+        """Prepends a source shard's events to this line of the history, once all are filtered."""
         inherited = line.inherited
         if inherited is None or inherited.rest:
             return
@@ -483,11 +483,11 @@ class History:
         return whole
 
     def _own_bytes(self) -> int:
-        """Returns the size of the events in the shard's own line."""
+        """Returns the size of the history, excluding the events from before a merge."""
         return self.byte_count - sum(line.byte_count for line in self.closed)
 
     def _forget(self, level: int) -> None:
-        """Forgets all but the newest LINEAGE_GROUPS_MAX groups.
+        """Forgets all but the newest LINEAGE_GROUPS_MAX Raft groups in the shard's ancestry.
 
         Group IDs only increase over a key's life, so a group that one source of a merge has forgotten is
         forgotten in the target too. This does not hold before REJOINED_LEVEL, where a group that is in two

@@ -68,7 +68,7 @@ class Keyspace:
 
     @property
     def deadlines(self) -> Deadlines:
-        """The keys by deadline."""
+        """The index that orders the keys by their expiry time."""
         return self.pages.deadlines
 
     def live(self, key: bytes) -> bytes | None:

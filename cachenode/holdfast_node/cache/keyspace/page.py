@@ -81,7 +81,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         return sum(map(len, outside)) + sum(map(len, outside.values()))
 
     def shifted(self, shift_ms: int) -> Page:
-        """Returns the same keys with later deadlines."""
+        """Returns the page with every key's deadline moved `shift_ms` later."""
         if not self.due:
             return self
         if self.outside:  # otherwise each read would copy a large value
@@ -90,7 +90,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         return replace(self, due=due, shift_ms=self.shift_ms + shift_ms)
 
     def renumbered(self, revision: int) -> Page:
-        """Returns the same keys, all with this revision. It decompresses nothing."""
+        """Returns a copy of the page in which every key has this revision. It decompresses nothing."""
         cells = [
             (
                 key,
@@ -220,7 +220,7 @@ def _shifted(cell: Cell, shift_ms: int) -> Cell:
 
 
 def page_of(cells: Sequence[Cell], dictionary: Dictionary | None) -> Page:
-    """Packs cells that were made with this dictionary."""
+    """Builds a page from cells that were encoded with this compression dictionary."""
     tags, slots, bodies, marks, outside = bytearray(), [], [], [], {}
     counted_bytes = KEY_OVERHEAD_BYTES * len(cells)
     for key, form, header, stored in cells:

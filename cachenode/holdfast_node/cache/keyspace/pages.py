@@ -311,14 +311,17 @@ class Pages:
         return part
 
     def joined(self, following: Pages) -> Pages:
-        """Returns these keys and the following ones. Raises ValueError if they are in another order."""
+        """Returns these pages concatenated with `following`.
+
+        Raises ValueError if the keys are out of order.
+        """
         whole = Pages()
         whole.extend(self._starts, self._pages)
         whole.extend(*following.image())
         return whole
 
     def shifted(self, shift_ms: int) -> Pages:
-        """Returns the same keys with later deadlines."""
+        """Returns a copy of the pages with every deadline moved `shift_ms` later."""
         moved = Pages()
         moved.extend(self._starts, [page.shifted(shift_ms) for page in self._pages])
         return moved

@@ -24,7 +24,7 @@ def pack_record(recency: int, revision: int, deadline_ms: int, value: bytes) -> 
 
 
 def counted_bytes(key: bytes, record: bytes) -> int:
-    """Returns the size of a key against its budget: len(key) + len(value) + 64."""
+    """Returns the bytes that a key counts against the budget: len(key) + len(value) + 64."""
     return len(key) + len(record) + RECORD_OVERHEAD
 
 

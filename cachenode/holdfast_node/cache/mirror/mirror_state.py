@@ -44,7 +44,7 @@ class Progress(NamedTuple):
 
 
 class CopiedRange(NamedTuple):
-    """A range in which all keys have the same progress."""
+    """A key range of a mirror whose keys have all been copied up to the same point."""
 
     span: KeyRange
     progress: Progress
@@ -102,7 +102,7 @@ class MirrorState:
         return self._least[span]
 
     def advanced(self, span: KeyRange, page: Progress) -> MirrorState:
-        """Returns the state after a page of this range has been applied."""
+        """Returns the mirror state after a page of changes for this key range has been applied."""
         at = self._overlapping(span)
         touched = self.ranges[at]
         new = [
@@ -121,13 +121,13 @@ class MirrorState:
         return self if mirror.consumer_id and mirror.source == before.source else NO_MIRROR_STATE
 
     def cut(self, span: KeyRange) -> MirrorState:
-        """Returns the state for a shard that takes over this range."""
+        """Returns the mirror state for a new shard that takes over this key range."""
         inside = self.ranges[self._overlapping(span)]
         return replace(self, ranges=tuple(each._replace(span=each.span.intersect(span)) for each in inside))
 
     @staticmethod
     def joined(states: Sequence[MirrorState]) -> MirrorState:
-        """Returns the state for a merge's target, given the states of its sources in key order."""
+        """Returns the mirror state of a merged shard, given its sources' states in key order."""
         ranges = tuple(each for state in states for each in state.ranges)
         promoted = [state.promoted_revision for state in states]
         return MirrorState(

@@ -87,7 +87,7 @@ def _change(change: pb.Change, units: Units | None) -> MirroredChange:
 
 
 def write(space: MirroredKeyspace, op: Op) -> OpResult:
-    """Applies one step. The value of its result is a MirrorStepResult."""
+    """Applies one mirror step to the shard. The result's value is a MirrorStepResult."""
     span, step, mirror = op.range, op.feature, space.policy.mirror
     assert isinstance(step, MirrorStep), "only steps come here"
     assert span is not None, "the decoder gives every step a range"
@@ -161,7 +161,10 @@ def _renumber(space: MirroredKeyspace, span: KeyRange, revision: int) -> bytes:
 def _page(
     space: MirroredKeyspace, span: KeyRange, step: MirrorStep, result: pb.MirrorStepResult
 ) -> OpResult | None:
-    """Applies or compares a page. Returns the refusal, if there is one."""
+    """Applies a mirrored page to the shard's keys, or compares it with them.
+
+    Returns the refusal, if there is one.
+    """
     if refusal := _refusal(space, span, step):
         return refusal
     changes = step.changes
@@ -209,7 +212,7 @@ def _refusal(space: MirroredKeyspace, span: KeyRange, step: MirrorStep) -> OpRes
 def _differences(
     space: MirroredKeyspace, span: KeyRange, revision: int, changes: tuple[MirroredChange, ...]
 ) -> list[_Difference]:
-    """Returns what the changes would do to the parts of the range that have had no later page."""
+    """Returns the writes that mirrored changes require, skipping key ranges with newer data."""
     differences: list[_Difference] = []
     for part, progress in space.mirrored.parts(span):
         if progress is not None and progress.revision > revision:

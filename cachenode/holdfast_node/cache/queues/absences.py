@@ -110,7 +110,7 @@ def _is_recount(op: Op) -> bool:
 
 
 def _assumed_absent(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> list[bytes]:
-    """Returns the keys whose absence allows the steps to run."""
+    """Returns the keys that must be absent for the write to execute these steps."""
     keys, written = [], set[bytes]()
     for step in filter(_is_for_database, steps):
         if _needs_absence(step) and step.key not in written:

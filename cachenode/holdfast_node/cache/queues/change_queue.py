@@ -89,7 +89,7 @@ class QueueAge(NamedTuple):
     reached: bytes = b""
 
     def after(self, records: Pages, span: KeyRange, page_revision: int, now: tuple[int, int]) -> QueueAge:
-        """Returns the age after a page has been confirmed.
+        """Returns the queue's age after the consumer has confirmed a page of changes.
 
         `records` holds the remaining changes, and `now` is the shard's stamp and revision.
         """
@@ -195,7 +195,7 @@ class ChangeQueue:
         return None if record is None else _refused_change_of(key, record, 0)
 
     def row_may_differ(self, key: bytes, record: bytes) -> bool:
-        """Returns whether the row may lack the key's current record, although no change is pending."""
+        """Returns whether the database row may differ from the key, although no change is pending."""
         _, revision, deadline_ms = HEADER.unpack_from(record)
         if (
             revision <= max(self.forgotten_revision, self.first_revision)
@@ -297,7 +297,7 @@ class ChangeQueue:
             self.copy_again(revision)
 
     def add_removal(self, key: bytes, revision: int, stamp_ms: int, *, hides_write: bool) -> None:
-        """Queues the removal of a key for a consumer that stores. The key need not have existed."""
+        """Queues a key's removal for a consumer that writes to a database. The key need not have existed."""
         if self.consumer.wants(key):
             self.early.pop(key, None)
             self._record_arrival(stamp_ms, revision)
@@ -351,7 +351,10 @@ class ChangeQueue:
             self.marks.remove(key)
 
     def copy_again(self, revision: int) -> None:
-        """Restarts the copy, if the consumer copies, because keys have changed without being queued."""
+        """Restarts the consumer's copy of all keys, because keys have changed without being queued.
+
+        This does nothing for a consumer that does not copy.
+        """
         if self.consumer.copies:
             self.copied, self.copy_revision = (), revision
 
@@ -380,7 +383,7 @@ class ChangeQueue:
     # ---- changes out ----
 
     def take(self, keys: Pages, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
-        """Returns the first page of a range, without changing the queue.
+        """Returns the first page of changes in a key range, without modifying the queue.
 
         `keys`, `revision` and `stamp_ms` are the shard's.
         """
@@ -430,7 +433,7 @@ class ChangeQueue:
         return any(Marks.of_change(self.change_of(key))._replace(changed_at=0))
 
     def take_refused(self, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
-        """Returns the first page of the changes in a range that are set aside."""
+        """Returns the first page of the changes in a key range that the consumer has refused."""
         places, records = self.refused.first_items(*span, limit.changes + 1)
         length = _page_length(places, records, limit)
         changes = tuple(_refused_change_of(places[at], records[at], stamp_ms) for at in range(length))
@@ -475,7 +478,7 @@ class ChangeQueue:
         return count
 
     def refuse_again(self, refusals: Mapping[bytes, str], page_revision: int, revision: int) -> int:
-        """Sets the refused changes of a `take_refused` page aside again, and returns their number."""
+        """Sets aside the changes of a `take_refused` page that were refused again. Returns their number."""
         count = 0
         for key, reason in refusals.items():
             record = self.refused.get(key)
@@ -569,7 +572,7 @@ class ChangeQueue:
         return part
 
     def extend(self, following: ChangeQueue, shift_ms: int) -> None:
-        """Adds the queue of a merge's next source, whose clock is `shift_ms` behind."""
+        """Appends the queue of the next shard in a merge, whose clock is `shift_ms` behind."""
         times = [queue.age.since_ms for queue in (self, following) if queue.records.key_count]
         self.age = QueueAge(min(times, default=0), min(times, default=0))
         self.records = self.records.joined(following.records.shifted(shift_ms))
@@ -721,7 +724,7 @@ class QueuedKeyspace(Keyspace):
                 self.lost.is_incomplete |= queue.forgotten_revision > 0
 
     def storing(self, key: bytes) -> list[ChangeQueue]:
-        """Returns the queues of the consumers that store the key."""
+        """Returns the queues of the consumers that write this key to a database."""
         return [each for each in self.queues.values() if each.consumer.stores and each.consumer.wants(key)]
 
     def begin_queueing(self) -> None:

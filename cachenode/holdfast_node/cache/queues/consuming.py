@@ -62,7 +62,7 @@ _MARKER_WITHOUT_FLAG: Final = OpResult(
 
 
 def take(space: QueuedKeyspace, op: Op, now_ms: int) -> OpResult:
-    """Serves a Take. Changes nothing."""
+    """Serves a Take, which reads a page of a consumer's change queue without modifying it."""
     request = op.feature
     assert isinstance(request, Take), "only a Take comes here"
     assert op.range is not None, "the decoder gives every Take a range"
@@ -284,7 +284,7 @@ def _removals(queue: ChangeQueue, steps: tuple[Op, ...]) -> dict[bytes, bool]:
 
 
 def confirm(space: QueuedKeyspace, op: Op) -> OpResult:
-    """Applies a Confirm."""
+    """Applies a Confirm, with which a consumer acknowledges a page of its change queue."""
     page = op.feature
     assert isinstance(page, Confirm), "only a Confirm comes here"
     assert op.range is not None, "the decoder gives every Confirm a range"

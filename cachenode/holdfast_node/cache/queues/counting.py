@@ -1,4 +1,4 @@
-"""Keeps an increment from overwriting a row whose number the cache does not have.
+"""Keeps an increment from overwriting a database row whose value is not in the cache.
 
 The increment of an absent key continues from the key's write, if a queue still has that. Otherwise its change
 is marked with the number at which it began, which the consumer compares with the row.
@@ -31,7 +31,10 @@ NOT_COUNTING: Final = OpResult(
 
 
 class Count(NamedTuple):
-    """The mark that a key should have after a write. A `revision` of 0 stands for the write's revision."""
+    """The counter or insert mark to set on a key's queued change after a write.
+
+    A `revision` of 0 stands for the write's revision.
+    """
 
     queue: ChangeQueue
     key: bytes
@@ -55,7 +58,7 @@ def is_plain(space: QueuedKeyspace, key: bytes) -> bool:
 
 
 def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, list[Count]] | OpResult:
-    """Returns the write to apply in place of `op` together with its marks, or a refusal.
+    """Returns the write with its increments' initial values set, and their marks, or a refusal.
 
     `steps` are the steps that the write will execute.
     """
@@ -94,7 +97,7 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
 
 
 def may_settle(space: QueuedKeyspace, key: bytes, counted_at: int) -> bool:
-    """Returns whether the count marked `counted_at` still waits for its database row's number.
+    """Returns whether the counter marked `counted_at` still needs its database row's value added.
 
     This check ensures that the row's number is added only once.
     """
@@ -105,14 +108,14 @@ def may_settle(space: QueuedKeyspace, key: bytes, counted_at: int) -> bool:
 
 
 def _is_bounded(step: Op) -> bool:
-    """Returns whether the step moves towards a bound, which the row's number may have reached already."""
+    """Returns whether an increment moves towards a bound that the database row may have reached."""
     if (summand := step.sum) is None or not summand.by:
         return False
     return summand.maximum < INT64_MAX if summand.by > 0 else summand.minimum > INT64_MIN
 
 
 def _is_doubtful(queue: ChangeQueue, change: QueuedChange, level: int) -> bool:
-    """Returns whether the row may differ from what the change suggests.
+    """Returns whether the database row may differ from what the key's pending change suggests.
 
     A refused change never reached the row. The row may also be newer than a copied key, or than a change from
     before a recovery.

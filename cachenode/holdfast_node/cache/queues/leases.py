@@ -1,4 +1,4 @@
-"""Tracks which reader may take and confirm which places of a queue. All times are stamps.
+"""Tracks which reader may take and confirm each key range of a change queue. All times are stamps.
 
 Invariants:
 - Leases are disjoint and in order.
@@ -45,9 +45,10 @@ class Leases(tuple[Lease, ...]):
         return not Leases(each for each in own if each.until_ms >= until_ms)._gaps(span)
 
     def granted(self, requested: Lease, now_ms: int) -> Leases:
-        """Returns the leases with the reader's part of the range renewed, and the rest added.
+        """Returns the leases after granting the requested range to its reader.
 
-        There must be no rival.
+        The parts that the reader already holds are renewed. No other reader may have a live lease on the
+        range.
         """
         kept = Leases(
             each._replace(until_ms=max(each.until_ms, requested.until_ms))
