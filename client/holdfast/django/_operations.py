@@ -263,6 +263,8 @@ class Operations:
         if ttl_ms == 0:
             return bool(await self.delete(caller, [key]))
         if change := self.transactions.find(key):
+            if ttl_ms is None and change.ttl_ms is None:
+                return False  # as in Redis: there is no timeout to remove
             if change.current is not None:
                 passed_ms = round(elapsed_ms() - change.at_ms)
                 self._replace(key, change._replace(ttl_ms=ttl_ms and ttl_ms + passed_ms))

@@ -135,3 +135,9 @@ def test_a_set_between_a_delete_and_a_write_does_not_stay(cache, atomic, run, dr
         run(statement)
         assert cache.get("price") == 10
     assert cache.get("price") == price
+
+
+def test_persist_in_a_transaction_tells_whether_it_removed_a_timeout(cache, atomic):
+    with atomic(commits=True):
+        cache.set("price", 20, 60)
+        assert (cache.persist("price"), cache.persist("price")) == (True, False)
