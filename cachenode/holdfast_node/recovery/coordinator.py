@@ -52,7 +52,8 @@ class Surveyed(NamedTuple):
     """The outcome of a survey of the nodes.
 
     Attributes:
-        requested_ms: The wall clock time just before the surveys were requested, from which their ages count.
+        requested_ms: The wall clock time just before the surveys were requested. Subtracting a replica's
+            age gives the time up to which its data is complete.
     """
 
     outcome: Outcome

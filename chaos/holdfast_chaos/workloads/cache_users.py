@@ -2,7 +2,8 @@
 
 They run alongside the other clients of a run.
 
-The database is a version for each row, in this process. `checkers/services/cache.py` describes the notes.
+The simulated database lives in this process, and stores only a version number for each row. Reads and writes
+are recorded as notes, which `checkers/services/cache.py` describes and checks.
 """
 
 from __future__ import annotations

@@ -7,8 +7,6 @@ so the same seed gives the same run.
   middle of an event. A job of the WAL or file thread takes a random time, and its `done` is an event.
 - network.py: connections that are slow, stall, break and come back.
 - disk.py: synced data survives. A power loss decides at random what happens to the rest.
-
-Not modelled: clocks that drift.
 """
 
 from __future__ import annotations

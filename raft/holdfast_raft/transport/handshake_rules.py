@@ -1,13 +1,13 @@
 """The decisions of the handshake: which peer is accepted, and when to dial again. Needs no socket.
 
-The node with the lower id dials. It opens both lanes and sends the same epoch on each. The acceptor answers
-when it has both, and the link is open. It remembers the newest epoch of each peer. A newer epoch ends the
-open link; an older one is refused, and the refusal contains the newest epoch. So a node whose wall clock was
-set back can still connect after a restart.
+The node with the lower id dials both lanes, and sends the same epoch on each. An epoch is a number from the
+wall clock that orders its attempts. The link is open once the acceptor has both lanes and has answered. A
+newer epoch ends the open link. An older one is refused, and the refusal contains the newest epoch, so that a
+node whose clock was set back can retry with a higher one.
 
-Two nodes with one cluster name belong to different clusters if one has met another data directory under the
-id of the other, or if they have never met and their clusters have different incarnations. Nodes that have met
-stay in one cluster, whatever becomes of its incarnation.
+Two nodes with the same cluster name belong to different clusters if either remembers a different data
+directory for the other's id, or if they have never met and their clusters have different incarnations. Once
+they have met, a new incarnation does not separate them.
 """
 
 from __future__ import annotations

@@ -183,7 +183,7 @@ class GroupState:
 
     @property
     def starts_at_snapshot(self) -> bool:
-        """Whether a replica's log continues a snapshot, and not only its creation record."""
+        """Whether the replica's log starts after a snapshot, be it the initial one or a later one."""
         assert self.created is not None, "it is a replica"
         return self.base_index != self.created.base_index or self.created.snapshot_crc != 0
 
