@@ -77,7 +77,7 @@ class Regions:
             start = self.rng.choice((b"", b"", *KEYS))
         places = pb.Places(start=start, end=self.source.at(start)[0].end)
         take = pb.Take(consumer=CONSUMER.id, places=places, limit=self.rng.choice((2, 4, 0)))
-        if (page := self.source.execute(start, consume=take).changes) is not None:
+        if (page := self.source.execute(start, take=take).changes) is not None:
             copies = self.rng.choice((1, 1, 2))
             self.deliveries += [self._deliver(page, self.source.stamp) for _ in range(copies)]
         return page

@@ -64,7 +64,7 @@ class Workers:
 
     def _page(self, table: Table) -> Generator[None, None, None]:
         yield
-        page = self.cache.execute(b"", consume=pb.Take(consumer=CONSUMER.id)).changes
+        page = self.cache.execute(b"", take=pb.Take(consumer=CONSUMER.id)).changes
         yield
         table.store([Row(each.key, "write", table.rows.cells(each.key, each.value)) for each in page.changes])
         self._check_rows()
