@@ -33,7 +33,7 @@ demo: .venv/.server ## like `make run`, with a fleet of simulated devices; open 
 	@exec .venv/bin/holdfast dev --data ./.holdfast --fleet $(DEVICES) $(ARGS)
 test-unit: setup .venv/.compiled ## run the product's unit tests, for quick feedback while you work
 	$(PYTEST) -m "not slow" tests/unit $(ARGS)
-test: setup .venv/.compiled ## run the unit tests, real clusters, the simulator and a short chaos run (about 5 minutes, needs only Python)
+test: setup .venv/.compiled ## run the unit tests, real clusters, the simulator and a short chaos run (5 to 8 minutes, needs only Python)
 	$(PYTEST) -m "not slow" $(ARGS)
 test-all: setup .venv/.compiled ## run every test, including earlier releases, the console, other languages and all chaos runs
 	$(PYTEST) $(ARGS)

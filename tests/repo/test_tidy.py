@@ -25,11 +25,7 @@ from tests.repo.sources import (
 
 FUNCTION_LINES_MAX = 70
 # file:function -> why it may be longer.
-LONG_FUNCTIONS = {
-    "client/holdfast/admin/_client.py:create_namespace": "over a third is its entry in the API reference",
-    "client/holdfast/changes/_client.py:follow": "over a third is its entry in the API reference",
-    "client/holdfast/rollouts/_client.py:start": "over a third is its entry in the API reference",
-}
+LONG_FUNCTIONS: dict[str, str] = {}
 
 BANNED_NAMES = re.compile(r"(?i)(?:^|_)(utils?|helpers?|managers?|common|misc)(?:_|$)")
 BANNED_CLASS = re.compile(r"(Utils?|Helper|Manager|Common|Misc)(?:$|[A-Z])")

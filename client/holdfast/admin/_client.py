@@ -124,7 +124,13 @@ class AdminClient:
         request = pb.CreateNamespaceRequest(
             namespace=wanted, shards=count, cuts=starts, shard_per_node=not count
         )
-        cluster = self._connection
+        return await self._create_namespace(request, wanted, exist_ok=exist_ok)
+
+    async def _create_namespace(
+        self, request: pb.CreateNamespaceRequest, wanted: pb.Namespace, *, exist_ok: bool
+    ) -> Namespace:
+        """Sends a checked request, and waits until the nodes know the namespace."""
+        cluster, name = self._connection, wanted.name
         try:
             namespace = await self._configure(Admin.create_namespace, request, wanted)
         except InvalidError as exc:

@@ -217,15 +217,7 @@ class ChangeQueues:
         Raises:
             ConditionFailedError: Another reader has taken over.
         """
-        if not 1 <= whole(parallel, "parallel") <= PARALLEL_MAX:
-            raise invalid("parallel", f"must be 1 to {PARALLEL_MAX}, not {parallel}")
-        if not 0.01 <= real(wait_s, "wait_s") <= WAIT_S_MAX:
-            raise invalid("wait_s", f"must be 0.01 to {WAIT_S_MAX:g} s, not {wait_s}")
-        if flag(refused, "refused") and not once:
-            raise invalid(
-                "refused",
-                "needs once=True, because a change that is refused again would be redelivered immediately",
-            )
+        _check_follow_options(parallel, wait_s, refused=refused, once=once)
         request, lease_ms = self._take_request(consumer, limit, refused), _lease_ms(lease_s)
 
         async def take(places: KeyRange, handled: Handled | None, may_wait: bool) -> ChangePage:
@@ -410,6 +402,18 @@ def _name(given: str) -> str:
     if not text(given, "consumer"):
         raise invalid("consumer", "needs a name")
     return given
+
+
+def _check_follow_options(parallel: int, wait_s: float, *, refused: bool, once: bool) -> None:
+    if not 1 <= whole(parallel, "parallel") <= PARALLEL_MAX:
+        raise invalid("parallel", f"must be 1 to {PARALLEL_MAX}, not {parallel}")
+    if not 0.01 <= real(wait_s, "wait_s") <= WAIT_S_MAX:
+        raise invalid("wait_s", f"must be 0.01 to {WAIT_S_MAX:g} s, not {wait_s}")
+    if flag(refused, "refused") and not once:
+        raise invalid(
+            "refused",
+            "needs once=True, because a change that is refused again would be redelivered immediately",
+        )
 
 
 def _lease_ms(lease_s: float | None) -> int:

@@ -118,6 +118,11 @@ class Rollouts:
             standing=flag(standing, "standing"),
             **_canary(canary),
         )
+        return await self._start(name, plan, timeout_s, dry_run=dry_run)
+
+    async def _start(
+        self, name: str, plan: pb.RolloutPlan, timeout_s: float | None, *, dry_run: bool
+    ) -> Rollout:
         if timeout_s is None:  # without a cluster, Start itself would try for minutes
             await self._call(pb.RolloutsListRequest(), None)
             timeout_s = START_S
