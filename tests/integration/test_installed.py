@@ -38,6 +38,7 @@ CAN_DIFFER = (
     "unit/holdfast_worker/test_config.py",
     "unit/holdfast_worker/test_holder.py",
     "integration/test_neighbours.py::test_greenlets_share_clients_and_never_see_their_loop",
+    "virtual/test_world.py",  # `make test` needs the virtual loop, which uses the internals of asyncio
 )
 FOR_TESTS = "pytest pytest-timeout hypothesis attrs pydantic werkzeug starlette django httpx gevent"
 

@@ -128,6 +128,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         directory. The caller cuts it off from its sockets and disk first, so that nobody can notice this.
         """
         caller = asyncio._get_running_loop()
+        if calling_task := caller and asyncio.current_task(caller):
+            asyncio._leave_task(caller, calling_task)  # Python 3.14 allows one running task for each thread
         self.set_exception_handler(lambda *_: None)
         for task in list(self.tasks):
             task.cancel()
@@ -149,6 +151,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self._cancel_next_pass()
         self._timers.clear()
         asyncio._set_running_loop(caller)
+        if calling_task:
+            asyncio._enter_task(caller, calling_task)
         self.close()
 
     # ---- threads ----
