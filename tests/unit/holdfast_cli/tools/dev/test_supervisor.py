@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 import sys
 
 import pytest
@@ -49,6 +50,14 @@ def test_the_reason_comes_from_the_node(problems, why):
 
     assert there == why
     assert "does not answer" in gone
+
+
+def test_a_silent_node_with_tls_is_named_by_its_https_address():
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+
+    reason = asyncio.run(supervisor.not_ready_reason(address, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)))
+
+    assert reason == f"https://{address}/readyz does not answer"
 
 
 def test_a_start_that_takes_too_long_reports_the_reason(tmp_path, monkeypatch):
