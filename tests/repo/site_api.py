@@ -1,9 +1,12 @@
-"""A Griffe extension that shows the SDK's blocking methods in the API reference.
+"""A Griffe extension that shows the SDK's generated methods in the API reference.
 
-They are assignments such as `get = blocking(Client.get)`, in which Griffe sees only an attribute.
+They are assignments such as `get = blocking(Client.get)` or `add, aadd = _both(_add)`, in which Griffe
+sees no method.
 """
 
 from __future__ import annotations
+
+import ast
 
 import griffe
 
@@ -36,4 +39,23 @@ def blocking_form(name: str, method: griffe.Function) -> griffe.Function:
         parameters=method.parameters,
         returns=None if "Async" in str(method.returns) or "async" not in method.labels else method.returns,
         docstring=griffe.Docstring(f"{summary} This is the blocking form of {link}."),
+    )
+
+
+class DjangoMethods(griffe.Extension):
+    def on_class_members(self, *, node, cls, **_):
+        for statement in node.body:
+            match statement:
+                case ast.Assign([ast.Tuple([plain, awaited])], ast.Call(ast.Name("_both"), [source])):
+                    cls.set_member(plain.id, django_form(plain.id, awaited.id, cls[source.id]))
+
+
+def django_form(name: str, async_name: str, method: griffe.Function) -> griffe.Function:
+    """Returns the public form of a private method of the Django backend, which lacks the `caller`."""
+    return griffe.Function(
+        name,
+        lineno=method.lineno,
+        parameters=griffe.Parameters(*(each for each in method.parameters if each.name != "caller")),
+        returns=method.returns,
+        docstring=griffe.Docstring(f"{method.docstring.value}\n\nThe async form is `{async_name}`."),
     )
