@@ -815,14 +815,14 @@ def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site):
     in_this_process(site, "late", act)
 
 
-def test_a_child_that_is_put_off_protects_its_parent_from_a_later_removal(site):
+def test_a_child_that_is_postponed_protects_its_parent_from_a_later_removal(site):
     """The job has just started, and gets the removal before it has looked at the rows that are put off."""
     site.sql("CREATE TABLE unseen (key TEXT PRIMARY KEY, value TEXT REFERENCES unseen, old INT)")
     site.sql("INSERT INTO unseen VALUES ('root', NULL, NULL), ('a', 'root', 1)")
 
     async def act(run):
         client, job, has_page = run.client, write_behind.WriteBehind(run), asyncio.Event()
-        submit, retry_put_off = job._submit, job._delivery.retry_put_off
+        submit, retry_postponed = job._submit, job._delivery.retry_postponed
 
         async def submit_first(page):
             reasons = await submit(page)
@@ -831,9 +831,9 @@ def test_a_child_that_is_put_off_protects_its_parent_from_a_later_removal(site):
 
         async def retry_later():
             await has_page.wait()
-            await retry_put_off()
+            await retry_postponed()
 
-        job._submit, job._delivery.retry_put_off = submit_first, retry_later
+        job._submit, job._delivery.retry_postponed = submit_first, retry_later
         await client.put("child", "a")
         await client.changes.confirm(await client.changes.take(run.job.consumer), {b"child": "not yet: busy"})
         await client.remove("a")

@@ -169,7 +169,7 @@ class Driver:
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
         self._stalled_at = float("inf")  # the next tick plus STALL_AFTER; unset before the first tick
-        self._tick_put_off = False  # because a turn was late
+        self._tick_postponed = False  # because a turn was late
         self._next_retention = now + RETENTION_EVERY
 
     # ---- groups --------------------------------------------------------------------------------------
@@ -492,8 +492,8 @@ class Driver:
         if late:
             for group in self.groups.values():
                 group.loop_was_late(now)
-            if not self._tick_put_off:  # once: a loop that is always late must send heartbeats too
-                self._tick_put_off = True
+            if not self._tick_postponed:  # once: a loop that is always late must send heartbeats too
+                self._tick_postponed = True
                 self._tick_at(max(self._next_tick, now + self.timing.heartbeat / 2))
         if self._inbox or self._events:
             self._drain()
@@ -580,7 +580,7 @@ class Driver:
         self.disk.tick(now, self.timing.heartbeat + min(now - self._next_tick, PAUSED_AFTER))
         self.peers.tick()
         self.handover.tick(now, is_disk_full=self.disk_capacity.is_full)
-        self._tick_put_off = False
+        self._tick_postponed = False
         self._tick_at(now + self.timing.heartbeat)
         self._heartbeats.wake_unheard(now - self.timing.timeout_min)
         for group in self._heartbeats.awake():

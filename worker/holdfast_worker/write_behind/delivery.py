@@ -51,7 +51,7 @@ The cap is needed because an outage may have made the last search slow.
 """
 MARKS_MAX, SWEEP_REST = 100, 10
 """From MARKS_MAX marks on, the job searches sooner: it pauses only SWEEP_REST times as long as the search."""
-PUT_OFF_S_MIN, PUT_OFF_S_MAX = 0.25, 5.0
+POSTPONED_S_MIN, POSTPONED_S_MAX = 0.25, 5.0
 """The bounds of the pause after a pass over the postponed rows, which is twice the pass's duration."""
 DUE_MAX: Final = 16
 """The most removals that a page may have to be stored in revision order.
@@ -161,11 +161,13 @@ class Delivery:
         if neighbours.referring_jobs() != {neighbours.own}:
             return []
         with contextlib.suppress(HoldfastError):  # then the order is not known
-            if not await self._may_have_put_off_writes() and await self._has_original_shard(removals[0].key):
+            if not await self._may_have_postponed_writes() and await self._has_original_shard(
+                removals[0].key
+            ):
                 return removals
         return []
 
-    async def _may_have_put_off_writes(self) -> bool:
+    async def _may_have_postponed_writes(self) -> bool:
         """Returns whether the job's queue may contain a postponed write.
 
         It reads the queue, because `order` knows no such writes until the first pass.
@@ -300,14 +302,14 @@ class Delivery:
             while len(self._table.marks) < MARKS_MAX and time.monotonic() < began + SWEEP_S:  # noqa: ASYNC110
                 await asyncio.sleep(IDLE_S)
 
-    async def retry_put_off(self) -> None:
+    async def retry_postponed(self) -> None:
         """Keeps retrying the postponed rows whenever there are any, until the task is cancelled."""
         while True:
             self._has_work.clear()
             began, must_go_on = time.monotonic(), True
             with suppress_outages():
                 must_go_on = await self._pass()
-            await asyncio.sleep(min(max(PUT_OFF_S_MIN, 2 * (time.monotonic() - began)), PUT_OFF_S_MAX))
+            await asyncio.sleep(min(max(POSTPONED_S_MIN, 2 * (time.monotonic() - began)), POSTPONED_S_MAX))
             if must_go_on:
                 continue
             try:

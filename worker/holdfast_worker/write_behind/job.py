@@ -95,7 +95,7 @@ class WriteBehind:
                 )
                 tasks.create_task(self._delivery.store_pages())
                 tasks.create_task(self._delivery.sweep_marks())
-                tasks.create_task(self._delivery.retry_put_off())
+                tasks.create_task(self._delivery.retry_postponed())
                 tasks.create_task(self._report_stats())
         except ExceptionGroup as group:
             raise group.exceptions[0] from None

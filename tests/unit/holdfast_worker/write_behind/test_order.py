@@ -47,9 +47,9 @@ class Jobs:
         self.stored |= {each.key for each in changes} - refusals.keys()
         page = ChangePage(tuple(changes), EVERYWHERE, False, b"", self.now, 1, 1, b"")
         reasons = order.reasons(page, changes, stages, refusals)
-        put_off = {key for key, reason in reasons.items() if reason.startswith(NOT_YET)}
-        self.refused |= reasons.keys() - put_off
-        return [each._replace(refusal=reasons[each.key]) for each in changes if each.key in put_off]
+        postponed = {key for key, reason in reasons.items() if reason.startswith(NOT_YET)}
+        self.refused |= reasons.keys() - postponed
+        return [each._replace(refusal=reasons[each.key]) for each in changes if each.key in postponed]
 
 
 @pytest.mark.parametrize("seed", range(20))

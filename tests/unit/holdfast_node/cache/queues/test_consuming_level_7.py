@@ -107,7 +107,7 @@ def test_a_document_is_marked_with_its_first_write_that_is_not_stored() -> None:
     assert marks(state).changed_at == second
 
 
-def test_a_copy_has_all_fields_of_a_document_even_if_it_is_put_off() -> None:
+def test_a_copy_has_all_fields_of_a_document_even_if_it_is_postponed() -> None:
     state = shard(copies=True)
     put(state, b"other")
     put(state, b"k", PLAIN)
