@@ -7,6 +7,8 @@ SERVICE_CHAOS = --nemesis kill-leader,isolate-leader,partition-clients,pause-lea
   $(if $(OUT),--out $(OUT)) $(ARGS)
 # Vetted with the libraries of client/go. Its own module has etcd's versions of them, and would compile gRPC a second time.
 GOLOAD := $(abspath $(filter-out %/peers.go,$(wildcard bench/goload/*.go)))
+# Maven ends before an optimizing compiler would pay off.
+SHORT_LIVED_JVM := -XX:TieredStopAtLevel=1
 # Two workers for each core, because many tests wait for other processes. JOBS=0: no workers, as for --pdb.
 JOBS ?= $(shell $(PY) -c 'from holdfast_raft.platform.operating_system import usable_cpus; print(min(16, 2 * len(usable_cpus())))')
 # The tests of a file share their cluster, so a file stays on one worker. tests/conftest.py orders the files.
@@ -63,7 +65,7 @@ lint-clients: #: lint all Go code, and lint and test the Go, Java and Node.js pa
 	go vet -C client/go -trimpath $(GOLOAD)
 	go test -C client/go -trimpath .
 	npm ci --prefix client/node --no-audit --no-fund --prefer-offline && npm test --prefix client/node
-	mvn --batch-mode --quiet --file client/java test spotless:check pmd:check
+	MAVEN_OPTS="$(SHORT_LIVED_JVM) $$MAVEN_OPTS" mvn --batch-mode --quiet --file client/java test spotless:check pmd:check
 types: setup #: run mypy --strict
 	.venv/bin/mypy
 format: setup ## format the code and apply automatic fixes, with ruff and Biome

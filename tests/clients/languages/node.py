@@ -9,20 +9,20 @@ from tests.integration.example_programs import ROOT, need, run
 NPM = ("npm", "--no-audit", "--no-fund", "--prefer-offline")
 
 
-def build(tree: Path, copy: Path) -> Path:
+def build(tree: Path, copy: Path, *npm_flags: str) -> Path:
     """Builds the package of a source tree in a copy of it. Returns the package's folder there."""
     need("nodejs npm", shutil.which("node"), shutil.which("npm"))
     package = copy / "client/node"
     outputs = shutil.ignore_patterns("node_modules", "dist", "generated")
     shutil.copytree(tree / "client/node", package, ignore=outputs)
     shutil.copytree(tree / "proto", copy / "proto")
-    run(*NPM, "ci", "--prefix", package, cwd=copy)
+    run(*NPM, "ci", *npm_flags, "--prefix", package, cwd=copy)
     return package
 
 
 def install(home: Path) -> Installed:
     checkout = home / "checkout"
-    package = build(ROOT, checkout)
+    package = build(ROOT, checkout, "--ignore-scripts")  # `npm pack` compiles it
     (home / "package.json").write_text("{}")
     run(*NPM, "pack", package, cwd=home)
     run(*NPM, "install", *home.glob("holdfast-client-*.tgz"), cwd=home)
