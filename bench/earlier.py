@@ -58,12 +58,12 @@ def started(
     return bench.ours(splits=cuts(setup.shards, Load("put", "")), environment=environment)
 
 
-def environment_of(release: str, folder: Path) -> dict[str, str]:
+def environment_of(release: str) -> dict[str, str]:
     """Returns an environment that imports the packages of an earlier commit.
 
     The command line's package is left out, because the generators use its load loops from this checkout.
     """
-    paths = releases.extract(release, folder)["PYTHONPATH"].split(os.pathsep)
+    paths = releases.environment(release)["PYTHONPATH"].split(os.pathsep)
     return {"PYTHONPATH": os.pathsep.join(path for path in paths if Path(path).name != "cli")}
 
 
@@ -71,7 +71,7 @@ def measured(bench: Bench, release: str, rows: Sequence[str]) -> dict[str, Runs]
     """Measures each row on both sides. Raises PeerAbsentError if a row needs Go and it is missing."""
     if any(row in standard_rows.ROWS for row in rows):
         go_driver.built()
-    environment = environment_of(release, bench.folder / "before")
+    environment = environment_of(release)
     runs_by_row: dict[str, Runs] = {}
     for setup, loads in LOADS.items():
         chosen = {

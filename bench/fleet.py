@@ -387,7 +387,7 @@ def main() -> None:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         sides = {"now": {}}
         if options.before:
-            sides["before"] = releases.extract(options.before, home / "commit")
+            sides["before"] = releases.environment(options.before)
         fleets = [stack.enter_context(running(name, home / name, sides[name], options)) for name in sides]
         if options.part == "return":
             returning(fleets, options)

@@ -37,7 +37,7 @@ class Side:
 
     def __init__(self, stack: ExitStack, bench: Bench, commit: str, nodes: int) -> None:
         self.name, home = commit or "now", bench.folder / (commit or "now")
-        environment = releases.extract(commit, home / "source") if commit else {}
+        environment = releases.environment(commit) if commit else {}
         self._cluster = stack.enter_context(bench.ours(nodes=nodes, environment=environment))
         self._broker = stack.enter_context(Mosquitto(home / "broker"))
         environment |= {"HOLDFAST_ENDPOINTS": self._cluster.endpoints}

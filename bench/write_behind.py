@@ -190,7 +190,7 @@ def measure_rates(home, options):
     with ExitStack() as stack:
         sides = [("", stack.enter_context(storing(home / "now", {})))]
         if options.before:
-            environment = releases.extract(options.before, home / "code")
+            environment = releases.environment(options.before)
             sides.append((f"{options.before}: ", stack.enter_context(storing(home / "before", environment))))
         for number in range(options.rounds):
             for label, side in reversed(sides) if number % 2 else sides:

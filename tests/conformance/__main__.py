@@ -83,7 +83,7 @@ def _started(home: Path, certificates: Certificates, release: str | None, stack:
     files = dict(zip(("ca_file", "cert_file", "key_file"), certificate, strict=False))
     environment = variables({**files, "mode": "prefer"})
     if release:
-        environment |= released.environment(release, home / release)
+        environment |= released.environment(release)
     cluster = stack.enter_context(closing(ProcessCluster(home, environment=environment)))
     cluster.start(init=True)
     cluster.leader()

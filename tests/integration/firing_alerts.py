@@ -111,7 +111,7 @@ def test_an_upgrade_that_is_not_finalized_raises_an_alert(tmp_path):
     released.require("0.5.0")
     with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
         today = cluster.environment
-        cluster.environment = today | released.environment("0.5.0", tmp_path / "released")
+        cluster.environment = today | released.environment("0.5.0")
         cluster.start(init=True)
         cluster.nodes[1].stop()
         cluster.environment = today

@@ -52,5 +52,5 @@ def test_the_earlier_side_of_a_comparison_uses_the_sdk_of_its_commit(tmp_path) -
     (now,), (before,) = earlier.measured(bench, releases.LATEST, ["sget-256"])["sget-256"].values()
 
     assert [said["sdk"] for said in now.said] == [holdfast.__file__] * 2
-    assert before.said[0]["sdk"].startswith(str(tmp_path))
+    assert f"/.cache/releases/{releases.commit_of('latest')}" in before.said[0]["sdk"]
     assert (now.errors, before.errors) == (0, 0)

@@ -10,7 +10,6 @@ import pkgutil
 import runpy
 import subprocess
 import sys
-import tempfile
 from importlib import import_module
 from pathlib import Path
 
@@ -28,9 +27,9 @@ def require(release: str) -> None:
         pytest.skip(releases.why_missing(release))
 
 
-def environment(release: str, folder: Path) -> dict[str, str]:
-    """The variables with which Python imports the product of a release. folder: a new one for its code."""
-    variables = releases.extract(release, folder)
+def environment(release: str) -> dict[str, str]:
+    """The variables with which Python imports the product of a release."""
+    variables = releases.environment(release)
     # The helpers of the tests need today's harness.
     paths = [path for path in variables["PYTHONPATH"].split(os.pathsep) if Path(path).name != "chaos"]
     return {"PYTHONPATH": os.pathsep.join(paths)}
@@ -38,10 +37,8 @@ def environment(release: str, folder: Path) -> dict[str, str]:
 
 def run(release: str, module: str, *arguments: str) -> str:
     """Runs a module in a process that imports the release. Returns its stdout."""
-    with tempfile.TemporaryDirectory() as folder:
-        variables = {**os.environ, **environment(release, Path(folder) / release)}
-        command = [sys.executable, "-m", "tests.release.released", EXTRACTED, module, *arguments]
-        return subprocess.check_output(command, cwd=ROOT, env=variables, text=True)
+    command = [sys.executable, "-m", "tests.release.released", EXTRACTED, module, *arguments]
+    return subprocess.check_output(command, cwd=ROOT, env=os.environ | environment(release), text=True)
 
 
 def _rename_command_line() -> None:

@@ -37,7 +37,7 @@ def test_todays_sdk_finds_the_direct_port_of_a_released_node(tmp_path):
     """The node names it in its welcome."""
     released.require(RELEASE)
     with secured(tmp_path, nodes=1) as cluster:
-        cluster.environment |= released.environment(RELEASE, tmp_path / "released")
+        cluster.environment |= released.environment(RELEASE)
         cluster.start(init=True)
         with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as client:
             eventually(lambda: client.get("k").served.path == "direct", "the stream moves")

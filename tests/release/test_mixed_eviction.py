@@ -73,7 +73,7 @@ def mixed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgrade]:
     released.require(RELEASE)
     home = tmp_path_factory.mktemp("eviction")
     with closing(ProcessCluster(home, nodes=2)) as cluster:
-        upgrade = Upgrade(cluster, released.environment(RELEASE, home / "released"))
+        upgrade = Upgrade(cluster, released.environment(RELEASE))
         upgrade.run("plan pause --all")
         yield upgrade
 

@@ -56,7 +56,7 @@ def mixed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
     home = tmp_path_factory.mktemp("mixed")
     with secured(home, nodes=2) as cluster:
         today = cluster.environment
-        cluster.environment = today | released.environment(RELEASE, home / "released")
+        cluster.environment = today | released.environment(RELEASE)
         cluster.start(init=True)
         cluster.nodes[NEW].stop()
         cluster.environment = today

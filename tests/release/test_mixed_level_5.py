@@ -26,7 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
     home = tmp_path_factory.mktemp("mixed")
     with closing(ProcessCluster(home, nodes=2)) as mixed:
         today = mixed.environment
-        mixed.environment = today | released.environment(RELEASE, home / "released")
+        mixed.environment = today | released.environment(RELEASE)
         mixed.start(init=True)
         mixed.nodes[NEW].stop()
         mixed.environment = today

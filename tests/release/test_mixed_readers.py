@@ -38,7 +38,7 @@ def test_a_reader_works_before_during_and_after_the_upgrade(tmp_path: Path) -> N
 
     with closing(ProcessCluster(tmp_path)) as cluster:
         today = cluster.environment
-        cluster.environment = today | released.environment(RELEASE, tmp_path / "released")
+        cluster.environment = today | released.environment(RELEASE)
         cluster.start(init=True)
         cluster.environment = today
         for node in cluster.nodes.values():

@@ -28,7 +28,7 @@ def test_the_release_forwards_no_write_of_a_revoked_certificate(tmp_path: Path) 
     released.require(RELEASE)
     with closing(PartitionedCluster(tmp_path)) as cluster:
         today, (first, second, old) = cluster.environment, cluster.nodes.values()
-        cluster.environment = today | released.environment(RELEASE, tmp_path / "released")
+        cluster.environment = today | released.environment(RELEASE)
         cluster.start(init=True)
         cluster.environment = today
         for node in (first, second):

@@ -25,10 +25,10 @@ RELEASE = "0.1.0"
 
 
 @pytest.fixture
-def released(tmp_path: Path) -> dict[str, str]:
+def released() -> dict[str, str]:
     """The environment in which Python imports the release."""
     require(RELEASE)
-    return {**os.environ, **environment_of(RELEASE, tmp_path / "released")}
+    return {**os.environ, **environment_of(RELEASE)}
 
 
 @pytest.fixture

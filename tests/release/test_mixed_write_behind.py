@@ -26,7 +26,7 @@ def test_the_removals_of_a_tree_are_stored_in_their_real_order(tmp_path: Path, r
     with closing(SecuredCluster(tmp_path, nodes=1)) as cluster:
         if release:
             released.require(release)
-            cluster.environment |= released.environment(release, tmp_path / "released")
+            cluster.environment |= released.environment(release)
         cluster.start(init=True)
         cluster.token = cluster.run("auth enable")["secret"]
         cluster.run("namespace create tree")

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 def test_the_sdk_sends_no_option_that_the_release_would_ignore(tmp_path: Path) -> None:
     """No node of today is there to refuse it."""
     released.require(RELEASE)
-    environment = released.environment(RELEASE, tmp_path / "released")
+    environment = released.environment(RELEASE)
     with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
         cluster.start(init=True)
         command(cluster, "namespace create fleet --noevict")
@@ -41,7 +41,7 @@ def test_the_sdk_sends_no_option_that_the_release_would_ignore(tmp_path: Path) -
 def test_the_command_and_the_sdk_look_for_jobs_if_the_node_does_not(tmp_path: Path) -> None:
     """A node of 0.3.0 would delete both namespaces."""
     released.require("0.3.0")
-    environment = released.environment("0.3.0", tmp_path / "released")
+    environment = released.environment("0.3.0")
     with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
         cluster.start(init=True)
         command(cluster, "namespace create fleet --noevict")
@@ -62,7 +62,7 @@ def test_the_command_and_the_sdk_look_for_jobs_if_the_node_does_not(tmp_path: Pa
 def test_the_admin_client_changes_nothing_if_a_setting_would_be_ignored(tmp_path: Path) -> None:
     """A node of 0.1.0 knows neither limits nor policies of eviction."""
     released.require("0.1.0")
-    environment = released.environment("0.1.0", tmp_path / "released")
+    environment = released.environment("0.1.0")
     with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
         cluster.start(init=True)
         with holdfast.admin.connect_blocking(cluster.endpoints, timeout_s=WITHIN_S) as admin:
@@ -80,7 +80,7 @@ def test_the_admin_client_changes_nothing_if_a_setting_would_be_ignored(tmp_path
 def test_clusters_of_the_first_release_are_told_apart_although_they_share_a_name(tmp_path: Path) -> None:
     """Their nodes name no incarnation."""
     released.require("0.1.0")
-    environment = released.environment("0.1.0", tmp_path / "released")
+    environment = released.environment("0.1.0")
     with (
         closing(ProcessCluster(tmp_path / "own", nodes=2, environment=environment)) as own,
         closing(ProcessCluster(tmp_path / "other", nodes=1, environment=environment)) as other,

@@ -301,7 +301,7 @@ class TestRelease030(TestRelease020):
         """Its worker runs a new rollout. Its node applies all new entries, and gets the same digests."""
         released.require(self.release)
         worker.close()
-        today, release = cluster.environment, released.environment(self.release, tmp_path / "released")
+        today, release = cluster.environment, released.environment(self.release)
         with (
             connect(cluster, METERS) as client,
             stored_features.working(cluster, source, "", environment=release),

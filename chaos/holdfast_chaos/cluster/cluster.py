@@ -59,7 +59,7 @@ class Cluster:
         self.frozen: list[int] = []
         self.links = Links()
         self.specs = self._node_specs(nodes)
-        self.release = releases.extract(release, home / "release") if release else {}
+        self.release = releases.environment(release) if release else {}
         self.wants_leases = False
         """Whether to switch leases on when an upgrade has been finalized."""
         self._settings = settings

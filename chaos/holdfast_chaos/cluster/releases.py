@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -22,8 +23,10 @@ COMMITS: Final = {
 """The commit of each released version, oldest first."""
 LATEST: Final = list(COMMITS)[-1]
 
-_GIT: Final = ("git", "-C", str(Path(__file__).parents[3]))
-_FOLDERS: Final = ("client", "cli", "raft", "cachenode", "worker", "chaos")
+PACKAGE_FOLDERS: Final = ("client", "cli", "raft", "cachenode", "worker", "chaos")
+
+_CHECKOUT: Final = Path(__file__).parents[3]
+_GIT: Final = ("git", "-C", str(_CHECKOUT))
 
 
 def commit_of(release: str) -> str:
@@ -46,24 +49,37 @@ def why_missing(release: str) -> str:
     return f"this checkout does not have the commit {release}; the releases are {', '.join(COMMITS)}"
 
 
-def extract(release: str, folder: Path) -> dict[str, str]:
-    """Extracts the packages of a version or commit into a new folder.
+def environment(release: str) -> dict[str, str]:
+    """Returns the environment variables that make Python import the packages of a version or commit.
 
-    Returns the environment variables that make Python import them.
+    All runs share one copy of each commit in .cache/releases, so that Python compiles it only once.
     """
-    names = unpack(release, folder, _FOLDERS)
-    return {"PYTHONPATH": os.pathsep.join(str(folder.absolute() / name) for name in names)}
+    command = (*_GIT, "rev-parse", "--verify", f"{commit_of(release)}^{{commit}}")
+    commit = subprocess.check_output(command, text=True).strip()
+    folder = _CHECKOUT / ".cache/releases" / commit
+    if not folder.exists():
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=folder.parent) as staging:
+            copy = Path(staging, commit)
+            unpack(commit, copy, PACKAGE_FOLDERS)
+            try:
+                copy.rename(folder)
+            except OSError:
+                if not folder.exists():  # otherwise another process was faster
+                    raise
+    return importing_from(folder)
 
 
-def unpack(release: str, folder: Path, wanted: Sequence[str]) -> list[str]:
-    """Extracts the `wanted` top-level folders of a version or commit into a new folder.
+def importing_from(folder: Path) -> dict[str, str]:
+    """Returns the environment variables that make Python import the packages unpacked in a folder."""
+    return {"PYTHONPATH": os.pathsep.join(map(str, sorted(folder.absolute().iterdir())))}
 
-    Returns the names of the folders that exist in that commit.
-    """
+
+def unpack(release: str, folder: Path, wanted: Sequence[str]) -> None:
+    """Extracts those of the `wanted` top-level folders that a version or commit has into a new folder."""
     commit = commit_of(release)
     folder.mkdir(parents=True)
     names = subprocess.check_output((*_GIT, "ls-tree", "--name-only", commit, *wanted), text=True).split()
     archive = subprocess.run((*_GIT, "archive", commit, *names), check=True, capture_output=True)
     tar = ("tar", "-x", "-C", str(folder))
     subprocess.run(tar, input=archive.stdout, check=True)
-    return names

@@ -35,7 +35,8 @@ def build_images() -> dict[str, dict[str, str]]:
     current = yaml.safe_load((chart.CHART / "Chart.yaml").read_text())["appVersion"]
     images = {}
     for tag, commit in ((BEFORE_THE_CHART, BEFORE_THE_CHART), (current, "HEAD")):
-        images[tag] = releases.extract(commit, Path("images", tag))
+        releases.unpack(commit, Path("images", tag), releases.PACKAGE_FOLDERS)
+        images[tag] = releases.importing_from(Path("images", tag))
         # A node takes its version from the metadata of the installed package.
         installed = Path("images", tag, "client", f"holdfast_cache-{tag}.dist-info")
         installed.mkdir()
