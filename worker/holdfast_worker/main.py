@@ -37,10 +37,13 @@ async def run_until_signal(worker: WorkerProcess, http: tuple[str, int] | None) 
                 raise ConfigError(text) from None
             log.warning("worker.no_http problem=%r", text)
         loop, running = asyncio.get_running_loop(), asyncio.create_task(worker.run())
+        is_stopping = False  # `running.cancelling()` would also count a timeout inside the task
 
         def stop() -> None:
-            if running.cancelling():
+            nonlocal is_stopping
+            if is_stopping:
                 _abandon(worker)
+            is_stopping = True
             log.info("worker.stopping")
             running.cancel()
             loop.call_later(STOP_S, _abandon, worker)
