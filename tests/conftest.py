@@ -4,6 +4,7 @@ Fixtures live beside the tests that use them.
 
 The mark `slow` divides the tests: `make test` runs those without it, and `make test-slow` the others. A test
 gets it by `pytest.mark.slow`, by its folder, or by a `skipif`, since `make test` needs nothing but Python.
+Tests with the mark `extended` are slow too, and .ci/run leaves them out.
 
 Property tests run without a per-example deadline, because a test asserts no times. HYPOTHESIS_PROFILE=deep
 runs twenty times the examples.
@@ -103,7 +104,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.get_closest_marker("skipif") or is_in_slow_folder(item.path):
+    if any(map(item.get_closest_marker, ("skipif", "extended"))) or is_in_slow_folder(item.path):
         item.add_marker("slow")
 
 

@@ -1,4 +1,5 @@
-# Runs .ci/run, and for a tag such as v0.6.0 then `make dist`. It publishes nothing: the files are an artifact of the run.
+# Runs .ci/run. Each night and for a tag such as v0.6.0 it also runs the extended tests, and for a tag then `make dist`.
+# It publishes nothing: the files are an artifact of the run.
 name: CI
 
 on:
@@ -6,6 +7,8 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
@@ -34,6 +37,10 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
+
+      - name: Run the extended tests, and allow no skips
+        if: github.event_name == 'schedule' || github.ref_type == 'tag'
+        run: make test-all ARGS="-m extended --skip-only=^never"
 
       - name: Build the release
         if: github.ref_type == 'tag'

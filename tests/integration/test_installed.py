@@ -21,7 +21,12 @@ from tests.integration.http_channel import HttpChannel
 from tests.repo.sources import ROOT
 
 OWN = f"{sys.version_info.major}.{sys.version_info.minor}"
-OTHERS = sorted({"3.11", "3.12", "3.13", "3.14"} - {OWN})
+VERSIONS = ("3.11", "3.12", "3.13", "3.14")
+OTHERS = [
+    pytest.param(version, marks=pytest.mark.extended) if version in VERSIONS[1:-1] else version
+    for version in VERSIONS
+    if version != OWN
+]
 INSTALL_WITHIN_S = 300
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

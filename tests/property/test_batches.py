@@ -31,7 +31,7 @@ def test_batched_calls_give_the_same_results_as_single_calls() -> None:
     assert endings["OK"] > endings.total() / 3
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("name", [bug.name for bug in BATCH_BUGS])
 def test_the_same_runs_find_a_planted_bug(name: str) -> None:
     """So the comparison can fail."""

@@ -40,6 +40,7 @@ def test_two_workers_leave_the_last_write_of_each_key_in_a_table() -> None:
     assert counts["workers fenced"] > 0
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("name", "runs"),
     [(bug.name, "mirror_runs") for bug in MIRROR_BUGS]

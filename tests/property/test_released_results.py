@@ -205,7 +205,7 @@ def test_many_new_keys_leave_no_page_too_large():
     assert [item.key for item in state.scan(limit=1000).items] == [b"%05d" % n for n in range(1000)]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("bug", [bug.name for bug in PUT_BUGS])
 def test_the_comparison_finds_a_planted_bug(bug):
     test = f"{__file__}::{test_results_events_and_digest_are_those_of_the_release.__name__}"

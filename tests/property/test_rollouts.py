@@ -63,6 +63,7 @@ def test_rollouts_keep_their_promises_under_kills_and_late_writes():
     assert min(counts["kills"], counts["late writes"]) > 10
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", [bug.name for bug in ROLLOUT_BUGS])
 def test_the_same_runs_find_a_planted_bug(name):
     """So their checks can fail."""

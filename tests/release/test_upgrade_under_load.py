@@ -12,7 +12,14 @@ from tests.release import released
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("release", "level"), [("0.1.0", 0), ("0.2.0", 3), ("0.3.0", 4), ("0.4.0", 5), ("0.5.0", 6)]
+    ("release", "level"),
+    [
+        ("0.1.0", 0),
+        pytest.param("0.2.0", 3, marks=pytest.mark.extended),
+        pytest.param("0.3.0", 4, marks=pytest.mark.extended),
+        pytest.param("0.4.0", 5, marks=pytest.mark.extended),
+        ("0.5.0", 6),
+    ],
 )
 def test_callers_notice_no_upgrade_downgrade_or_finalization(tmp_path, release, level):
     """No call fails, every increment counts exactly once, and all replicas have equal digests.

@@ -120,7 +120,7 @@ def complaints(fault: Fault, calls: dict[str, list[Ended]]) -> Iterator[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", [3, pytest.param(5, marks=pytest.mark.extended)])
 @pytest.mark.parametrize("name", FAULTS)
 def test_calls_are_quick_and_succeed_soon_after_a_fault_of_one_node(name, nodes):
     fault = FAULTS[name]

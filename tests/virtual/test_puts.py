@@ -207,7 +207,7 @@ async def test_a_put_without_the_permission_is_denied_and_its_neighbours_succeed
     assert [each.error.reason for each in results] == [0, Reason.PERMISSION_DENIED, 0]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("bug", [bug.name for bug in PUT_QUEUE_BUGS])
 def test_these_tests_find_a_planted_bug(bug):
     command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", __file__, "-k", "not planted"]

@@ -528,7 +528,7 @@ async def test_a_token_beyond_the_log_of_the_leader_makes_a_read_linearizable(cl
         assert (found.item.value, found.header.level) == (b"1", Level.LINEARIZABLE)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("bug", [bug.name for bug in RELAY_BUGS])
 def test_these_tests_find_a_planted_bug(bug):
     chosen = "later_one or all_kinds"

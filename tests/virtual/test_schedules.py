@@ -14,7 +14,7 @@ from tests.virtual import promises, schedule
 
 ROOT = Path(__file__).parents[2]
 QUICK_SEEDS = range(1, 13)
-SLOW_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(13, 24)]
+FURTHER_SEEDS = [pytest.param(seed, marks=pytest.mark.extended) for seed in range(13, 24)]
 # The faults that make a rare race frequent.
 NEEDS = {"waiting-follower-counts-as-dead": ("--nemesis", "kill-leader")}
 # Where a search begins. Any range will do, but one that starts at the last find saves time.
@@ -33,7 +33,7 @@ def python(*arguments, **variables):
     )
 
 
-@pytest.mark.parametrize("seed", [*QUICK_SEEDS, *SLOW_SEEDS])
+@pytest.mark.parametrize("seed", [*QUICK_SEEDS, *FURTHER_SEEDS])
 def test_a_schedule_is_valid(seed):
     options = schedule.options_of(seed)
     report = schedule.run(options)
@@ -51,7 +51,7 @@ def test_a_seed_gives_the_same_run_in_another_process():
     assert again.stdout.splitlines()[-1] == f"valid, with the digest {report.digest:x}"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("bug", [bug.name for bug in RACE_BUGS])
 def test_a_race_is_found_and_found_again(bug):
     """The seed is searched for, because each change of the product shifts the schedules."""

@@ -343,7 +343,7 @@ async def test_an_idempotency_key_is_refused_after_a_long_pause(cluster, context
     assert (problem.reason, problem.outcome) == (Reason.STOPPED, Outcome.REFUSED)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("bug", [bug.name for bug in UNARY_WRITE_BUGS])
 def test_these_tests_find_a_planted_bug(bug):
     chosen = "one_turn or long_pause"

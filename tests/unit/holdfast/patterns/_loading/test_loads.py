@@ -196,7 +196,7 @@ PLANTED = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("fault", PLANTED)
 def test_the_schedules_find_a_planted_fault(faults, monkeypatch, fault):
     """So they would find a real one of its kind."""

@@ -418,7 +418,7 @@ async def test_a_slow_get_is_listed_with_the_wait_for_its_round(node, method):
     assert (timed.kind, timed.error, max(parts, key=parts.get)) == ("get", "", "barrier")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("bug", FOUND_BY)
 def test_these_tests_find_a_planted_bug(bug):
     command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", f"{__file__}::{FOUND_BY[bug]}"]
