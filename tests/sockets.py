@@ -54,3 +54,14 @@ async def stream_server(handler, context=None):
                 if not writer.is_closing():
                     writer.transport.abort()
     await asyncio.wait_for(all_closed, 30)
+
+
+@contextlib.asynccontextmanager
+async def serving(handler, context=None):
+    async with stream_server(handler, context) as port:
+        yield f"127.0.0.1:{port}"
+
+
+def closed_port() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return f"127.0.0.1:{listener.getsockname()[1]}"

@@ -23,7 +23,7 @@ from holdfast_chaos.cluster.layout import free_ports
 
 from tests.integration.process_cluster import ROOT, ProcessCluster, eventually
 from tests.integration.secured_cluster import command
-from tests.integration.test_write_behind import EAGER_WORKER
+from tests.integration.workers import EAGER_WORKER
 
 pytestmark = pytest.mark.skipif(shutil.which("prometheus") is None, reason="prometheus is not installed")
 

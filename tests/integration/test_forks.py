@@ -10,7 +10,7 @@ import pytest
 
 from tests.certificates import variables
 from tests.integration.secured_cluster import secured
-from tests.unit.holdfast.test_blocking import served
+from tests.unit.holdfast.scripted_node import served
 
 pytestmark = pytest.mark.slow
 

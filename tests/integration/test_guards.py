@@ -28,7 +28,7 @@ from tests.integration.direct import ASK_HERE
 from tests.integration.http_channel import HttpChannel
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
-from tests.integration.test_rollouts import worker
+from tests.integration.workers import worker
 
 JOBS = "holdfast.jobs"
 SOURCE = {"peer": "eu at eu-1:7400", "incarnation": 5, "consumer_id": 7}

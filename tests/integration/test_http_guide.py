@@ -10,6 +10,7 @@ import subprocess
 
 import pytest
 
+from tests.integration.guides import COMMAND
 from tests.integration.process_cluster import running
 from tests.repo.sources import ROOT
 
@@ -18,7 +19,6 @@ pytestmark = pytest.mark.slow
 GUIDE = (ROOT / "docs/clients/http.md").read_text()
 CONSISTENCY = (ROOT / "docs/consistency.md").read_text()
 (SESSION_EXAMPLE,) = re.findall(r"(?s)```console\n\$ ORDER=.*?```", CONSISTENCY)
-COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 
 
 def output_of(script, is_expected, **options):

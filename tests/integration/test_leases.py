@@ -19,7 +19,7 @@ from tests.integration.process_cluster import (
     running,
     verified,
 )
-from tests.integration.test_recover import INTERRUPTED, plan_at
+from tests.integration.recoveries import INTERRUPTED, plan_at
 
 pytestmark = pytest.mark.slow
 

@@ -15,6 +15,8 @@ from awscrt.mqtt import QoS
 from awsiot import iotshadow, mqtt_connection_builder
 from holdfast._admin.clients import has_tombstone
 from holdfast._shared.documents.store import DELETED_PREFIX
+from holdfast.errors import PermissionDeniedError
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 from holdfast_chaos.cluster.worker_process import WorkerProcess
 from holdfast_cli.tools.dev.mosquitto import HOST, PROGRAM, Mosquitto
 from holdfast_worker.destinations import Broker
@@ -535,6 +537,42 @@ def test_two_takeovers_in_a_row_miss_no_change(cluster, broker, devices):
         pump.next("update/accepted", where=lambda body: body.get("clientToken") == "400")
         assert pump.next("update/delta", where=lambda body: body["state"] == {"after3": 1, "after4": 1})
         assert devices.get("pump").reported == {"step": 400} | {f"at{step}": 1 for step in range(1, 401)}
+
+
+def test_a_device_shows_as_connected_only_while_the_bridge_knows_it(broker, cluster, devices):
+    """The device gets no notice of the notes, and its version stays."""
+
+    def until(where):
+        eventually(lambda: [each.name for each in devices.list("beacon", where=where)] == ["beacon"], where)
+
+    with Device(broker, "beacon") as beacon:
+        version = beacon.report("first", {"on": 1})["version"]
+        beacon.next("update/documents")
+        assert beacon.ask("update", b"{")["code"] == 400
+        until("connection/state=connected")
+        until("connection/rejected=true")
+        assert cluster.run("device show beacon -n fleet")["connection"]["rejection"].startswith("400 ")
+        assert beacon.ask("get")["version"] == version
+        until("connection/rejected=false")
+        assert beacon.unread == []
+        devices.delete("beacon")
+        beacon.next("delete/accepted")
+        beacon.report("again", {"on": 1})
+        until("connection/state=connected")
+    until("connection/state=disconnected")
+    with Device(broker, "beacon"):
+        until("connection/state=connected")
+        cluster.worker.kill()
+        until("connection/state=unknown")
+    cluster.worker = cluster.start_worker(5)
+
+
+def test_a_device_cannot_record_its_own_connection_state(cluster):
+    """Its right covers only reports."""
+    with cluster.connect(cluster.user("own", "device -n fleet"), namespace="fleet") as client:
+        note = DevicesUpdateRequest(device="own", connection={"connected": True})
+        with pytest.raises(PermissionDeniedError, match="connection of"):
+            client._thread.run(client._inner.devices._call(note, None))
 
 
 def test_an_answer_that_the_broker_refuses_ends_nothing(tmp_path):

@@ -23,23 +23,10 @@ from holdfast.v1.recovery_pb2_grpc import RecoveryStub
 
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually, running, verified
+from tests.integration.recoveries import INTERRUPTED, plan_at
 from tests.integration.secured_cluster import command, secured
 
 REFUSED, UNKNOWN = 3, 4
-INTERRUPTED = "tests.integration.interrupted_node"
-
-
-def plan_at(cluster, node):
-    """The plan, once the survivors have noticed the loss and two surveys agree."""
-    seen = [None]
-
-    def is_steady():
-        found = command(cluster, f"recover plan --endpoints {node.address}", status=None)
-        seen.append(found)
-        return bool(found.get("plan")) and found["plan"] == (seen[-2] or {}).get("plan")
-
-    eventually(is_steady, "a plan")
-    return seen[-1]
 
 
 def apply(cluster, node, plan, off, status=0):

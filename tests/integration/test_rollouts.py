@@ -6,11 +6,9 @@ tests/property/test_rollouts.py has their rules.
 from __future__ import annotations
 
 import json
-import os
 import re
 import subprocess
 import sys
-from contextlib import contextmanager
 
 import holdfast
 import pytest
@@ -18,9 +16,10 @@ from holdfast.testing import FakeClient
 from holdfast.v1 import rollouts_pb2
 from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
 
-from tests import counted_time, warm
+from tests import counted_time
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured, variables
+from tests.integration.workers import worker
 from tests.repo.sources import ROOT
 
 pytestmark = pytest.mark.slow
@@ -42,19 +41,6 @@ def client(cluster):
         for number, name in enumerate(NAMES):
             found.devices.update(name, {"level": number})
         yield found
-
-
-@contextmanager
-def worker(cluster):
-    words = ["worker", "--endpoints", cluster.endpoints, "--tls-ca", cluster.tls.ca]
-    words += ["--tls-cert", cluster.tls.cert, "--tls-key", cluster.tls.key]
-    environment = {**os.environ, "HOLDFAST_TOKEN": cluster.owner}
-    command = [sys.executable, "-m", "holdfast.cli", *words]
-    with warm.Popen(command, imports=warm.WORKER, env=environment) as process:
-        try:
-            yield
-        finally:
-            process.kill()
 
 
 def alerting(cluster):

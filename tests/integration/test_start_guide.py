@@ -14,8 +14,8 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 
 from tests.integration.dev_cluster import dev, free_base_port
+from tests.integration.guides import COMMAND
 from tests.integration.other_systems import imitation
-from tests.integration.test_http_guide import COMMAND
 from tests.repo.sources import ROOT
 
 GUIDE = (ROOT / "docs/start.md").read_text()

@@ -18,7 +18,7 @@ from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.web.site import Site
 
 from bench import raw_http2 as h2
-from tests.integration.test_web_transport import CHUNKED, GET, KEY, PUT, WATCH, statuses
+from tests.integration.http_bytes import CHUNKED, GET, KEY, PUT, WATCH, statuses
 from tests.observed_node import WITHIN_S, observed_node, reached
 from tests.one_node import config_of
 

@@ -19,21 +19,14 @@ from holdfast_node.config import ConfigError
 from holdfast_raft.transport.tls import TlsSession
 
 from tests.certificates import Certificates
+from tests.integration.http_bytes import CHUNKED, GET, KEY, PUT, WATCH, statuses
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import SecuredCluster, all_connected
 from tests.one_node import config_of, led, one_node
 from tests.waiting import waiting_until
 
-KEY = "/v1/namespaces/default/keys/k"
 PUT_METHOD = "/holdfast.v1.Cache/Put"
 JSON = {"content-type": "application/json"}
-GET = b"GET / HTTP/1.1\r\nHost: localhost\r\n"
-PUT = b"PUT %b HTTP/1.1\r\nHost: localhost\r\n" % KEY.encode()
-CHUNKED = b"Transfer-Encoding: chunked\r\n"
-WATCH = (
-    b"POST /holdfast.v1.Placement/WatchMap HTTP/1.1\r\nHost: localhost\r\n"
-    b"Content-Type: application/x-ndjson\r\nContent-Length: 2\r\n\r\n{}"
-)
 both_versions = pytest.mark.parametrize("is_http2", [False, True], ids=["1.1", "2"])
 
 
@@ -64,10 +57,6 @@ def answer(address, sent):
         link.sendall(sent)
         link.shutdown(socket.SHUT_WR)
         return b"".join(iter(lambda: link.recv(1 << 16), b""))
-
-
-def statuses(answers):
-    return [int(found) for found in re.findall(rb"HTTP/1.1 (\d+) ", answers)]
 
 
 # ---- framing ----

@@ -27,16 +27,11 @@ from holdfast_worker.write_behind import job as write_behind
 from tests import warm
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
+from tests.integration.workers import EAGER_WORKER
 
 pytestmark = pytest.mark.slow
 
 ERROR, USAGE, REFUSED = 1, 2, 3
-# Otherwise each start of a job waits 1.5 s: for the next look, and for other workers to go first.
-EAGER_WORKER = """
-import holdfast_cli, holdfast_worker.worker as worker
-worker.POLL_S, worker.YIELD_S = 0.1, 0
-holdfast_cli.main()
-"""
 
 
 class Site:

@@ -14,7 +14,7 @@ from holdfast_worker.write_behind import refusals
 from holdfast_worker.write_behind.order import RETRIED
 
 from tests.integration.process_cluster import ProcessCluster, eventually
-from tests.integration.test_write_behind_copies import Region
+from tests.integration.write_behind_region import Region
 
 pytestmark = pytest.mark.slow
 

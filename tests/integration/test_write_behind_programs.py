@@ -1,5 +1,4 @@
 """The rows that programs get through `Cached`: with the tables of an ORM, and with their own loaders."""
-# ruff: noqa: F811 - the fixture is imported
 
 import copy
 import json
@@ -20,13 +19,7 @@ from holdfast.patterns import BadValueError, Cached
 from holdfast.patterns._values.codec import Codec
 from holdfast.testing import FakeClient
 
-from tests.integration.test_write_behind_tables import (  # noqa: F401
-    KEY_AND_VALUE,
-    both,
-    database,
-    server,
-    sqlite,
-)
+from tests.integration.databases import KEY_AND_VALUE, both, sqlite
 
 pytestmark = pytest.mark.slow
 

@@ -12,11 +12,9 @@ from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.position import Notes
 from holdfast_worker.write_behind.table import Table
 
-from tests.integration import test_write_behind_tables as tables
-from tests.integration.test_write_behind_tables import KEY_AND_VALUE, both, postgresql, sqlite
+from tests.integration.databases import KEY_AND_VALUE, both, postgresql, sqlite
 
 pytestmark = pytest.mark.slow
-database, server = tables.database, tables.server
 
 
 def trigger(database, when, body, *, skips=False):

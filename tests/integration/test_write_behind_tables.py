@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import signal
@@ -28,77 +27,13 @@ from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 from holdfast_worker.write_behind import storing
 from holdfast_worker.write_behind.copies import reading
 from holdfast_worker.write_behind.database.dialect import Unusable
-from holdfast_worker.write_behind.mapping import Mapping, column_of, fields_of, table_of
+from holdfast_worker.write_behind.mapping import Mapping, column_of
 from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
 
-from examples.settings_service.postgres import IS_INSTALLED, Postgres
+from tests.integration.databases import KEY_AND_VALUE, Database, both, postgresql, sqlite
 
 pytestmark = pytest.mark.slow
-
-both = pytest.mark.parametrize("database", ["postgresql", "sqlite"], indirect=True)
-postgresql = pytest.mark.parametrize("database", ["postgresql"], indirect=True)
-sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
-KEY_AND_VALUE = "CREATE TABLE t (key text PRIMARY KEY, value text)"
-
-
-class Database:
-    """An empty database, and the workers that write it."""
-
-    def __init__(self, url, runner):
-        self.url, self.run, self.workers = url, runner.run, []
-        self.is_sqlite = url.startswith("sqlite")
-        self.engine = sql.create_engine(url, isolation_level="AUTOCOMMIT", poolclass=sql.NullPool)
-
-    def __call__(self, *statements):
-        with self.engine.connect() as connection:
-            results = [connection.execute(sql.text(each.replace(":", r"\:"))) for each in statements]
-            return [tuple(row) for row in results[-1]] if results[-1].returns_rows else None
-
-    def worker(self, table="t", columns=(), *, creates=False, copy="careful", url=None, **more):
-        schema, name = table_of(table)
-        mapping = Mapping(name, schema, sources=fields_of(columns), **more)
-        found = Table(url or self.url, mapping, b"p/", creates=creates)
-        self.workers.append(worker := Storing(found, copy))
-        found.claim(self.run(worker.call(found.open)), "default/job", "term")
-        return worker
-
-    def store(self, worker, values, **fields):
-        """values: by key; None removes. Returns the reasons."""
-        changes = [
-            Change(EventKind.PUT, b"p/" + key.encode(errors="surrogateescape"), encoded(value), 1, **fields)
-            for key, value in values.items()
-        ]
-        refusals = self.run(worker.store(changes))
-        return {key[2:].decode(errors="surrogateescape"): each.reason for key, each in refusals.items()}
-
-
-def encoded(value):
-    if isinstance(value, dict):
-        return json.dumps(value).encode()
-    return value.encode() if isinstance(value, str) else value
-
-
-@pytest.fixture(scope="module")
-def server():
-    if not IS_INSTALLED:
-        pytest.skip("PostgreSQL is not installed: apt-get install postgresql")
-    with Postgres() as started:
-        yield started
-
-
-@pytest.fixture
-def database(request, tmp_path):
-    with asyncio.Runner() as runner:
-        if request.param == "sqlite":
-            made = Database(f"sqlite:///{tmp_path}/rows.db", runner)
-            made("PRAGMA journal_mode = WAL")
-        else:
-            made = Database(request.getfixturevalue("server").url, runner)
-            made("DROP SCHEMA public CASCADE", "CREATE SCHEMA public")
-        yield made
-        for worker in made.workers:
-            runner.run(worker.close())
 
 
 # ---- values ----

@@ -28,7 +28,7 @@ from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.state import State
 from holdfast_node.feature_levels import MARKS_LEVEL
 
-from tests.property.test_change_queues import KEYS, World
+from tests.property.queue_world import KEYS, World
 
 DATABASE = Consumer(1, "database", stores=True, copies=False)
 USED = KEYS[::5]

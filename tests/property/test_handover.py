@@ -6,7 +6,7 @@ A part behaves as the whole would, and states do not affect each other.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -17,32 +17,24 @@ from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.keyspace import event_log, history, pages
-from holdfast_node.cache.keyspace.history import Event, RemainingEvents
+from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.keyspace.record import HEADER
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
 from holdfast_node.shard import watch_hub
-from holdfast_node.shard.watch_hub import WatchHub
-from holdfast_node.shard.watcher import WatchBatch
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.entries import copy_of, operation
 from tests.property.cache_model import Model, bare
-from tests.property.test_cache_model import entries
+from tests.property.generated_logs import entries
+from tests.property.watched_shards import WatchedShard, seal, watch
 
 POLICY = Policy(10**9)  # nothing is evicted: a budget evaluates differently on a part
 SLOW = settings(suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 CUTS = st.sampled_from([b"a", b"a/2", b"b", b"b\0", b"c", b"d", b"zz"])
 LOGS = entries().map(lambda log: [entry for entry in log if entry[0] != commands.SET_POLICY])
-
-
-def seal(state: State, plan: int = 1000) -> State:
-    entry = commands.encode_seal(state.stamp_ms, Seal(plan, True, (Target(99, b"", b"", (1,)),)))
-    ((result,),) = state.apply(entry, None, (9, 2))
-    assert not result.error
-    return state
 
 
 def within(keys: KeyRange, entry: bytes) -> bytes:
@@ -268,42 +260,6 @@ def test_a_repeated_write_gets_its_first_answer_after_any_reshape(keys: list[byt
         (again,) = target.apply(commands.encode_batch(1_000_000, [Run(session, 0, sent)]))
         assert again == said
         assert target.revision == before
-
-
-class Watched:
-    """A state as the source of a hub."""
-
-    def __init__(self, state: State, group: int) -> None:
-        self.state, self.group = state, group
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.state, name)
-
-    def resume(self, group: int, revision: int) -> int | RemainingEvents:
-        return self.state.resume(group, revision, self.group)
-
-    def keep_events(self, keep: bool) -> None: ...
-    def request_turn(self) -> None: ...
-
-
-class WatchedShard(NamedTuple):
-    """A shard, and the groups whose resume points it should know."""
-
-    group: int
-    keys: KeyRange
-    state: State
-    ancestors: list[int]
-
-
-def watch(shard: WatchedShard, keys: KeyRange, point: tuple[int, int], batches_max: int) -> list[WatchBatch]:
-    """Starts a watch and ends it after `batches_max` batches, or when it is live or over."""
-    got: list[WatchBatch] = []
-    source = Watched(shard.state, shard.group)
-    hub = WatchHub(shard.group, source, lambda event, *_: b"%b@%d" % (event.key, event.revision))
-    watcher = hub.subscribe(keys, got.append, point=point)
-    while not (watcher.live or watcher.closed) and len(got) < batches_max:
-        hub.turn()
-    return got
 
 
 STEPS = st.lists(

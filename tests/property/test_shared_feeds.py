@@ -27,8 +27,8 @@ from holdfast_node.shard import watch_hub
 
 from tests import counted_time
 from tests.integration.prefix_client import PrefixClient
-from tests.property import test_handover
-from tests.property.test_watch_points import KEYS, Namespace
+from tests.property import watched_shards
+from tests.property.watched_shards import KEYS, Namespace
 
 ACTS = ("put",) * 14 + ("call",) * 5 + ("split", "merge", "move")
 
@@ -94,7 +94,7 @@ class Node(Namespace):
             if snapshot:
                 yield {"events": [event_of(snapshot.pop(), pb.Event.KIND_SNAPSHOT)]}
             elif sent != (shard.group, shard.state.revision):
-                batch = test_handover.watch(shard, keys, at, 1)[0]
+                batch = watched_shards.watch(shard, keys, at, 1)[0]
                 if batch.cancelled is not None:
                     raise batch.cancelled
                 sent = at = batch.group, batch.revision if batch.events else shard.state.revision

@@ -12,7 +12,7 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.plan import Kind, Part, Phase
 
 from tests.unit.holdfast_node.cores import SOURCE, Core, Cores
-from tests.unit.holdfast_node.node.test_node import _all_know, plan, planned_by_hand, start
+from tests.unit.holdfast_node.node.plans import _all_know, plan, planned_by_hand, start
 
 HERE, THERE = (1, 2, 3), (2, 3, 4)
 MOVED = 3

@@ -219,3 +219,7 @@ class ScenarioCluster(VirtualCluster):
             if {replica.group for replica in await self.admin.replicas(number)} != own:
                 return False
         return all(each == maps[0] for each in maps)
+
+
+def outside(shard):
+    return min({1, 2, 3, 4} - set(nodes_of(shard)))

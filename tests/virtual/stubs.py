@@ -186,3 +186,23 @@ def error_in(failure: grpc.aio.AioRpcError) -> types_pb2.Error:
 async def error_of(call: Awaitable) -> types_pb2.Error:
     """The node's error for a call that must fail."""
     return error_in(await failure_of(call))
+
+
+HOUR_MS = 3_600_000
+
+
+def without_times(message):
+    """Removes what depends on the time, or on which replica has answered. A time to live counts in hours."""
+    for field, value in message.ListFields():
+        if field.name == "ttl_ms" and isinstance(value, int):
+            message.ttl_ms = value // HOUR_MS + 1
+        elif field.name == "ttl_ms":
+            value[:] = [each and each // HOUR_MS + 1 for each in value]
+        elif field.name in ("age_ms", "stamp_ms", "applied_index", "index", "node", "leader"):
+            setattr(message, field.name, type(value)("1"))
+        elif field.name == "hot_keys":
+            message.ClearField(field.name)
+        elif field.message_type is not None:
+            for part in [value] if hasattr(value, "ListFields") else value:
+                without_times(part)
+    return message

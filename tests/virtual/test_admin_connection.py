@@ -19,8 +19,8 @@ from holdfast_chaos.cluster.links import CLIENTS, between
 
 from tests.virtual.cluster import VirtualNode
 from tests.virtual.network import Network
+from tests.virtual.other_clusters import rebuild
 from tests.virtual.scenarios import paused, slow_disks, with_cluster
-from tests.virtual.test_incarnations import rebuild
 
 CREATE = pb.CreateNamespaceRequest(namespace={"name": "shop"})
 STALL_S = 40

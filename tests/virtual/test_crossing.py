@@ -15,9 +15,8 @@ from holdfast.patterns._locks.claims import Claim, Permits
 from holdfast_cli.commands import Options
 from holdfast_cli.data.client import open_client
 
+from tests.virtual.other_clusters import OTHER, client_of, rebuild, redirected, second_cluster
 from tests.virtual.scenarios import with_cluster
-from tests.virtual.test_following import OTHER, client_of, redirected, second_cluster
-from tests.virtual.test_incarnations import rebuild
 
 
 def fails_as_replaced():

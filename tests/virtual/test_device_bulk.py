@@ -1,9 +1,8 @@
 """A stream without a session slows a bulk of device operations down instead of shedding them."""
 
+from tests.virtual.devices import Stream, fleet, update
 from tests.virtual.scenarios import with_cluster
-from tests.virtual.test_device_operations import Stream, update
-from tests.virtual.test_devices import fleet
-from tests.virtual.test_puts import hold_nothing
+from tests.virtual.writes import hold_nothing
 
 
 @with_cluster()

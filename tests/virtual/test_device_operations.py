@@ -6,50 +6,15 @@ import json
 
 import pytest
 from holdfast import Reason
-from holdfast._shared import system
 from holdfast.v1 import access_pb2, types_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.access_pb2_grpc import AccessStub
 
+from tests.virtual.devices import SPACE, Stream, call, credential, desired, fleet, get, update
 from tests.virtual.scenarios import with_cluster
-from tests.virtual.test_devices import SPACE, call, fleet
-from tests.virtual.test_puts import hold_nothing
+from tests.virtual.writes import hold_nothing
 
 WAYS = ("session", "forward", "bare")
-
-
-class Stream:
-    """answers: those of the latest frame. response_sizes: of all frames."""
-
-    def __init__(self, cluster, node, way, metadata=()):
-        self._call = cluster.stubs(node).cache.Stream(metadata=metadata)
-        self._frame = {"namespace": SPACE, "forward": way == "forward"}
-        if way != "bare":
-            self._frame["hello"] = {"session": system.random_bytes(16)}
-        self.answers, self.response_sizes = [], []
-
-    async def ask(self, *operations, **frame):
-        numbered = [{"sequence": at, **each} for at, each in enumerate(operations, 1)]
-        await self._call.write(pb.StreamRequest(operations=numbered, **self._frame | frame))
-        results, self.answers = [], []
-        while len(results) < len(operations):
-            response = await self._call.read()
-            self.response_sizes.append(response.ByteSize())
-            self.answers += response.answers
-            results += [result for answers in response.answers for result in answers.results]
-        return sorted(results, key=lambda result: result.sequence)
-
-
-def get(device, **fields):
-    return {"get_device": {"device": device, **fields}}
-
-
-def update(device, **fields):
-    return {"update_device": {"device": device, "request_id": system.random_bytes(8).hex(), **fields}}
-
-
-def desired(result):
-    return json.loads(result.get_device.document.desired.json)
 
 
 @with_cluster()
@@ -177,19 +142,6 @@ async def test_a_retry_that_waits_until_its_receipt_is_gone_is_not_applied_again
     )
 
     assert results[-1].error.reason == Reason.TOO_LATE
-
-
-async def credential(access, name, permission, prefix=b"", device=""):
-    right = {"permission": f"PERMISSION_{permission}", "namespace": SPACE, "prefix": prefix}
-    await access.SetRole(access_pb2.SetRoleRequest(name=name, create=True, grant=[right]))
-    await access.SetUser(access_pb2.SetUserRequest(name=name, create=True, grant=[name]))
-    if device:
-        created = await access.CreateDeviceToken(
-            access_pb2.CreateDeviceTokenRequest(user=name, device=device)
-        )
-    else:
-        created = await access.CreateToken(access_pb2.CreateTokenRequest(user=name))
-    return (("authorization", f"Bearer {created.secret}"),)
 
 
 @pytest.mark.usefixtures("_permissions_without_tls")

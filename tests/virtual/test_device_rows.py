@@ -8,9 +8,9 @@ import random
 
 from holdfast import Reason
 
+from tests.virtual.devices import SPACE, call, fleet
 from tests.virtual.scenarios import SEED, with_cluster
 from tests.virtual.stubs import error_of
-from tests.virtual.test_devices import SPACE, call, fleet
 
 
 class Firmware:

@@ -11,34 +11,10 @@ import pytest
 from holdfast import Outcome, Reason
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.v1 import devices_pb2 as pb
-from holdfast.v1.devices_pb2_grpc import DevicesStub
 
+from tests.virtual.devices import SPACE, WITH_DEVICE_PORT, call, device_stubs, fleet
 from tests.virtual.scenarios import paused, with_cluster
-from tests.virtual.stubs import StubChannel, error_of
-
-SPACE = "fleet"
-DEVICE_PORT = 7600
-WITH_DEVICE_PORT = f"device_port = {DEVICE_PORT}"
-
-
-async def fleet(cluster):
-    """Creates the namespace, and returns a client."""
-    admin = await cluster.admin_client()
-    await admin.create_namespace(SPACE, hashed=True, shards=1, eviction="noevict")
-    return await cluster.client(SPACE, timeout_s=60)
-
-
-def device_stubs(cluster):
-    """One for the device port of each node."""
-    channels = [StubChannel(f"{node.spec.public_host}:{DEVICE_PORT}") for node in cluster.nodes.values()]
-    for channel in channels:
-        cluster.at_end.push_async_callback(channel.close)
-    return [DevicesStub(channel) for channel in channels]
-
-
-def call(stub, method, device, **fields):
-    request = getattr(pb, f"Devices{method}Request")(namespace=SPACE, device=device, **fields)
-    return getattr(stub, method)(request)
+from tests.virtual.stubs import error_of
 
 
 @pytest.mark.slow

@@ -25,11 +25,10 @@ from holdfast_node.v1.frame_pb2 import RawStreamRequest
 from holdfast_raft.consensus.reads.read_index import ReadRounds
 
 from tests.virtual.scenarios import SEED, with_cluster
-from tests.virtual.stubs import error_in
+from tests.virtual.stubs import HOUR_MS, error_in, without_times
 from tests.virtual.world import until
 
 SPACE = "limited"
-HOUR_MS = 3_600_000
 HEARD_S = 0.3
 """By then a follower has had two heartbeats."""
 # A key of 128 bytes is the first whose length takes two bytes.
@@ -134,23 +133,6 @@ class Requests:
             token=token and token.SerializeToString(),
             tag=self._rng.choice((0, 7)),
         )
-
-
-def without_times(message):
-    """Removes what depends on the time, or on which replica has answered. A time to live counts in hours."""
-    for field, value in message.ListFields():
-        if field.name == "ttl_ms" and isinstance(value, int):
-            message.ttl_ms = value // HOUR_MS + 1
-        elif field.name == "ttl_ms":
-            value[:] = [each and each // HOUR_MS + 1 for each in value]
-        elif field.name in ("age_ms", "stamp_ms", "applied_index", "index", "node", "leader"):
-            setattr(message, field.name, type(value)("1"))
-        elif field.name == "hot_keys":
-            message.ClearField(field.name)
-        elif field.message_type is not None:
-            for part in [value] if hasattr(value, "ListFields") else value:
-                without_times(part)
-    return message
 
 
 async def outcome_of(call):

@@ -9,17 +9,12 @@ import pytest
 from holdfast import Level, MarkKind, Reason
 from holdfast_node.feature_levels import LEVEL_MAX
 
+from tests.virtual.other_clusters import rebuild
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
 EMPTY_SNAPSHOT = [MarkKind.SNAPSHOT_BEGINS, MarkKind.CAUGHT_UP]
-
-
-async def rebuild(cluster):
-    for node in cluster.nodes.values():
-        cluster.wipe(node)
-    await cluster.start(init=True)
 
 
 async def next_two_kinds(watch):

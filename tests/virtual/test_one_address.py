@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
-from contextlib import contextmanager
 from unittest.mock import patch
 
 import holdfast
@@ -21,41 +19,9 @@ from holdfast_node.rpc.cache.relay import Relay
 from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.shard.shard import Shard
 
-from tests.virtual.network import Network
+from tests.virtual.one_address import cut_off, load_balancer, tunnel_to
 from tests.virtual.scenarios import nodes_of, paused, with_cluster
 from tests.virtual.world import until
-
-
-def tunnel_to(cluster, number):
-    """Makes all addresses of the map black holes, and returns another address of one node."""
-    cluster.links.cut(between([CLIENTS], cluster.numbers))
-    spec = cluster.nodes[number].spec
-    return f"{spec.host}:{spec.port}"
-
-
-@contextmanager
-def load_balancer(cluster, first):
-    """As `tunnel_to`, but the address leads to all nodes in turn."""
-    cluster.links.cut(between([CLIENTS], cluster.numbers))
-    nodes = itertools.cycle([cluster.nodes[first], *cluster.others(first)])
-    connect = Network.connect
-
-    def balanced(network, loop, address):
-        if address == ("192.0.2.1", 7400):
-            spec = next(nodes).spec
-            address = spec.host, spec.port
-        return connect(network, loop, address)
-
-    with patch.object(Network, "connect", balanced):
-        yield "192.0.2.1:7400"
-
-
-async def cut_off(cluster, number, namespace="default"):
-    """Returns a client of another node, once the cluster has noticed."""
-    others = [node.number for node in cluster.others(number)]
-    cluster.links.cut(between([number], others))
-    await asyncio.sleep(5)
-    return await cluster.client(namespace, endpoints=tunnel_to(cluster, others[0]))
 
 
 def forwarded_frames():

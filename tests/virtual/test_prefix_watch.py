@@ -13,7 +13,7 @@ from holdfast_node.v1.prefix_point_pb2 import PrefixPoint
 
 from bench import exposition
 from tests.integration.prefix_client import PrefixClient
-from tests.virtual.scenarios import nodes_of, paused, with_cluster
+from tests.virtual.scenarios import nodes_of, outside, paused, with_cluster
 from tests.virtual.stubs import failure_of
 
 SPACE = "watched"
@@ -51,10 +51,6 @@ async def created(cluster, **settings):
     await cluster.create(SPACE, **settings)
     await cluster.verify()
     return await cluster.client(SPACE, timeout_s=60)
-
-
-def outside(shard):
-    return min({1, 2, 3, 4} - set(nodes_of(shard)))
 
 
 def parts_of(point):

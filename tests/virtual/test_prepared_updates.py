@@ -19,11 +19,10 @@ from holdfast_node.devices import prepared_updates
 from holdfast_node.devices.prepared_updates import PreparedUpdate
 from holdfast_node.rpc.cache.device_router import HELD_MAX, DeviceRouter
 
+from tests.virtual.devices import SPACE, Stream, call, credential, desired, get, update
 from tests.virtual.scenarios import paused, slow_disks, with_cluster
-from tests.virtual.test_device_operations import Stream, credential, desired, get, update
-from tests.virtual.test_devices import SPACE, call
-from tests.virtual.test_puts import hold_nothing
 from tests.virtual.world import until
+from tests.virtual.writes import hold_nothing
 
 
 @pytest.fixture

@@ -21,9 +21,8 @@ from holdfast_node.shard.shard import Shard
 
 from tests.planted.batch_bugs import RELAY_BUGS
 from tests.virtual.scenarios import FIRST_GROUP, SEED, paused, with_cluster
-from tests.virtual.test_puts import Stream, hold_nothing, put
-from tests.virtual.test_unary_writes import writer_of
 from tests.virtual.world import until
+from tests.virtual.writes import Stream, hold_nothing, put, writer_of
 
 
 class Bare:

@@ -10,8 +10,8 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2
 from holdfast_chaos.cluster.links import CLIENTS, between
 
+from tests.virtual.one_address import cut_off, load_balancer, tunnel_to
 from tests.virtual.scenarios import nodes_of, with_cluster
-from tests.virtual.test_one_address import cut_off, load_balancer, tunnel_to
 
 NEW = {b"k": b"new"}
 

@@ -18,10 +18,9 @@ from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_chaos.cluster.links import between
 from holdfast_node.rpc import watch_service
 
-from tests.virtual.scenarios import nodes_of, with_cluster
+from tests.virtual.devices import SPACE, WITH_DEVICE_PORT, call, device_stubs, fleet
+from tests.virtual.scenarios import nodes_of, outside, with_cluster
 from tests.virtual.stubs import error_of
-from tests.virtual.test_devices import SPACE, WITH_DEVICE_PORT, call, device_stubs, fleet
-from tests.virtual.test_prefix_watch import outside
 
 
 def state_at(token, key, namespace="default"):

@@ -19,17 +19,15 @@ import grpc
 import pytest
 from holdfast.errors import ConditionFailedError, Reason
 from holdfast.types import Outcome
-from holdfast.v1 import access_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
-from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_node import limits
 
 from tests.planted.batch_bugs import UNARY_WRITE_BUGS
 from tests.virtual.scenarios import FIRST_GROUP, SEED, paused, with_cluster
-from tests.virtual.stubs import error_in
-from tests.virtual.test_gets import without_times
+from tests.virtual.stubs import error_in, without_times
 from tests.virtual.world import until
+from tests.virtual.writes import writer_of
 
 HOUR_MS = 3_600_000
 CALLS = 100
@@ -199,20 +197,6 @@ async def compare(cluster, calls, namespace, *, is_kept=lambda _: True):
         assert comparable(outcome) == comparable(other), write
     assert (stored, counts) == (other_stored, other_counts)
     return outcomes, sum(not isinstance(each, types.Error) for each in outcomes)
-
-
-async def writer_of(cluster):
-    """Switches permissions on. Returns the metadata of a user who may write a and z, and read only z."""
-    access = AccessStub(cluster.stubs(1).channel)
-    rights = [
-        {"permission": f"PERMISSION_{permission}", "namespace": "hashed", "prefix": prefix}
-        for permission, prefix in (("WRITE", b"a"), ("WRITE", b"z"), ("READ", b"z"))
-    ]
-    await access.SetRole(access_pb2.SetRoleRequest(name="some", create=True, grant=rights))
-    await access.SetUser(access_pb2.SetUserRequest(name="some", create=True, grant=["some"]))
-    secret = (await access.CreateToken(access_pb2.CreateTokenRequest(user="some"))).secret
-    await access.EnableAccess(access_pb2.EnableAccessRequest())
-    return (("authorization", f"Bearer {secret}"),)
 
 
 @pytest.mark.slow

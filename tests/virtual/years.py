@@ -22,8 +22,8 @@ from holdfast.v1 import (
 )
 from holdfast.v1.backup_pb2_grpc import BackupStub
 
+from tests.virtual.consumers import consuming, seen
 from tests.virtual.scenarios import ScenarioCluster
-from tests.virtual.test_changes import consuming, seen
 
 DAY_S = 86_400
 TOKENS_A_STEP = 5

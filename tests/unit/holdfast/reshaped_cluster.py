@@ -167,3 +167,15 @@ def _part(source: Group, number: int, start: bytes, end: bytes) -> Group:
     part.ancestors = {source.number, *source.ancestors}
     part.segments = dict(source.segments)
     return part
+
+
+class HashedCluster(ScriptedCluster):
+    """A cluster whose map shows the namespace as hashed once `hashed` is set."""
+
+    hashed = True
+
+    def shard_message(self, group: Group) -> types_pb2.Shard:
+        message = super().shard_message(group)
+        if self.hashed:
+            message.units.CopyFrom(types_pb2.Units(parts=1, separator=b"/"))
+        return message

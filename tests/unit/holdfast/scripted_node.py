@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import AsyncIterator, Callable
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Self
 
 from grpc import (
@@ -479,3 +481,29 @@ def _add_event(response: pb.WatchResponse, event: Any) -> None:
     message.deadline_ms = event.deadline_ms
     if event.kind is EventKind.PUT:
         message.value = event.value
+
+
+@contextmanager
+def served(nodes: int = 1) -> Iterator[ScriptedCluster]:
+    """A cluster on a loop of its own, since the test's thread will block."""
+    runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+    loop, up, done = runner.get_loop(), threading.Event(), asyncio.Event()
+    cluster = ScriptedCluster(nodes)
+
+    async def serve():
+        async with cluster:
+            up.set()
+            await done.wait()
+
+    def run():
+        with runner:  # it ends the handlers of calls, which a server that stops does not wait for
+            runner.run(serve())
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    up.wait()
+    try:
+        yield cluster
+    finally:
+        loop.call_soon_threadsafe(done.set)
+        thread.join()

@@ -8,8 +8,6 @@ import signal
 import sys
 import threading
 import warnings
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import holdfast
 import holdfast.admin
@@ -17,33 +15,7 @@ import pytest
 from holdfast import BlockingClient, Client, Level, RefusedError
 from holdfast._blocking.loop_thread import LoopThread
 
-from tests.unit.holdfast.scripted_node import ScriptedCluster
-
-
-@contextmanager
-def served(nodes: int = 1) -> Iterator[ScriptedCluster]:
-    """A cluster on a loop of its own, since the test's thread will block."""
-    runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
-    loop, up, done = runner.get_loop(), threading.Event(), asyncio.Event()
-    cluster = ScriptedCluster(nodes)
-
-    async def serve():
-        async with cluster:
-            up.set()
-            await done.wait()
-
-    def run():
-        with runner:  # it ends the handlers of calls, which a server that stops does not wait for
-            runner.run(serve())
-
-    thread = threading.Thread(target=run)
-    thread.start()
-    up.wait()
-    try:
-        yield cluster
-    finally:
-        loop.call_soon_threadsafe(done.set)
-        thread.join()
+from tests.unit.holdfast.scripted_node import served
 
 
 def test_every_method_of_the_client_is_there():

@@ -10,13 +10,8 @@ from holdfast._connect import find_endpoints
 from holdfast._shared.network.endpoints import parse_endpoints
 from holdfast_cli.commands import DEFAULT_ENDPOINT
 
-from tests.unit.holdfast.scripted_node import ScriptedCluster
-from tests.unit.holdfast.test_blocking import served
-
-
-def closed_port() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+from tests.sockets import closed_port
+from tests.unit.holdfast.scripted_node import ScriptedCluster, served
 
 
 def test_endpoints_are_a_list_or_text():

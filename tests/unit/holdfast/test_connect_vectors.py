@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
-
 import pytest
 from holdfast import InvalidError
 from holdfast._shared.following import Origin, cluster_to_follow
 from holdfast._shared.network.endpoints import find_credentials, parse_endpoints
 from holdfast.units import Units
 
-VECTORS = json.loads((Path(__file__).parents[3] / "client/vectors.json").read_text(encoding="utf-8"))
+from tests.unit.holdfast.vectors import VECTORS
 
 
 @pytest.mark.parametrize("vector", VECTORS["endpoints"], ids=lambda vector: vector["text"])

@@ -15,10 +15,9 @@ from holdfast._process.not_waiting import not_waiting
 from holdfast._shared.protocol import wire
 from holdfast.token import Token
 
+from tests.sockets import closed_port
 from tests.unit.holdfast import scripted_node
-from tests.unit.holdfast.scripted_node import ScriptedCluster
-from tests.unit.holdfast.test_blocking import served
-from tests.unit.holdfast.test_connect import closed_port
+from tests.unit.holdfast.scripted_node import ScriptedCluster, served
 from tests.waiting import waiting_until
 
 CALLS = {

@@ -9,23 +9,10 @@ from holdfast import Mark, MarkKind, Reason, RefusedError
 from holdfast.keys import KeyRange
 from holdfast.types import WatchPoint
 from holdfast.units import Units
-from holdfast.v1 import types_pb2
 
-from tests.unit.holdfast.scripted_node import Group, ScriptedCluster
+from tests.unit.holdfast.reshaped_cluster import HashedCluster
 
 UNITS = Units(1, hashed=True)
-
-
-class HashedCluster(ScriptedCluster):
-    """A cluster whose map shows the namespace as hashed once `hashed` is set."""
-
-    hashed = True
-
-    def shard_message(self, group: Group) -> types_pb2.Shard:
-        message = super().shard_message(group)
-        if self.hashed:
-            message.units.CopyFrom(types_pb2.Units(parts=1, separator=b"/"))
-        return message
 
 
 def started(prefix: str, starts: int, **how) -> list[tuple[bytes, bytes, KeyRange]]:

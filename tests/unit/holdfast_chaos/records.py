@@ -93,3 +93,32 @@ class Script:
 def rules(result: Any) -> list[str]:
     """The broken rules, in order."""
     return [finding.rule for finding in result.findings]
+
+
+def fault(
+    script: Script,
+    begin: float,
+    healed: float | None,
+    *,
+    name: str = "kill",
+    number: int = 1,
+    proof: bool = True,
+    **more: Any,
+) -> Script:
+    script.note("fault", {"id": number, "name": name, "phase": "begin", **more}, at=begin)
+    if proof:
+        script.note("fault", {"id": number, "name": name, "phase": "proof"}, at=begin + 1)
+    if healed is not None:
+        script.note("fault", {"id": number, "name": name, "phase": "healed"}, at=healed)
+    return script
+
+
+def busy(*spans: tuple[int, int], step: int = 10) -> Script:
+    """Writes and reads that succeed during these spans. Weak reads succeed all the time."""
+    script = Script()
+    for at in range(0, 9000, 100):
+        script.get("x", at=(at, at + 1), level="ANY")
+    for begin, end in spans:
+        for at in range(begin, end, step):
+            script.put("x", at=(at, at + 1)).get("x", at=(at, at + 1))
+    return script

@@ -12,7 +12,7 @@ from holdfast_chaos.runner import Outcome, RunOptions, plan_of
 from holdfast_chaos.scenarios import DAMAGE
 from holdfast_chaos.verdict import Finding, Verdict, conclude
 
-from tests.unit.holdfast_chaos.checkers.test_availability import busy, fault
+from tests.unit.holdfast_chaos.records import busy, fault
 
 SEEDS = range(1, 400)
 LINE = {

@@ -6,7 +6,7 @@ import pytest
 from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import Options
 
-from tests.unit.holdfast.test_connect_vectors import VECTORS
+from tests.unit.holdfast.vectors import VECTORS
 from tests.unit.holdfast_cli.console import Console
 
 

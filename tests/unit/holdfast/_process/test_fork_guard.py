@@ -16,8 +16,7 @@ from holdfast._process import fork_guard
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns import cached
 
-from tests.unit.holdfast.scripted_node import ScriptedCluster
-from tests.unit.holdfast.test_blocking import served
+from tests.unit.holdfast.scripted_node import ScriptedCluster, served
 
 
 def test_a_forked_process_cannot_use_its_parents_client(monkeypatch):

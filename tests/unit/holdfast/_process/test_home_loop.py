@@ -9,8 +9,7 @@ from holdfast import ClientUnusableError, InvalidTypeError
 from holdfast._process.home_loop import HomeLoop
 from holdfast.testing import FakeClient
 
-from tests.unit.holdfast.scripted_node import ScriptedCluster
-from tests.unit.holdfast.test_blocking import served
+from tests.unit.holdfast.scripted_node import ScriptedCluster, served
 
 CALLS = {
     "get": lambda c: c.get("k"),

@@ -7,7 +7,7 @@ from holdfast._shared.protocol import wire
 from holdfast.types import Level
 from holdfast.units import Units
 
-from tests.unit.holdfast.test_watch_streams_hashed import HashedCluster
+from tests.unit.holdfast.reshaped_cluster import HashedCluster
 
 UNITS = Units(1, hashed=True)
 LOW, HIGH = 2, 3

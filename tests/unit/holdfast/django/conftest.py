@@ -12,6 +12,8 @@ from holdfast.patterns._outages import invalidations, shards
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.testing import FakeBackend, FakeBlockingClient
 
+from tests.unit.holdfast.django_database import atomic, connections, run  # noqa: F401 - fixtures
+
 
 class Failing(FakeBackend):
     """Refuses everything while `is_down`. With a `gate`, it freezes at a write until that is set."""

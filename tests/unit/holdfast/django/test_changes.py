@@ -2,39 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
-from concurrent.futures import ThreadPoolExecutor
-
 import pytest
-from django.db import transaction
 from holdfast.django import _changes
 
+from tests.unit.holdfast.django_database import READ, WRITE, elsewhere
 from tests.unit.holdfast.patterns._transactions.conftest import path  # noqa: F401
-from tests.unit.holdfast.patterns._transactions.test_django_db import READ, WRITE, connections, run  # noqa: F401
 
 
 @pytest.fixture
 def cache(site):
     return site.cache({"FOLLOW_TRANSACTIONS": True})
-
-
-@pytest.fixture
-def atomic(run):  # noqa: F811
-    """A transaction that has run a statement."""
-
-    @contextlib.contextmanager
-    def block(statement=WRITE, *, commits=True):
-        with transaction.atomic():
-            run(statement)
-            yield
-            transaction.set_rollback(not commits)
-
-    return block
-
-
-def elsewhere(call, *args):
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(call, *args).result()
 
 
 @pytest.mark.parametrize(("commits", "price"), [(True, 21), (False, 10)])
@@ -127,7 +104,7 @@ def test_an_alias_can_ignore_transactions(site, atomic):
 
 @pytest.mark.parametrize("drop", [lambda cache: cache.delete("price"), lambda cache: cache.clear()])
 @pytest.mark.parametrize(("statement", "price"), [(READ, 10), (WRITE, None)])
-def test_a_set_between_a_delete_and_a_write_does_not_stay(cache, atomic, run, drop, statement, price):  # noqa: F811
+def test_a_set_between_a_delete_and_a_write_does_not_stay(cache, atomic, run, drop, statement, price):
     """It has the old row. Without a write it stays, as with other backends."""
     with atomic(READ):
         drop(cache)

@@ -8,7 +8,7 @@ import pytest
 from holdfast.patterns import LeaseLostError, LockTimeoutError
 from redis.exceptions import LockError, LockNotOwnedError
 
-from tests.unit.holdfast.django.test_changes import elsewhere
+from tests.unit.holdfast.django_database import elsewhere
 
 
 def test_a_lock_is_acquired_and_released_by_its_thread(cache):

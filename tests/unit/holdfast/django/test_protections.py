@@ -10,11 +10,8 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.utils.asyncio import async_unsafe
 
-from tests.unit.holdfast.django.test_changes import atomic, elsewhere  # noqa: F401
+from tests.unit.holdfast.django_database import READ, WRITE, elsewhere
 from tests.unit.holdfast.patterns._transactions.conftest import path  # noqa: F401
-from tests.unit.holdfast.patterns._transactions.test_django_db import READ, WRITE, connections, run  # noqa: F401
-
-# ruff: noqa: F811 - fixtures
 
 
 @pytest.mark.parametrize(("statement", "loaded"), [(READ, 4), (WRITE, None)])

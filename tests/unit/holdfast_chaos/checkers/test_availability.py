@@ -10,36 +10,7 @@ from holdfast_chaos.checkers.availability import Demands, Fault, faults_of
 from holdfast_chaos.history.record import RecordError
 from holdfast_chaos.verdict import Verdict
 
-from tests.unit.holdfast_chaos.records import NS, Script, rules
-
-
-def fault(
-    script: Script,
-    begin: float,
-    healed: float | None,
-    *,
-    name: str = "kill",
-    number: int = 1,
-    proof: bool = True,
-    **more: Any,
-) -> Script:
-    script.note("fault", {"id": number, "name": name, "phase": "begin", **more}, at=begin)
-    if proof:
-        script.note("fault", {"id": number, "name": name, "phase": "proof"}, at=begin + 1)
-    if healed is not None:
-        script.note("fault", {"id": number, "name": name, "phase": "healed"}, at=healed)
-    return script
-
-
-def busy(*spans: tuple[int, int], step: int = 10) -> Script:
-    """Writes and reads that succeed during these spans. Weak reads succeed all the time."""
-    script = Script()
-    for at in range(0, 9000, 100):
-        script.get("x", at=(at, at + 1), level="ANY")
-    for begin, end in spans:
-        for at in range(begin, end, step):
-            script.put("x", at=(at, at + 1)).get("x", at=(at, at + 1))
-    return script
+from tests.unit.holdfast_chaos.records import NS, Script, busy, fault, rules
 
 
 def judged(script: Script, **demands: Any) -> Any:

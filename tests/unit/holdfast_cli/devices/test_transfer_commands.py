@@ -10,7 +10,7 @@ from holdfast_cli.devices import importing
 from holdfast_cli.files.devices.staging import Staging
 
 from tests.unit.holdfast_cli.console import Console
-from tests.unit.holdfast_cli.files.devices.test_sources import read
+from tests.unit.holdfast_cli.files.devices.reading import read
 
 SHADOW = {
     "thingName": "lamp",

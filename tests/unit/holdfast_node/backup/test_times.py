@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_node.backup.times import BackupTimes
 
-from tests.unit.holdfast_node.node.test_data_directory import opened
+from tests.unit.holdfast_node.node.identities import opened
 
 
 def test_the_times_survive_a_restart_and_a_partial_backup_has_its_own(tmp_path):

@@ -9,7 +9,7 @@ import sys
 import pytest
 from holdfast_node.monitoring.memory import EXIT_OUT_OF_MEMORY, nearest_limit, own_limit
 
-from tests.unit.holdfast_node.monitoring.test_spare_cpu import write
+from tests.unit.holdfast_node.monitoring.kernel_files import write
 
 MACHINE = {"proc/meminfo": "MemTotal: 100 kB\nMemFree: 1 kB\nMemAvailable: 90 kB"}
 V1, V2 = "sys/fs/cgroup/memory", "sys/fs/cgroup"

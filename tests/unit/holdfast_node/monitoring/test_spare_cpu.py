@@ -8,11 +8,7 @@ from pathlib import Path
 import pytest
 from holdfast_node.monitoring.spare_cpu import SpareCpu
 
-
-def write(root: Path, files: dict[str, object]) -> None:
-    for name, text in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text(f"{text}\n")
+from tests.unit.holdfast_node.monitoring.kernel_files import write
 
 
 def stat(*idle_s: float) -> dict[str, object]:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -21,14 +19,7 @@ from holdfast_node.node.data_directory import (
 )
 from holdfast_node.node.hints import CONFIGURED, METADATA
 
-SHAPE: list[Any] = [["default", "", "", 2, [1]]]
-
-
-@contextmanager
-def opened(path: Path, **change: Any) -> Iterator[DataDirectory]:
-    arguments = {"cluster_id": "dev", "node": 1, "shape": SHAPE, "init": False, **change}
-    with DataDirectory.open(path, **arguments) as directory:
-        yield directory
+from tests.unit.holdfast_node.node.identities import opened
 
 
 def refusal(path: Path, **change: Any) -> str:

@@ -11,7 +11,7 @@ from holdfast_node.placement.commands import Advance, StartPlan, encode
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from holdfast_raft.state_machine import UnknownEntry
 
-from tests.unit.holdfast_node.placement.test_replica import FIRST
+from tests.unit.holdfast_node.placement.replicas import FIRST
 
 TARGET = Target(3, b"", b"", (1, 2))
 SHARD = (encode_seal(5, Seal(1, True, (TARGET,))),)

@@ -12,54 +12,24 @@ from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node import placement_agent
 from holdfast_node.node.node import NodeCore
-from holdfast_node.placement.cluster import Namespace, PlannerRule, Planning
+from holdfast_node.placement.cluster import Namespace
 from holdfast_node.placement.commands import (
     CancelPlan,
     CreateNamespace,
     DeleteNamespace,
     JoinNode,
     SetNamespace,
-    SetPlanning,
-    StartPlan,
 )
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.controller import Confirmations
 from holdfast_node.placement.node_messages import ClusterMetadata, TransferOrder
-from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
+from holdfast_node.placement.plan import Kind, Part, Phase
 
 from tests.unit.holdfast_node.cores import SOURCE, Core, Cores
+from tests.unit.holdfast_node.node.plans import _all_know, plan, planned_by_hand, start
 
 HERE = (1, 2, 3)
-AS_IS = Planning(frozenset(), *(0 for _ in Planning()._fields[1:]))
 MIB = 1024 * 1024
-
-
-def planned_by_hand(**more: Any) -> Cores:
-    """A cluster with paused policies."""
-    cluster = Cores(placement=True, **more)
-    cluster.until(lambda: _all_know(cluster))
-    assert isinstance(cluster.ask(SetPlanning(tuple(PlannerRule), (), AS_IS)), Answer)
-    return cluster
-
-
-def _all_know(cluster: Cores) -> bool:
-    state = cluster.conducting().core.placement.state  # type: ignore[union-attr]
-    members = [node for node in cluster.on() if node.driver and node.number in state.nodes]
-    return all(node.core.epoch == state.epoch for node in members)
-
-
-def start(cluster: Cores, kind: Kind, sources: tuple[int, ...], *targets: Part) -> int:
-    state = cluster.conducting().core.placement.state  # type: ignore[union-attr]
-    answer = cluster.ask(StartPlan(Shape(kind, sources, targets, state.epoch), "a test", 0, by_hand=True))
-    assert isinstance(answer, Answer), answer
-    assert answer.plan is not None
-    return answer.plan.id
-
-
-def plan(cluster: Cores, number: int) -> Plan:
-    found = cluster.conducting().core.placement.state.plan(number)  # type: ignore[union-attr]
-    assert found is not None
-    return found
 
 
 def done(cluster: Cores, number: int) -> None:

@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from holdfast_node.node import outdated_copy
 from holdfast_raft.errors import NotLeader
 
-
-def placement(*, leads: bool = True, applied: int = 9, outcome: Any = 9) -> Any:
-    """A replica of the placement group that has assigned the ids 1 to 3."""
-    return SimpleNamespace(
-        leads=leads,
-        state=SimpleNamespace(next_node=4),
-        group=SimpleNamespace(applied_index=applied),
-        barrier=lambda _within_s, done: done(outcome),
-    )
+from tests.unit.holdfast_node.node.identities import placement
 
 
 def is_outdated(replica: Any, node: int) -> bool:

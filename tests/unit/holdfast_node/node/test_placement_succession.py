@@ -10,7 +10,7 @@ from holdfast_node.placement.commands import Advance, JoinNode, StartPlan
 from holdfast_node.placement.node_messages import CopyOrder, NodeMessage
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 
-from tests.unit.holdfast_node.placement.test_replica import led
+from tests.unit.holdfast_node.placement.replicas import led
 
 
 def test_new_nodes_are_ordered_to_copy_while_the_sealed_replica_exists() -> None:

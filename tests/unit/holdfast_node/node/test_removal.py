@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
 from holdfast_node.node import removal
 from holdfast_node.node.data_directory import DataDirectory
-from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_raft.transport.handshake_codec import Hello
+
+from tests.unit.holdfast_node.node.identities import metadata
 
 USUAL = {"peer": 1, "met": 33, "epoch": 9, "members": (1, 2), "name": "prod", "ours": 700, "theirs": 700}
 CASES = {
@@ -28,11 +28,6 @@ CASES = {
         False,
     ),
 }
-
-
-def metadata(epoch: int, members: tuple[int, ...], incarnation: int) -> ClusterMetadata:
-    nodes = tuple(NodeMetadata(node, f"cache-{node}:7400", "", "") for node in members)
-    return ClusterMetadata(ShardMap(epoch, ()), nodes, (), incarnation=incarnation)
 
 
 @pytest.mark.parametrize(("changes", "is_removed"), CASES.values(), ids=CASES)

@@ -15,10 +15,7 @@ from holdfast_node.placement.node_messages import (
     ReplicaReport,
 )
 
-from tests.unit.holdfast_node.placement.test_controller import (
-    HERE,
-    World,
-)
+from tests.unit.holdfast_node.placement.controllers import HERE, World
 
 
 def metadata_sent(world: World) -> list[tuple[int, int]]:

@@ -19,8 +19,7 @@ from holdfast_node.node.data_directory import (
 from holdfast_node.process.identity import IdentityRules
 from holdfast_node.recovery.survivor import GivenUpError
 
-from tests.unit.holdfast_node.node.test_outdated_copy import placement
-from tests.unit.holdfast_node.node.test_removal import metadata
+from tests.unit.holdfast_node.node.identities import metadata, placement
 
 EPOCH = 5
 RECOVERED_AS = 800

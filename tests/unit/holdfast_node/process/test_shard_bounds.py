@@ -10,8 +10,8 @@ from holdfast_node.process.shard_bounds import bound_of
 from holdfast_node.quotas.memory import capacity
 from holdfast_raft.snapshots.transfer import SnapshotCapture
 
-from tests.unit.holdfast_node.cache.keyspace.test_pages import trained
 from tests.unit.holdfast_node.cores import SOURCE
+from tests.unit.holdfast_node.dictionaries import trained
 from tests.unit.holdfast_node.kept_cores import KeptCores
 
 LIMIT, SIZE = 4 * MIB, 8000

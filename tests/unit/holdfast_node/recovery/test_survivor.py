@@ -9,7 +9,7 @@ from holdfast_node.placement.commands import SetNamespace
 from holdfast_node.recovery.survivor import describe_replica
 
 from tests.unit.holdfast_node.cores import SOURCE
-from tests.unit.holdfast_node.node.test_node import planned_by_hand
+from tests.unit.holdfast_node.node.plans import planned_by_hand
 
 
 def test_a_survivor_tells_a_policy_that_it_has_stored_but_not_applied():

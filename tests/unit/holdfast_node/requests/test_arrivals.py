@@ -24,31 +24,18 @@ from holdfast_node.rpc.handlers import Handlers
 
 from tests import counted_time
 from tests.one_node import config_of
-from tests.unit.holdfast_node.requests.test_gateway import DONE, LOST, Peers, holder, shard
+from tests.unit.holdfast_node.requests.gateways import (
+    DONE,
+    LOST,
+    Finished,
+    Peers,
+    holder,
+    shard,
+    together,
+)
 from tests.waiting import waiting_until
 
-RESPONSES = {"Get": pb.GetResponse, "Put": pb.PutResponse}
 FULL = error(Reason.OUT_OF_SPACE, "m")
-
-
-class Finished(Call):
-    def finish(self, outcome: Any) -> None:
-        self.future.set_result(outcome)
-        self.end()
-
-
-async def together(
-    handlers: Handlers, method: str, requests: list[bytes], timeout_s: float = 30
-) -> list[Any]:
-    """Starts the calls in one turn. Returns their responses or statuses."""
-    context, futures = handlers._context, []
-    for data in requests:
-        call = Finished(context.caller(Credentials()), context.now(), timeout_s)
-        call.future = asyncio.get_running_loop().create_future()
-        futures.append(call.future)
-        handlers.start(handlers.find(f"/holdfast.v1.Cache/{method}".encode()), data, call)
-    found = await asyncio.gather(*futures)
-    return [each if isinstance(each, StatusError) else RESPONSES[method].FromString(each) for each in found]
 
 
 def puts_through(peers: Peers, tmp_path: Path) -> list[Any]:

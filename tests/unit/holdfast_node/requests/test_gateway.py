@@ -7,11 +7,9 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from holdfast._shared.link.group_clocks import GroupClocks
 from holdfast._shared.retry import EARLY
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.keys import KeyRange
-from holdfast.shardmap import Replica, Shard
+from holdfast.shardmap import Shard
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
@@ -21,75 +19,29 @@ from holdfast_node.cache import operations
 from holdfast_node.cache.encoding.operations import decode_operation, restamped
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.quotas.tenants.rates import Rates
-from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.request import RequestBatch
 from holdfast_node.requests.unsent import Unsent
 from holdfast_node.tracing.slow import SlowOperations
 
 from tests import counted_time
-from tests.unit.holdfast_node.requests.gateways import Node, outcome_of
+from tests.unit.holdfast_node.requests.gateways import (
+    DONE,
+    GET,
+    KEY,
+    LARGE,
+    LOST,
+    PUT,
+    Node,
+    Peers,
+    holder,
+    not_leader,
+    outcome_of,
+    shard,
+)
 from tests.unit.holdfast_node.scripted import ENTRY, WALL_MS, Replica1
 
-LARGE = 200 * limits.KIB
 NAME = pb.RequestId(session=b"s" * 16, sequence=77, not_after_ms=WALL_MS + 10_000)
-KEY = pb.Key(key=b"k")
-GET = pb.GetRequest(key=KEY)
-PUT = pb.PutRequest(key=KEY, put=pb.Put(value=b"v"))
 TOKEN = types.Token(entries=[types.TokenEntry(start=b"default\0", end=b"default\1", group=9, index=5)])
-DONE = pb.Result(revision=5)
-LOST = error(Reason.STOPPED, "connection lost", outcome=Outcome.UNKNOWN)
-
-
-def shard(group: int, *nodes: int, leader: int = 0) -> Shard:
-    replicas = tuple(Replica(node, f"node:{node}") for node in nodes)
-    return Shard("default", KeyRange(b"", b""), group, 1, replicas, leader)
-
-
-def not_leader(leader: int = 0) -> HoldfastError:
-    return error(Reason.NOT_LEADER, "m", leader=f"node:{leader}" if leader else "")
-
-
-class Peers:
-    """The other nodes: each answers its outcomes in turn, the last one for ever. None: no answer."""
-
-    def __init__(
-        self, outcomes: dict[int, list[pb.Result | HoldfastError | None]], after_s: float = 0.001
-    ) -> None:
-        self.outcomes = {f"node:{node}": script for node, script in outcomes.items()}
-        self.after_s = after_s
-        self.clocks = GroupClocks(WALL_MS)
-        self.asked: list[str] = []
-        self.sent: list[tuple[bytes, bytes]] = []
-        self.frames: list[tuple[RequestBatch, int]] = []  # with the number of operations
-        self.ended_at = 0.0
-
-    def serve(self, entry: Shard, replica: Replica1 | None = None) -> Node:
-        node = Node(entry, replica)
-        node.gateway.links = self
-        return node
-
-    def send(self, batch: RequestBatch) -> None:
-        operations = [request.encoded() for request in batch.start(0.0)]
-        self.asked.append(batch.address)
-        self.frames.append((batch, len(operations)))
-        self.sent += [(batch.session, data) for data in operations]
-        script = self.outcomes[batch.address]
-        if (outcome := script.pop(0) if len(script) > 1 else script[0]) is not None:
-            asyncio.get_running_loop().call_later(self.after_s, self._answer, batch, operations, outcome)
-
-    def _answer(
-        self, batch: RequestBatch, operations: list[bytes], outcome: pb.Result | HoldfastError
-    ) -> None:
-        if outcome is LOST:
-            batch.sender.on_lost(batch, "reset")
-            return
-        if isinstance(outcome, HoldfastError):
-            outcome = pb.Result(error=messages.error_message(outcome), revision=outcome.revision)
-        answers = pb.Answers(node=int(batch.address.removeprefix("node:")))
-        for data in operations:
-            answers.results.add(sequence=pb.Operation.FromString(data).sequence).MergeFrom(outcome)
-        batch.sender.on_answers(batch, answers, is_large=answers.ByteSize() > limits.UNARY_FREE_BYTES)
 
 
 def ask(
@@ -536,16 +488,6 @@ def test_a_node_that_shuts_down_passes_calls_on() -> None:
 
 
 # ---- memory ----------------------------------------------------------------------------------------------
-
-
-def holder() -> Node:
-    """A node that has memory for one large result."""
-    replica = Replica1()
-    replica.put(b"large", b"x" * LARGE)
-    replica.put(b"small", b"y")
-    node = Node(ENTRY, replica)
-    node.context.unsent.bytes_max = 1
-    return node
 
 
 async def read(node: Node, key: bytes, call: Call | None = None) -> bytes:

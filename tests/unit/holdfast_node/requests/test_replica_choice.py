@@ -15,7 +15,7 @@ from holdfast_node.cache.op import GET, PUT, Op
 from holdfast_node.requests.replica_choice import LOCAL, ReplicaChoice, ranked
 from holdfast_node.requests.request import Request
 
-from tests.unit.holdfast_node.requests.test_gateway import not_leader, shard
+from tests.unit.holdfast_node.requests.gateways import not_leader, shard
 
 WRITE = Op(1, PUT, b"k")
 READ = Op(1, GET, b"k", level=Level.LINEARIZABLE)

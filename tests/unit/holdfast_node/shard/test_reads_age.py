@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from holdfast.types import Level
 
-from tests.unit.holdfast_node.shard.test_reads import answer_of, follower, get, read, token_at
+from tests.unit.holdfast_node.scripted import get
+from tests.unit.holdfast_node.shard.reading import answer_of, follower, read, token_at
 
 
 @pytest.mark.parametrize(("level", "told"), [(Level.ANY, 7000), (Level.SESSION, None)])

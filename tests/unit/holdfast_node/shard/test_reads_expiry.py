@@ -11,7 +11,7 @@ from holdfast_node.cache.encoding.commands import Run, encode_batch
 from holdfast_raft.errors import DeadlinePassed
 
 from tests.unit.holdfast_node.scripted import ENTRY, WALL_MS, Replica1, get, scan
-from tests.unit.holdfast_node.shard.test_reads import answer_of, error_of, read
+from tests.unit.holdfast_node.shard.reading import answer_of, error_of, read
 
 
 def after(seconds: float, *, strict_ttl: bool = False) -> Replica1:

@@ -13,8 +13,8 @@ from holdfast_node.shard.reads import MISSED_BOUND_S, Read
 
 from tests.shard_reads import ReadAnswer, take
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, scan
-from tests.unit.holdfast_node.shard.test_reads import answer_of, error_of, follower
-from tests.unit.holdfast_node.shard.test_reads import read as read_now
+from tests.unit.holdfast_node.shard.reading import answer_of, error_of, follower
+from tests.unit.holdfast_node.shard.reading import read as read_now
 
 
 def ready(replica: Replica1, *ops: Op, level: Level = Level.ANY, **fields: Any) -> Read:

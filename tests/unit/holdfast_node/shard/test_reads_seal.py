@@ -11,7 +11,7 @@ from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.seal import Seal, Target
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, put
-from tests.unit.holdfast_node.shard.test_reads import answer_of, error_of, follower, read, token_at
+from tests.unit.holdfast_node.shard.reading import answer_of, error_of, follower, read, token_at
 
 SEAL = encode_seal(WALL_MS, Seal(7, True, (Target(10, b"", b"", (1, 2, 3)),)))
 BELOW_ANY = (Level.LINEARIZABLE, Level.SESSION, Level.BOUNDED)

@@ -6,7 +6,7 @@ from holdfast_node import limits
 from holdfast_node.shard import watch_hub
 from holdfast_node.shard.watcher import ReplayBudget, WatchBudget
 
-from tests.unit.holdfast_node.shard.test_watch_hub import ALL, Receiver, Stage
+from tests.unit.holdfast_node.shard.watching import ALL, Receiver, Stage
 
 BATCH = limits.WATCH_BATCH_BYTES
 

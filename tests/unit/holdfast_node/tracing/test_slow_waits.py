@@ -16,9 +16,7 @@ from holdfast_node.tracing.slow import SlowOperations
 
 from tests import counted_time
 from tests.one_node import config_of
-from tests.unit.holdfast_node.requests.gateways import outcome_of
-from tests.unit.holdfast_node.requests.test_arrivals import together
-from tests.unit.holdfast_node.requests.test_gateway import DONE, GET, PUT, Peers, shard
+from tests.unit.holdfast_node.requests.gateways import DONE, GET, PUT, Peers, outcome_of, shard, together
 
 
 def listed(peers, act):

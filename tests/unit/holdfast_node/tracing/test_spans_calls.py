@@ -12,7 +12,7 @@ from holdfast_node.tracing.spans import Sampler, Tracer
 
 from tests import counted_time
 from tests.one_node import config_of
-from tests.unit.holdfast_node.requests.test_gateway import PUT, Peers, shard
+from tests.unit.holdfast_node.requests.gateways import PUT, Peers, shard
 
 
 @pytest.mark.parametrize("calls", [1, 3])

@@ -9,7 +9,7 @@ from holdfast_node.tracing import otlp
 from holdfast_node.tracing.spans import Sampler, Tracer
 
 from tests.one_node import results_of
-from tests.unit.holdfast_node.rpc.cache.test_stream import frame, get, on_stream, stamped
+from tests.unit.holdfast_node.rpc.cache.streams import frame, get, on_stream, stamped
 
 
 def test_operations_keep_their_traces_whatever_becomes_of_them(tmp_path, monkeypatch):

@@ -6,7 +6,7 @@ from holdfast_raft.snapshots.pace import LARGE_BYTES
 from holdfast_raft.wal.wal import WalOptions
 
 from tests.sim.cluster import Cluster
-from tests.unit.holdfast_raft.node.test_disk_space import ADD, REPLACE, SmallDisks
+from tests.unit.holdfast_raft.small_disks import ADD, REPLACE, SmallDisks
 
 
 class Piles(Cluster):

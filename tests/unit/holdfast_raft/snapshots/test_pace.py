@@ -10,7 +10,7 @@ from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.snapshots.transfer import WRITES_PENDING_MAX
 
 from tests.sim.tape import Tape
-from tests.unit.holdfast_raft.node.test_driver import Clock, DroppingTransport, Loop, driver_on
+from tests.unit.holdfast_raft.stepped_driver import Clock, DroppingTransport, Loop, driver_on
 
 GROUPS = (2, 3, 4, 5)
 CHUNKS = 10

@@ -25,7 +25,7 @@ from holdfast.v1 import placement_pb2, types_pb2
 from holdfast_node.node.grpcio_channels import GrpcioChannel
 
 from tests.certificates import Certificates
-from tests.sockets import stream_server
+from tests.sockets import serving
 
 both_channels = pytest.mark.parametrize("kind", [PythonChannel, GrpcioChannel])
 PATIENT = Timeouts(connect_s=60, ping_s=60)
@@ -110,12 +110,6 @@ def status(code, message):
 
 lose_backend = status(StatusCode.UNAVAILABLE, "failed to connect to all addresses; last error: UNKNOWN")
 """As a proxy on grpcio may answer, also after it has passed the request on."""
-
-
-@contextlib.asynccontextmanager
-async def serving(handler, context=None):
-    async with stream_server(handler, context) as port:
-        yield f"127.0.0.1:{port}"
 
 
 @contextlib.asynccontextmanager

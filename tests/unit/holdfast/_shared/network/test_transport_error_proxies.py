@@ -13,7 +13,7 @@ from holdfast.errors import Reason
 from holdfast.types import Outcome
 from holdfast.v1 import placement_pb2
 
-from tests.unit.holdfast._shared.network.test_transport_error import serving
+from tests.sockets import serving
 
 DENIALS = [(401, Reason.UNAUTHENTICATED), (403, Reason.PERMISSION_DENIED)]
 

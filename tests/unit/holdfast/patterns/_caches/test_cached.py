@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import collections
 import enum
-import functools
 import random
 import threading
 import uuid
@@ -26,59 +25,13 @@ from holdfast.patterns import (
     StoreError,
     cached,
 )  # fmt: skip
-from holdfast.patterns._caches import reader
 from holdfast.patterns._loading import loads
-from holdfast.patterns._locks import leases
 from holdfast.testing import FakeBackend, FakeBlockingClient, FakeClient
 
+from tests.unit.holdfast.patterns.loaders import Database, in_loop
 from tests.waiting import waiting_until
 
-
-@pytest.fixture(autouse=True)
-def no_pauses(monkeypatch):
-    monkeypatch.setattr(reader, "REFRESH_SPREAD_S", 0)
-    monkeypatch.setattr(leases, "PAUSE_S_MIN", 0)
-
-
-def in_loop(test):
-    return functools.wraps(test)(lambda **arguments: asyncio.run(test(**arguments)))
-
-
-class Database:
-    """Every key has the same row. A load reads it, and returns when `may_end` is set."""
-
-    def __init__(self, row="old"):
-        self.row, self.loads, self.client = row, 0, FakeClient()
-        self.has_read, self.may_end = asyncio.Event(), asyncio.Event()
-        self.may_end.set()
-
-    async def load(self, _):
-        row, self.loads = self.row, self.loads + 1
-        self.has_read.set()
-        await self.may_end.wait()
-        if isinstance(row, Exception):
-            raise row
-        return row
-
-    def cache(self, **options):
-        return Cached(
-            self.client,
-            **{
-                "prefix": "r/",
-                "load": self.load,
-                "ttl": 60,
-                "stale_for": 600,
-                "cache_timeout": 30,
-                **options,
-            },
-        )
-
-    async def begin_load(self, cache):
-        self.may_end.clear()
-        self.has_read.clear()
-        task = asyncio.create_task(cache.get(1))
-        await self.has_read.wait()
-        return task
+pytestmark = pytest.mark.usefixtures("no_pauses")
 
 
 @in_loop

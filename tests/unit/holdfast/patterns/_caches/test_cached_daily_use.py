@@ -13,10 +13,9 @@ from holdfast.patterns import BlockingCached, Cached, LoadError, PatternError, b
 from holdfast.patterns._loading import metrics
 from holdfast.testing import FakeClient
 
-from tests.unit.holdfast.patterns._caches.test_cached import Database, in_loop, no_pauses  # noqa: F401
-from tests.unit.holdfast.patterns._loading.test_filler import PATIENT, client, turns  # noqa: F401
+from tests.unit.holdfast.patterns.loaders import PATIENT, Database, in_loop, turns
 
-# ruff: noqa: F811 - imported fixtures
+pytestmark = pytest.mark.usefixtures("no_pauses")
 
 
 def counter():

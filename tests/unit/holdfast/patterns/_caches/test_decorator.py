@@ -10,9 +10,7 @@ import pytest
 from holdfast import InvalidError
 from holdfast.patterns import cached
 
-from tests.unit.holdfast.patterns._loading.test_filler import PATIENT, client  # noqa: F401
-
-# ruff: noqa: F811 - imported fixtures
+from tests.unit.holdfast.patterns.loaders import PATIENT
 
 ROUTES = """
 @route

@@ -26,20 +26,9 @@ from holdfast.patterns._loading.loads import Loads
 from holdfast.patterns._loading.markers import PLACEHOLDER_MS
 from holdfast.testing import FakeBlockingClient, FakeClient
 
-from tests.unit.holdfast.patterns._caches.test_cached import Database, in_loop, no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns.loaders import PATIENT, Database, in_loop, turns
 
-PATIENT = {"prefix": "f/", "ttl": 60, "cache_timeout": 30}
-
-
-@pytest.fixture
-def client():
-    with FakeBlockingClient() as fake:
-        yield fake
-
-
-async def turns(count=100):
-    for _ in range(count):
-        await asyncio.sleep(0)
+pytestmark = pytest.mark.usefixtures("no_pauses")
 
 
 def test_loader_store_and_serializer_run_in_the_callers_thread(client):

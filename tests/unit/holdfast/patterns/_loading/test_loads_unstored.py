@@ -13,13 +13,10 @@ from holdfast.patterns._loading import loads
 from holdfast.patterns._outages import invalidations, shards
 from holdfast.testing import FakeClient
 
-from tests.unit.holdfast.patterns._caches.test_cached import (  # noqa: F401
-    Database,
-    in_loop,
-    no_pauses,
-)
-from tests.unit.holdfast.patterns._loading.test_filler import turns
-from tests.unit.holdfast.patterns._loading.test_loads import KEYS, World
+from tests.unit.holdfast.patterns._loading.schedules import KEYS, World
+from tests.unit.holdfast.patterns.loaders import in_loop, turns
+
+pytestmark = pytest.mark.usefixtures("no_pauses")
 
 SEEDS = 10
 

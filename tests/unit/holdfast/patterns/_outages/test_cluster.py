@@ -17,10 +17,11 @@ from holdfast.patterns._outages.cluster import Cluster
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.testing import FakeBackend, FakeClient
 
-from tests.unit.holdfast.patterns._caches.test_cached import in_loop, no_pauses  # noqa: F401
-from tests.unit.holdfast.patterns._loading.test_filler import turns
+from tests.unit.holdfast.patterns.loaders import in_loop, turns
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 from tests.waiting import waiting_until
+
+pytestmark = pytest.mark.usefixtures("no_pauses")
 
 
 class TwoShards(FakeBackend):

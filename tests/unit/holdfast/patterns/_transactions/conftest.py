@@ -8,6 +8,8 @@ import sqlite3
 import pytest
 from holdfast.patterns import _transactions as transactions
 
+from tests.unit.holdfast.django_database import connections, run  # noqa: F401 - fixtures
+
 
 @pytest.fixture(autouse=True)
 def observed():

@@ -7,11 +7,8 @@ import math
 
 import pytest
 from asgiref.sync import sync_to_async
-from django.apps import apps
-from django.conf import UserSettingsHolder, global_settings, settings
 from django.db import OperationalError, transaction
 from django.db.backends.utils import CursorWrapper
-from django.db.utils import ConnectionHandler
 from django.utils.connection import ConnectionProxy
 from holdfast._shared.system import elapsed_ms
 from holdfast.patterns import BlockingCached, cached
@@ -19,33 +16,8 @@ from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._transactions import django_db
 from holdfast.testing import FakeBlockingClient, FakeClient
 
+from tests.unit.holdfast.django_database import READ, WRITE
 from tests.unit.holdfast.patterns._transactions.probes import in_loop, invalidate, look
-
-READ, WRITE = "SELECT price FROM product", "UPDATE product SET price = 20"
-
-
-@pytest.fixture
-def connections(path, monkeypatch):
-    """Two aliases of the database. Django's settings are left as they were."""
-    before, settings._wrapped = settings._wrapped, UserSettingsHolder(global_settings)
-    monkeypatch.setattr(apps, "ready", True)
-    made = ConnectionHandler(
-        {alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": path} for alias in ("default", "other")}
-    )
-    monkeypatch.setattr(transaction, "connections", made)
-    monkeypatch.setattr(django_db, "connections", made)
-    yield made
-    made.close_all()
-    settings._wrapped = before
-
-
-@pytest.fixture
-def run(connections):
-    def execute(statement, alias="default"):
-        with connections[alias].cursor() as cursor:
-            cursor.execute(statement)
-
-    return execute
 
 
 def test_atomic_counts_from_its_first_query_to_its_end(run):

@@ -10,8 +10,8 @@ import pytest
 from holdfast_cli.files import json_rows
 from holdfast_cli.files.devices.entries import Entry
 from holdfast_cli.files.devices.formats import PAGE, Formats
-from holdfast_cli.files.devices.headers import TableOptions
-from holdfast_cli.files.devices.sources import Mistake, Sources
+
+from tests.unit.holdfast_cli.files.devices.reading import read
 
 STATE = {"desired": {"light": {"level": 80}, "leds": [1, 2]}, "reported": {"timestamp": 5}}
 METADATA = {
@@ -30,18 +30,6 @@ PROPERTIES = {
     },
     "reported": {"fw": "1.10", "$metadata": {"fw": {"$lastUpdated": "0001-01-01T00:00:00"}}, "$version": 9},
 }
-
-
-def read(path, **table):
-    """The entries, the mistakes with their places, and the remarks."""
-    remarks, entries, mistakes = [], [], []
-    sources = Sources([str(path)], None, TableOptions(**table), remarks.append)
-    for each in sources:
-        if isinstance(each, Mistake):
-            mistakes.append(f"{sources.place}: {each.text}")
-        else:
-            entries.append(each)
-    return entries, "\n".join(mistakes), remarks
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from holdfast_node.limits import CHUNK_BYTES_MAX
 from holdfast_node.v1 import snapshot_pb2 as pb
 
 from tests.entries import SESSION, STAMP, apply, copy_of, operation, put
-from tests.unit.holdfast_node.cache.keyspace.test_pages import trained
+from tests.unit.holdfast_node.dictionaries import trained
 
 
 def large() -> State:

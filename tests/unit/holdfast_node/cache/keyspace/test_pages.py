@@ -5,23 +5,13 @@ import weakref
 
 import pytest
 from holdfast_node.cache.keyspace import pages as pages_module
-from holdfast_node.cache.keyspace.dictionary import Dictionary, train
+from holdfast_node.cache.keyspace.dictionary import Dictionary
 from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.keyspace.record import HEADER, counted_bytes, pack_record
 
+from tests.unit.holdfast_node.dictionaries import settings, trained
+
 RECORD = pack_record(0, 1, 0, b"v")
-
-
-def settings(rng):
-    return b'{"mode":"eco","timezone":"Europe/Berlin","brightness":%d,"owner":%d}' % (
-        rng.randrange(99),
-        rng.randrange(10**6),
-    )
-
-
-def trained(seed):
-    rng = random.Random(seed)
-    return train([settings(rng) for _ in range(500)])
 
 
 @pytest.fixture(scope="module")

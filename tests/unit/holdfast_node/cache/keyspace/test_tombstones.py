@@ -7,7 +7,7 @@ from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
 
 from tests.entries import STAMP, apply, copy_of, keys_of, operation, put
-from tests.property.test_handover import seal
+from tests.property.watched_shards import seal
 
 KEYS = (b"z", b"a", b"m")
 

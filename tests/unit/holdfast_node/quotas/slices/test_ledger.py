@@ -12,7 +12,7 @@ from holdfast_node.node.placement_agent import PlacementAgent
 from holdfast_node.placement.node_messages import SliceOrder, TransferOrder
 from holdfast_node.quotas.slices.holder import WAIT_TIMEOUT
 
-from tests.unit.holdfast_node.quotas.slices.test_holder import BUSY, FULL, OK, Limited
+from tests.unit.holdfast_node.quotas.slices.limited import BUSY, FULL, OK, Limited
 from tests.unit.holdfast_node.scripted import put
 
 LIMIT = 300

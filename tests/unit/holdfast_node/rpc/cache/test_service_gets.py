@@ -37,7 +37,7 @@ from holdfast_node.tracing.slow import SlowOperations
 from tests import counted_time
 from tests.planted.get_bugs import FOUND_BY
 from tests.property.batch_nodes import CONFIG, access_table
-from tests.unit.holdfast_node.requests.test_gateway import Peers, shard
+from tests.unit.holdfast_node.requests.gateways import Peers, shard
 from tests.unit.holdfast_node.scripted import ENTRY, WALL_MS, Replica1, delete_range, put
 
 STEP_S = 0.001

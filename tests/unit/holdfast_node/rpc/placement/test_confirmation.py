@@ -14,7 +14,7 @@ from holdfast_node.placement.commands import SetNamespace
 from holdfast_node.rpc.placement import confirmation
 from holdfast_node.rpc.placement.leader import Leading
 
-from tests.unit.holdfast_node.node.test_node import planned_by_hand
+from tests.unit.holdfast_node.node.plans import planned_by_hand
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from holdfast_node.placement.policies.reported_loads import Loads, ShardLoad
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.rpc.placement import convert
 
-from tests.unit.holdfast_node.placement.test_replica import FIRST
+from tests.unit.holdfast_node.placement.replicas import FIRST
 
 HERE = (1, 2, 3)
 

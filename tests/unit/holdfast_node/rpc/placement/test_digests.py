@@ -11,7 +11,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.cache.state import State
 from holdfast_node.rpc.placement.digests import DigestComputer
 
-from tests.unit.holdfast_node.rpc.placement.test_service import INCLUDED, on_node
+from tests.unit.holdfast_node.rpc.placement.served import INCLUDED, on_node
 
 OMITTED = pb.ListReplicasRequest.DIGESTS_OMITTED
 

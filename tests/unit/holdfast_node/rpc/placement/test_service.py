@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -12,20 +10,9 @@ import grpc
 import pytest
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
-from holdfast.v1.placement_pb2_grpc import PlacementStub
 
-from tests.one_node import config_of, error_of, one_node
-
-INCLUDED = pb.ListReplicasRequest.DIGESTS_INCLUDED
-TWO_SHARDS = [{"name": "default", "splits": ["m"]}, {"name": "other"}]
-
-
-def on_node(folder: Path, scenario: Callable[[Any], Awaitable[Any]]) -> Any:
-    async def main() -> Any:
-        async with one_node(config_of(folder, namespaces=TWO_SHARDS)) as channel:
-            return await scenario(PlacementStub(channel))
-
-    return asyncio.run(main())
+from tests.one_node import error_of
+from tests.unit.holdfast_node.rpc.placement.served import INCLUDED, on_node
 
 
 def test_the_map_can_be_limited_to_a_namespace(tmp_path: Path) -> None:
