@@ -10,37 +10,7 @@ from typing import Any, Final
 from tests.release import protocol_surface
 from tests.release.comparing import differences
 
-ADDED: Final[dict[str, int]] = {
-    "layouts <BQ": 7,
-    "layouts <HHH17s": 7,
-    "versions shard snapshot 5": 7,
-    "messages holdfast_node.v1.MemoryReport replicas": 7,
-    "messages holdfast_node.v1.ReplicaMemory": 7,
-    "messages holdfast_node.v1.NamespaceMetadata uncompressed": 7,
-    "messages holdfast_node.v1.PlacementNamespace uncompressed": 7,
-    "messages holdfast_node.v1.PlacementSetNamespace uncompressed": 7,
-    "messages holdfast_node.v1.Chunk dictionary": 7,
-    "messages holdfast_node.v1.Records pages": 7,
-    "messages holdfast_node.v1.Page": 7,
-    "messages holdfast_node.v1.Tail xxh3": 7,
-    "messages holdfast_node.v1.Events blocks": 7,
-    "messages holdfast_node.v1.EventBlock": 7,
-    "messages holdfast.v1.Change bounded": 7,
-    "messages holdfast.v1.Change changed_at": 7,
-    "messages holdfast.v1.Change inserted_at": 7,
-    "messages holdfast_node.v1.ClusterMetadata splits_by_size": 7,
-    "messages holdfast.v1.DeviceRecord stays_plain": 7,
-    "messages holdfast.v1.DeviceRecord intents": 7,
-    "messages holdfast.v1.DeviceRecord.Intents": 7,
-    "messages holdfast.v1.DeviceRecord.Intents.Erasure": 7,
-    "messages holdfast.v1.Increment settles": 7,
-    "messages holdfast.v1.Delete leaves_tombstone": 7,
-    "messages holdfast.v1.DeviceRecord is_partial": 7,
-    "messages holdfast.v1.DeviceRecord unsent_revisions": 7,
-    "messages holdfast.v1.DeviceRecord row_revision": 7,
-    "messages holdfast.v1.DeviceRecord row_version": 7,
-    "messages holdfast_node.v1.Records tombstones": 7,
-}
+ADDED: Final[dict[str, int]] = {}
 """What was added since the latest release -> the level from which nodes store or send it.
 
 A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".

@@ -7,19 +7,15 @@ them would take half a minute.
 from __future__ import annotations
 
 import json
-import signal
-import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import grpc
 import pytest
 
-from tests.integration.dev_cluster import free_base_port
+from tests.integration.dev_cluster import dev, free_base_port
 from tests.integration.process_cluster import eventually
 from tests.release import http_output, job_output, protocol_surface
 from tests.release.steps import TIMEOUT_S, Described, Step, invoke, pages, run, run_all, shape
@@ -131,6 +127,7 @@ CLUSTER: Final = (
     Step("cluster slow"),
     Step("namespace create capped --eviction lru --max-bytes 1GiB --max-keys 1000 --max-rate 1000"),
     Step("namespace set capped --max-bandwidth 1MiB --max-watches 10"),
+    Step("namespace set capped --no-compression"),
     Step("namespace show capped"),
     Step("namespace advise capped"),
     Step("namespace delete capped --confirm capped"),
@@ -211,6 +208,12 @@ SECURED: Final = (
     Step("certs unrevoke --device lamp-1"),
     Step("certs unrevoke " + "7d" * 32),
     Step("token list", case="with devices"),
+    Step("device set row level=2 --row-version 8 -n lamps"),
+    Step("device set row level=1 --row-version 7 -n lamps"),
+    Step("device show row -n lamps"),
+    Step(
+        "warm --devices --database sqlite:// --query \"SELECT 'row', 9 AS row_version, 3 AS level\" -n lamps"
+    ),
     Step("device delete lamp -n lamps"),
     Step("device delete missing -n lamps"),
     Step("device schema --remove -n lamps"),
@@ -259,7 +262,8 @@ LOCAL: Final = (
 def describe() -> Described:
     """Command line -> exit code and JSON. HTTP path -> status and type. RPC -> whether it is served."""
     with tempfile.TemporaryDirectory() as folder:
-        with serving(Path(folder), "--nodes", "2", "--split-at", "m") as said:
+        with _dev(Path(folder), "--nodes", "2", "--split-at", "m") as running:
+            said = running.facts
             endpoints = ",".join(node["address"] for node in said["nodes"])
             found = {"holdfast dev": {"exit": 0, "json": shape(said)}}
             found |= run_all(KEYS, endpoints)
@@ -285,7 +289,8 @@ def _secured() -> Described:
         Path(folder, "rows.jsonl").write_text(ROW)
         Path(folder, "names.txt").write_text("lamp-1\nlamp-2\n")
         Path(folder, "wrong.token").write_text("wrong")
-        with serving(Path(folder, "dev"), "--nodes", "1", "--secure") as said, patch.context() as client:
+        with _dev(Path(folder, "dev"), "--nodes", "1", "--secure") as running, patch.context() as client:
+            said = running.facts
             client.setenv("HOLDFAST_TLS_CA", said["tls_ca"])
             client.setenv("HOLDFAST_TOKEN", said["token"])
             endpoints = places["endpoints"] = said["nodes"][0]["address"]
@@ -334,17 +339,8 @@ def _exit_code_of_unknown() -> int:
     return console.run("put", "key", "value").exit_code
 
 
-@contextmanager
-def serving(folder: Path, *options: str) -> Iterator[Any]:
-    """Runs a cluster of up to two nodes and yields the document of `holdfast dev -o json`."""
+def _dev(folder: Path, *options: str):
+    """Runs a cluster of up to two nodes."""
     import holdfast_cli  # its `__name__` differs in an old release
 
-    command = [sys.executable, "-m", holdfast_cli.__name__, "dev", *options, "-o", "json"]
-    command += ["--base-port", str(free_base_port(2)), "--data", str(folder)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
-        assert running.stdout is not None
-        try:
-            yield json.loads(running.stdout.readline())
-        finally:
-            running.send_signal(signal.SIGINT)
-            running.communicate(timeout=60)
+    return dev(folder, free_base_port(2), *options, command=[sys.executable, "-m", holdfast_cli.__name__])

@@ -36,7 +36,7 @@ def describe_go(tree: Path) -> Described:
 
 
 def describe_node(tree: Path) -> Described:
-    """Name of the package -> export -> its arguments, results and members."""
+    """Entry point -> export -> its arguments, results and members."""
     with tempfile.TemporaryDirectory() as folder:
         package = node.build(tree, Path(folder))
         return json.loads(run("node", READERS / "surface.mjs", cwd=package))

@@ -16,6 +16,7 @@ from typing import Any, Final
 from holdfast_chaos.cluster import releases
 
 from tests.release import (
+    chart_surface,
     command_surface,
     format_surface,
     node_surface,
@@ -42,6 +43,7 @@ OUTPUT: Final = "output"
 """The only part that needs a running cluster."""
 FORMATS: Final = "formats"
 """The only part that may not grow, unless the feature level does."""
+CHART: Final = "chart"
 
 
 def package_part(language: str) -> str:
@@ -94,10 +96,15 @@ def describe_installed(release: str) -> None:
 
 
 def describe_packages(release: str) -> None:
-    """Records the packages for other languages. It needs Go, Maven and npm. Existing records are kept."""
+    """Records the chart, and the packages for other languages. Existing records are kept.
+
+    It needs Go, Maven and npm.
+    """
     with tempfile.TemporaryDirectory() as folder:
         tree = Path(folder, release)
-        releases.unpack(release, tree, ("client", "proto"))
+        releases.unpack(release, tree, ("client", "deploy", "proto"))
+        if (tree / chart_surface.CHART).exists() and not path_of(release, CHART).exists():
+            write(release, CHART, chart_surface.describe(tree))
         for language, describe in package_surface.PACKAGES.items():
             if not path_of(release, package_part(language)).exists():
                 write(release, package_part(language), describe(tree))

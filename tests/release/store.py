@@ -35,6 +35,7 @@ from tests.release import (
     stored_features,
     stored_level_5,
     stored_level_6,
+    stored_level_7,
     stored_services,
 )
 from tests.release.record import as_text
@@ -198,12 +199,15 @@ def make(release: str) -> None:
                 "mirrors": stored_features.find_mirrors(cluster, source),
                 "level 5": stored_level_5.find(cluster, saved["tokens of consumers"]),
                 "level 6": stored_level_6.find(cluster),
+                "level 7": stored_level_7.find(cluster),
+                "packed history": stored_level_7.find_history(cluster),
                 "backup": {name: value for name, value in backup.items() if folder not in str(value)},
             }
         with restored(backups, home / "restored") as cluster:
             record["restored"] = stored_features.find(cluster, saved["tokens of devices"])
             record["restored level 5"] = stored_level_5.find(cluster, saved["tokens of consumers"])
             record["restored level 6"] = stored_level_6.find(cluster)
+            record["restored level 7"] = stored_level_7.find(cluster)
         record["spread"] = stored_directories.find_spread(home)
         record["salvaged"] = stored_directories.find_salvaged(home)
     with (STORED / f"{release}.json").open("x", encoding="utf-8") as file:
@@ -216,8 +220,10 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     tokens: Found = {}
     consumers: Found = {}
     answers: Found = {}
+    sync_points: Found = {}
 
     def write_services(when: str) -> None:
+        sync_points[when] = stored_level_7.write(cluster, source, when)
         stored_level_6.write(cluster, source, when)
         consumers[when] = stored_level_5.write(cluster, source, when)
         tokens.update(stored_features.write(cluster, source, broker, when))
@@ -241,25 +247,28 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     stored_features.prepare(cluster, source)
     stored_level_5.prepare(cluster, source)
     stored_level_6.prepare(cluster)
+    stored_level_7.prepare(cluster)
     write_services("snapshot")
     verified(cluster)
     eventually(is_in_snapshots, "all is in snapshots")
-    snapshots = {(replica.shard.group, replica.snapshot_index) for replica in replicas()}
     for each in (cluster, source):
         each.close()
-        each.module = "holdfast_node"
+        each.module = "tests.release.logging_node"
         each.start()
     all_connected(cluster)
+    snapshots = {(replica.shard.group, replica.snapshot_index) for replica in replicas()}
     writer = Writer(cluster, placement)
     asyncio.run(writer.run())
     write_services("tail")
     kept = [r for r in replicas() if r.shard.namespace not in NAMESPACES]
-    assert all((r.shard.group, r.snapshot_index) in snapshots for r in kept), "the tail is in a snapshot"
+    newer = {r.shard.namespace for r in kept if (r.shard.group, r.snapshot_index) not in snapshots}
+    assert not newer, f"the tail of {newer} is in a snapshot"
     return writer.saved | {
         "services": services,
         "tokens of devices": tokens,
         "tokens of consumers": consumers,
         "idempotent answers": answers,
+        "sync points": sync_points,
     }
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.integration.process_cluster import ProcessCluster
 from tests.integration.secured_cluster import command
-from tests.release import stored_features, stored_level_5, stored_level_6, stored_services
+from tests.release import stored_features, stored_level_5, stored_level_6, stored_level_7, stored_services
 from tests.release.comparing import differences
 from tests.release.stored_cluster import NAMESPACES, Found, record_of, restored, scanned, unpack
 from tests.release.stored_features import LATE, METERS, connect, corrected, follow_rollout, levels, steady
@@ -121,3 +121,14 @@ class TestRelease050(TestRelease040):
     def test_the_features_of_level_6_are_restored(self, cluster: ProcessCluster, record: Found) -> None:
         """As the release itself restored them. Devices keep their trials, so those that crashed stay bad."""
         assert differences(record["restored level 6"], stored_level_6.find(cluster), may_grow=True) == {}
+
+
+class TestRelease060(TestRelease050):
+    release = "0.6.0"
+
+    def test_the_features_of_level_7_are_restored(self, cluster: ProcessCluster, record: Found) -> None:
+        """As the release itself restored them. Devices keep their row versions."""
+        raised_by_restore = ("version", "revision", "rowRevision", "changed fields")
+        then, now = record["restored level 7"], stored_level_7.find(cluster)
+
+        assert differences(steady(then, raised_by_restore), steady(now, raised_by_restore)) == {}

@@ -28,6 +28,7 @@ from tests.release import (
     stored_features,
     stored_level_5,
     stored_level_6,
+    stored_level_7,
     stored_services,
 )
 from tests.release.comparing import differences
@@ -83,6 +84,9 @@ def found(cluster: ProcessCluster, record: Found) -> Found:
         found["level 5"] = stored_level_5.find(cluster, record["saved"]["tokens of consumers"])
     if "level 6" in record:
         found["level 6"] = stored_level_6.find(cluster)
+    if "level 7" in record:
+        found["level 7"] = stored_level_7.find(cluster)
+        found["packed history"] = stored_level_7.find_history(cluster)
     return found
 
 
@@ -403,7 +407,60 @@ class TestRelease050(TestRelease040):
         assert outcomes["soaking-sleeping"] == "trying"
 
 
-@pytest.mark.parametrize("release", ["0.5.0"])
+class TestRelease060(TestRelease050):
+    release = "0.6.0"
+    level = 7
+
+    @pytest.mark.parametrize("what", record_of(release)["level 7"])
+    def test_the_features_of_level_7_are_found(self, record: Found, found: Found, what: str) -> None:
+        """Those in snapshots, and those that are only in the WAL."""
+        assert differences(record["level 7"][what], found["level 7"][what]) == {}
+
+    def test_a_watch_replays_a_compressed_history(self, record: Found, found: Found) -> None:
+        assert found["packed history"] == record["packed history"]
+
+    def test_a_compressed_page_takes_a_write(self, cluster: ProcessCluster, found: Found) -> None:
+        """Its other values stay as they were written."""
+        written, neighbour = map(stored_level_7.packed_key, (50, 51))
+        with connect(cluster, stored_level_7.PACKED) as client:
+            client.put(written, stored_level_7.packed_value(50, "today"))
+
+            assert client.get(written).value == stored_level_7.packed_value(50, "today")
+            assert client.get(neighbour).value == stored_level_7.packed_value(51, TIMES[0])
+
+    @pytest.mark.parametrize("when", TIMES)
+    def test_only_a_deleted_device_drops_its_settings(
+        self, cluster: ProcessCluster, record: Found, found: Found, when: str
+    ) -> None:
+        """Each returns with its saved point. One whose document was lost gets only the later patch."""
+        settings = {"level": 1, "mode": "eco"}
+        with connect(cluster, stored_level_7.fleet_of(when)) as client:
+            running = {
+                name: client.devices.sync(name, since=point).applied_to(settings)
+                for name, point in record["saved"]["sync points"][when].items()
+            }
+
+        assert running == {
+            "deleted": {},
+            "never cached": {},
+            "returned": {"level": 3},
+            "erased": {"level": 1},
+            "lost": settings,
+            "partial": {"level": 3, "mode": "eco"},
+        }
+
+    @pytest.mark.parametrize("when", TIMES)
+    def test_a_stored_row_version_supersedes_an_older_row(
+        self, cluster: ProcessCluster, found: Found, when: str
+    ) -> None:
+        with connect(cluster, stored_level_7.fleet_of(when)) as client:
+            late = client.devices.update("from-row", {"level": 1}, row_version=stored_level_7.ROW_VERSION - 1)
+
+            assert late.superseded
+            assert client.devices.get_desired("from-row") == {"level": 2, "mode": "eco"}
+
+
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
 class TestOtherDirectories:
     """These clusters have no TLS, so they cannot run beside the cluster of a class above."""
 

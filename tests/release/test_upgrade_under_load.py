@@ -18,7 +18,8 @@ from tests.release import released
         pytest.param("0.2.0", 3, marks=pytest.mark.extended),
         pytest.param("0.3.0", 4, marks=pytest.mark.extended),
         pytest.param("0.4.0", 5, marks=pytest.mark.extended),
-        ("0.5.0", 6),
+        pytest.param("0.5.0", 6, marks=pytest.mark.extended),
+        ("0.6.0", 7),
     ],
 )
 def test_callers_notice_no_upgrade_downgrade_or_finalization(tmp_path, release, level):

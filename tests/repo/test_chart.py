@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
+
 import kubernetes_validate
 import pytest
 import yaml
 from holdfast_chaos.cluster import releases
 
-from tests.release import released
+from tests.release import chart_surface, released
 from tests.repo import chart
 from tests.repo.sources import ROOT
 
@@ -20,6 +22,18 @@ CUSTOM = {"Certificate", "PodMonitor", "PrometheusRule", "ServiceMonitor"}
 
 def by_name(text):
     return {f"{each['kind']}/{each['metadata']['name']}": each for each in yaml.safe_load_all(text) if each}
+
+
+def immutable_fields(found):
+    names = (
+        "selector",
+        "serviceName",
+        "ordinals",
+        "podManagementPolicy",
+        "volumeClaimTemplates",
+        "clusterIP",
+    )
+    return {name: found.get("spec", {}).get(name) for name in names}
 
 
 @pytest.fixture(scope="module")
@@ -61,15 +75,21 @@ def test_the_immutable_fields_are_those_of_the_manifests_before_the_chart(tmp_pa
     for file in files:
         current = by_name((ROOT / "deploy/kubernetes" / file.name).read_text())
         for name, old in by_name(file.read_text()).items():
-            for field in (
-                "selector",
-                "serviceName",
-                "ordinals",
-                "podManagementPolicy",
-                "volumeClaimTemplates",
-                "clusterIP",
-            ):
-                assert current[name]["spec"].get(field) == old["spec"].get(field)
+            assert immutable_fields(current[name]) == immutable_fields(old)
+
+
+def test_the_chart_upgrades_a_release_with_that_releases_values(tmp_path):
+    """Users copy the whole file of values. No object goes, and Kubernetes would accept each change."""
+    released.require("0.6.0")
+    releases.unpack("0.6.0", tmp_path / "old", ["deploy"])
+    old_chart = tmp_path / "old" / chart_surface.CHART
+    (tmp_path / "options.json").write_text(json.dumps(chart.EVERY_OPTION))
+    values = (f"--values={old_chart}/values.yaml", f"--values={tmp_path}/options.json", "--no-hooks")
+
+    old, current = (by_name(chart.render({}, *values, chart=each)) for each in (old_chart, chart.CHART))
+
+    for name in old:
+        assert immutable_fields(current[name]) == immutable_fields(old[name])
 
 
 def test_every_option_fits_the_schemas_and_follows_the_namespace(objects):

@@ -18,7 +18,7 @@ import pytest
 from holdfast_chaos.cluster import releases
 from holdfast_node.feature_levels import LEVEL_MAX
 
-from tests.release import format_surface, output, record, sdk_surface
+from tests.release import chart_surface, format_surface, output, record, sdk_surface
 from tests.release.comparing import WHAT_TO_DO, broken, broken_calls, broken_output
 from tests.repo.sources import ROOT
 
@@ -95,6 +95,14 @@ def test_the_formats_of_a_release_still_exist(release: str) -> None:
     del then["level"]
 
     assert sorted(broken(then, format_surface.describe())) == []
+
+
+@pytest.mark.parametrize("release", [r for r in RELEASES if record.path_of(r, record.CHART).exists()])
+def test_the_chart_takes_the_values_of_a_release(release: str) -> None:
+    """With the same types and defaults, and at least the same range."""
+    found = sorted(broken(record.read(release, record.CHART), chart_surface.describe(ROOT)))
+
+    assert not found, "\n".join((WHAT_TO_DO.format(release), *found))
 
 
 def test_the_feature_level_of_the_latest_release_is_closed() -> None:
@@ -221,6 +229,33 @@ def test_every_break_of_a_package_is_found(language: str, change: Callable[[Any]
     then = record.read("0.4.0", record.package_part(language))
     now = copy.deepcopy(then)
     assert list(broken(then, now)) == []
+    change(now)
+
+    found = list(broken(then, now))
+
+    assert any(says in sentence for sentence in found), found
+
+
+KEYV = (f"{NPM}/keyv", "KeyvHoldfast", "members")
+SPRING_CACHE = ("holdfast.spring.HoldfastProperties$Cache", "members")
+
+
+@pytest.mark.parametrize(
+    ("part", "change", "says"),
+    [
+        ("node_package", drop(*KEYV, "wrap"), "KeyvHoldfast wrap is gone"),
+        ("java_package", drop(*SPRING_CACHE, "public java.time.Duration ttl()"), "ttl() is gone"),
+        ("chart", drop("extraEnv[].valueFrom"), "extraEnv[].valueFrom is gone"),
+        ("chart", put("7", "backup.keep", "default"), "backup.keep default was '14' and is '7'"),
+        ("chart", drop("userId", "takes", 1), "userId takes: null is gone"),
+        ("chart", put([1, 8], "processes", "bounds"), "processes bounds were [1, 16]"),
+    ],
+)
+def test_every_break_of_an_adapter_or_the_chart_is_found(
+    part: str, change: Callable[[Any], None], says: str
+) -> None:
+    then = record.read("0.6.0", part)
+    now = copy.deepcopy(then)
     change(now)
 
     found = list(broken(then, now))

@@ -19,6 +19,7 @@ COMMITS: Final = {
     "0.3.0": "c641a31a",
     "0.4.0": "3c49c308",
     "0.5.0": "e16a5949",
+    "0.6.0": "cfe568b3",
 }
 """The commit of each released version, oldest first."""
 LATEST: Final = list(COMMITS)[-1]

@@ -16,7 +16,15 @@ const [PASSED, RETURNED, DECLARED] = ["required", "always", ""];
 const manifest = JSON.parse(readFileSync("package.json"));
 const api = new API();
 const { options } = api.parseConfigFile(resolve("tsconfig.json"));
-const program = api.createProgram([resolve(manifest.types)], options);
+// The name under which programs import an entry point -> the file with its types.
+const entries = { [manifest.name]: manifest.types };
+for (const [name, [file]] of Object.entries(manifest.typesVersions?.["*"] ?? {})) {
+  entries[`${manifest.name}/${name}`] = file;
+}
+const program = api.createProgram(
+  Object.values(entries).map((file) => resolve(file)),
+  options,
+);
 const { checker } = program.getProject();
 
 function isOurs(symbol) {
@@ -106,11 +114,18 @@ function describeExport(exported) {
   };
 }
 
-const entry = checker.getSymbolAtLocation(program.getSourceFile(resolve(manifest.types)));
-const declared = checker.getExportsOfModule(entry).map((symbol) => [symbol.name, describeExport(symbol)]);
-const surface = {
-  [manifest.name]: Object.fromEntries(declared.sort(([one], [other]) => one.localeCompare(other, "en"))),
-  "exported at run time": Object.keys(require(resolve(manifest.main))).sort(),
-};
+function describeEntry(file) {
+  const entry = checker.getSymbolAtLocation(program.getSourceFile(resolve(file)));
+  const declared = checker.getExportsOfModule(entry).map((symbol) => [symbol.name, describeExport(symbol)]);
+  return Object.fromEntries(declared.sort(([one], [other]) => one.localeCompare(other, "en")));
+}
+
+const surface = {};
+for (const [name, file] of Object.entries(entries)) {
+  surface[name] = describeEntry(file);
+  // By its name, so that the manifest's `exports` must lead to it.
+  const exported = Object.keys(require(name)).sort();
+  surface[name === manifest.name ? "exported at run time" : `exported at run time by ${name}`] = exported;
+}
 console.log(JSON.stringify(surface));
 api.close();
