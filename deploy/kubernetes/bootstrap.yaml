@@ -282,7 +282,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: bootstrap
-          image: holdfast:0.6.0
+          image: holdfast:0.7.0
           command: [python, /etc/holdfast/scripts/bootstrap.py]
           terminationMessagePolicy: FallbackToLogsOnError
           env:
