@@ -34,15 +34,6 @@ SNAPSHOT_SYNC_BYTES = 2000
 """Small, so that even small snapshots are synced before their end."""
 
 
-class StoredLevel:
-    """placement_agent.LevelStore of a simulated data directory."""
-
-    stored_level = 0
-
-    def store_level(self, level: int) -> None:
-        self.stored_level = max(self.stored_level, level)
-
-
 class SimNode:
     """One node. Its disk outlives its processes."""
 

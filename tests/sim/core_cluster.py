@@ -28,11 +28,12 @@ from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.shard.shard import Shard
-from holdfast_raft.simulation import SimClock
+from holdfast_raft.node.driver import Driver
 from holdfast_raft.state_machine import StateMachine
 from holdfast_raft.wal.wal import Wal
 
-from tests.sim.cluster import SimNode, StoredLevel
+from tests.sim.cluster import SimNode
+from tests.sim.core_node import BareCoreNode
 from tests.sim.lineage import LineageBook
 from tests.sim.lineage_oracle import LineageOracle
 from tests.sim.shards import ShardCluster, SimShard, WatchedWal
@@ -40,19 +41,6 @@ from tests.sim.violation import Violation
 
 NAMESPACE = "n"
 PLACEMENT_NODES = (1, 2, 3)
-
-
-class NoLoad:
-    """Load figures of a node without load."""
-
-    def busy_percent(self) -> int:
-        return 0
-
-    def spare_cpu_percent(self) -> int | None:
-        return None
-
-    def shard_load(self, shard: Shard) -> dict[str, Any]:
-        return {}
 
 
 class CoreShard(SimShard):
@@ -82,48 +70,26 @@ class WatchedCore(NodeCore):
         return replica
 
 
-class CoreNode(SimNode):
-    """One node. Its disk, and the cluster metadata on it, outlive its processes."""
+class CoreNode(BareCoreNode):
+    """A node whose replicas the oracle checks."""
 
     cluster: CoreCluster
+    core_class = WatchedCore
 
     def __init__(self, cluster: CoreCluster, number: int) -> None:
         super().__init__(cluster, number)
         self._news: list[ClusterMetadata] = []
         self._rng = cluster.world.rng_of(f"news {number}")
-        self.core: NodeCore
 
-    def start(self) -> None:
-        """As server.py: replicas are created at the first start and opened at later ones."""
-        driver = self._boot()
+    def make_core(self, driver: Driver) -> NodeCore:
         self._watch_driver()
-        cluster, number = self.cluster, self.number
-        self.core = core = WatchedCore(
-            self,
-            number,
-            number,
-            driver,
-            SimClock(cluster.world, number),
-            cluster.beginning,
-            saved_metadata=self._news[-1] if self._news else None,
-            stats=NoLoad(),
-            levels=StoredLevel(),
-        )
+        self.metadata = self._news[-1] if self._news else None
+        core = super().make_core(driver)
         core.sim = self
-        if self.creates:
-            core.create_initial_replicas()
-            self._make_durable()
-            self.creates = False
-        else:
-            core.open()
-        cluster.network.join(self.transport)
-        core.start()
-        driver.wake_soon()
+        return core
 
     def save_metadata(self, metadata: ClusterMetadata) -> None:
         self._news.append(metadata)
-
-    def peers_changed(self) -> None: ...
 
     def lose_power(self) -> None:
         """The metadata that was saved last may not be on disk."""
@@ -229,9 +195,6 @@ class CoreNode(SimNode):
         """The node's wall clock."""
         assert self.driver is not None
         return self.driver.clock.wall_ms()
-
-    def shard(self, group: int) -> Shard:
-        return self.core.local_replicas.shards[group]
 
 
 class CoreCluster(ShardCluster):

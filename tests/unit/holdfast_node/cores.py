@@ -18,12 +18,13 @@ from holdfast_node.node import initial_cluster
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
 from holdfast_node.placement.commands import Command
-from holdfast_node.placement.node_messages import ClusterMetadata, CopyOrder, SealOrder
+from holdfast_node.placement.node_messages import CopyOrder, SealOrder
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.simulation import SimClock
 
 from tests.shard_reads import read_at
-from tests.sim.cluster import Cluster, SimNode, StoredLevel
+from tests.sim.cluster import Cluster
+from tests.sim.core_node import BareCoreNode
 from tests.unit.holdfast_node.scripted import encode, get, put
 
 SOURCE, LEFT, RIGHT = 2, 10, 11
@@ -31,58 +32,13 @@ PLAN = 7
 HALVES = (Target(LEFT, b"", b"m", (1, 2, 3)), Target(RIGHT, b"m", b"", (1, 2, 3)))
 
 
-class Quiet:
-    """placement_agent.Stats of a node without load."""
-
-    def busy_percent(self) -> int:
-        return 0
-
-    def spare_cpu_percent(self) -> int | None:
-        return None
-
-    def shard_load(self, shard: Shard) -> dict[str, Any]:
-        return {}
-
-
-class Core(SimNode):
-    """One node. Its disk and its saved metadata survive its processes."""
-
+class Core(BareCoreNode):
     cluster: Cores
-    core: NodeCore
-    metadata: ClusterMetadata | None = None
-
-    def start(self) -> None:
-        driver = self._boot()
-        self.core = core = NodeCore(
-            self,
-            self.number,
-            100 + self.number,
-            driver,
-            SimClock(self.cluster.world, self.number),
-            self.cluster.beginning,
-            saved_metadata=self.metadata,
-            stats=Quiet(),
-            levels=StoredLevel(),
-        )
-        if self.creates:
-            core.create_initial_replicas()
-            self._make_durable()
-            self.creates = False
-        else:
-            core.open()
-        self.cluster.network.join(self.transport)
-        core.start()
-        driver.wake_soon()
 
     def restart(self) -> None:
         """Kills the process and starts a new one."""
         self.kill()
         self.start()
-
-    def save_metadata(self, metadata: ClusterMetadata) -> None:
-        self.metadata = metadata
-
-    def peers_changed(self) -> None: ...
 
     def make_shard(self, core: NodeCore, entry: Any, state: State | None) -> Shard:
         space = core.namespaces.get(entry.namespace)
@@ -99,17 +55,14 @@ class Core(SimNode):
             replicas_of=core.addresses.replicas_of,
         )
 
-    def hosted(self, group: int) -> Shard:
-        return self.core.local_replicas.shards[group]
-
     def keys(self, group: int) -> list[bytes]:
         """The keys in its replica."""
-        return [item.key for item in self.hosted(group).state.scan().items]
+        return [item.key for item in self.shard(group).state.scan().items]
 
     def read(self, group: int, key: bytes, level: Level = Level.ANY) -> Any:
         """Reads a key and waits for the answer."""
         told: list[Any] = []
-        read_at(self.hosted(group), level, 0, False, [get(key)], None, self.monotonic() + 5, told.append)
+        read_at(self.shard(group), level, 0, False, [get(key)], None, self.monotonic() + 5, told.append)
         self.cluster.until(lambda: bool(told))
         return told[0]
 
@@ -175,7 +128,7 @@ class Cores(Cluster):
     def write(self, key: bytes, group: int = SOURCE, value: bytes = b"v") -> Any:  # type: ignore[override]
         """Writes a key at the leader and waits for the result."""
         node = self.led(group)
-        shard = node.hosted(group)
+        shard = node.shard(group)
         data = put(key, value, stamp_ms=shard.stamp_ms()).SerializeToString()
         told: list[Any] = []
         shard.write(b"", 0, [data], [decode_operation(data)], node.monotonic() + 5, lambda *o: told.append(o))
@@ -191,7 +144,7 @@ class Cores(Cluster):
         """Orders a Seal that decides, and waits until every replica of the source has applied it."""
         self.told(SealOrder(plan, group, True, tuple(targets), ()), group)
         holders = [n for n in self.on() if n.driver and group in n.core.local_replicas.shards]
-        self.until(lambda: all(n.hosted(group).state.sealed is not None for n in holders))
+        self.until(lambda: all(n.shard(group).state.sealed is not None for n in holders))
 
     def have(self, group: int, *numbers: int) -> bool:
         """Whether the nodes have replicas of the group."""

@@ -102,12 +102,12 @@ def test_shards_follow_the_level_of_the_cluster():
     """Also when their leader dies at that moment."""
     cores = Cores(placement=True)
     leader = cores.led()
-    assert leader.hosted(SOURCE).state.level == 0
+    assert leader.shard(SOURCE).state.level == 0
 
     cores.ask(placement.RaiseLevel(1, (1, 2, 3)))
     leader.restart()
 
-    cores.until(lambda: all(node.hosted(SOURCE).state.level == 1 for node in cores.on()))
+    cores.until(lambda: all(node.shard(SOURCE).state.level == 1 for node in cores.on()))
 
 
 def test_a_stored_level_raises_the_format_of_the_directory(tmp_path):

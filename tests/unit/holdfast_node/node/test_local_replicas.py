@@ -62,7 +62,7 @@ def copied(cluster: Cores, *, to: int = 4) -> Target:
     node.core.local_replicas.copy(copy_of(target))
     cluster.until(
         lambda: (
-            node.core.local_replicas.copies[LEFT].durable_index >= cluster.led().hosted(2).group.applied_index
+            node.core.local_replicas.copies[LEFT].durable_index >= cluster.led().shard(2).group.applied_index
         )
     )
     return target
@@ -79,7 +79,7 @@ def test_a_restart_opens_the_replicas_in_the_wal() -> None:
 
     cluster.led()
     assert [sorted(node.core.local_replicas.shards) for node in cluster.on()] == [[2, 3]] * 3
-    entry = cluster.nodes[1].hosted(3).entry
+    entry = cluster.nodes[1].shard(3).entry
     assert (entry.namespace, entry.range, [r.node for r in entry.replicas]) == (
         "default",
         KeyRange(b"m", b""),
@@ -189,11 +189,11 @@ def test_a_merge_creates_its_target_when_every_source_is_sealed() -> None:
     cluster.write(b"a", LOW)
     cluster.write(b"z", HIGH)
     cluster.told(SealOrder(PLAN, LOW, False, MERGED, ()), LOW)
-    cluster.until(lambda: all(n.hosted(LOW).moved is not None for n in cluster.on()))
+    cluster.until(lambda: all(n.shard(LOW).moved is not None for n in cluster.on()))
     assert cluster.write(b"b", LOW).reason is Reason.BUSY
     assert not cluster.have(WHOLE, 1)
 
-    first = cluster.nodes[1].hosted(LOW).state.sealed
+    first = cluster.nodes[1].shard(LOW).state.sealed
     assert first is not None
     others = (OtherSource(LOW, first.index, first.term),)
     cluster.told(SealOrder(PLAN, HIGH, True, MERGED, others), HIGH)
@@ -209,13 +209,13 @@ def test_an_unsealed_source_serves_again() -> None:
     cluster = Cores(splits=("m",))
     cluster.write(b"a", LOW)
     cluster.told(SealOrder(PLAN, LOW, False, MERGED, ()), LOW)
-    cluster.until(lambda: all(n.hosted(LOW).moved is not None for n in cluster.on()))
+    cluster.until(lambda: all(n.shard(LOW).moved is not None for n in cluster.on()))
 
     cluster.told(UnsealOrder(PLAN, LOW), LOW)
 
-    cluster.until(lambda: all(n.hosted(LOW).moved is None for n in cluster.on()))
+    cluster.until(lambda: all(n.shard(LOW).moved is None for n in cluster.on()))
     assert not cluster.write(b"b", LOW).error
-    assert cluster.nodes[1].hosted(LOW).state.max_aborted_plan == PLAN
+    assert cluster.nodes[1].shard(LOW).state.max_aborted_plan == PLAN
 
 
 # ---- copies --------------------------------------------------------------------------------------------
@@ -321,7 +321,7 @@ def test_an_empty_shard_is_created_once() -> None:
         node.core.agent.execute(order)
         node.core.agent.execute(order)
     assert not cluster.write(b"job", 30).error
-    assert [r.address for r in cluster.nodes[1].hosted(30).entry.replicas] == [
+    assert [r.address for r in cluster.nodes[1].shard(30).entry.replicas] == [
         f"127.0.0.1:740{n}" for n in (1, 2, 3)
     ]
 
@@ -375,7 +375,7 @@ def test_a_removed_replica_serves_no_requests() -> None:
     cluster = written(Cores())
     node = cluster.led()
     told: list[object] = []
-    shard = node.hosted(SOURCE)
+    shard = node.shard(SOURCE)
     read_at(shard, Level.LINEARIZABLE, 0, False, [get(b"a")], None, node.monotonic() + 5, told.append)
 
     node.core.local_replicas.retire(SOURCE)
@@ -389,7 +389,7 @@ def test_a_sealed_source_names_its_targets_with_addresses() -> None:
     """Clients learn where the targets are before a map contains them."""
     cluster = split(Cores())
 
-    moved = cluster.nodes[1].hosted(SOURCE).moved
+    moved = cluster.nodes[1].shard(SOURCE).moved
 
     assert moved is not None
     replicas = tuple(Replica(n, f"127.0.0.1:740{n}") for n in (1, 2, 3))
@@ -414,7 +414,7 @@ def with_devices(cluster: Cores) -> Cores:
 
 
 def units_on(cluster: Cores, group: int, *nodes: int) -> set[Units | None]:
-    return {cluster.nodes[node].hosted(group).entry.units for node in nodes}
+    return {cluster.nodes[node].shard(group).entry.units for node in nodes}
 
 
 def test_a_replica_knows_its_units_from_its_creation() -> None:
@@ -432,12 +432,12 @@ def test_targets_inherit_the_units_of_their_source() -> None:
     """Also when they are restored after a restart. The error for clients contains the units too."""
     cluster = with_devices(Cores())
     leader = cluster.led(HASHED)
-    data = put(b"dev/x", stamp_ms=leader.hosted(HASHED).stamp_ms()).SerializeToString()
+    data = put(b"dev/x", stamp_ms=leader.shard(HASHED).stamp_ms()).SerializeToString()
     op = decode_operation(data, UNITS)
-    leader.hosted(HASHED).write(b"", 0, [data], [op], leader.monotonic() + 5, lambda *_: None)
+    leader.shard(HASHED).write(b"", 0, [data], [op], leader.monotonic() + 5, lambda *_: None)
     cluster.until(lambda: all(n.keys(HASHED) == [UNITS.placed(b"dev/x")] for n in cluster.on()))
     cluster.seal(HASH_HALVES, HASHED)
-    told = cluster.nodes[1].hosted(HASHED).moved
+    told = cluster.nodes[1].shard(HASHED).moved
     assert told is not None
     assert {entry.units for entry in told.shards} == {UNITS}
     assert units_on(cluster, FIRST_HALF, 1, 2, 3) == units_on(cluster, SECOND_HALF, 1, 2, 3) == {UNITS}
@@ -455,7 +455,7 @@ def test_a_copy_gets_its_units_from_the_order() -> None:
     cluster.nodes[4].core.local_replicas.copy(
         CopyOrder(PLAN, "devices", target, HASHED, (1, 2, 3), 1 << 30, UNITS)
     )
-    leader = cluster.led(HASHED).hosted(HASHED)
+    leader = cluster.led(HASHED).shard(HASHED)
     cluster.until(
         lambda: cluster.nodes[4].core.local_replicas.copies[MOVED].durable_index >= leader.group.applied_index
     )

@@ -119,9 +119,9 @@ def test_settings_of_a_namespace_reach_its_shards() -> None:
     leader = cluster.led()
     assert isinstance(cluster.ask(SetNamespace("default", 3 * MIB, Eviction.NOEVICT, True)), Answer)
 
-    cluster.until(lambda: leader.hosted(SOURCE).state.policy == Policy(3 * MIB, Eviction.NOEVICT))
+    cluster.until(lambda: leader.shard(SOURCE).state.policy == Policy(3 * MIB, Eviction.NOEVICT))
 
-    cluster.until(lambda: all(node.hosted(SOURCE).reads.strict_ttl for node in cluster.on()))
+    cluster.until(lambda: all(node.shard(SOURCE).reads.strict_ttl for node in cluster.on()))
 
 
 def confirmations(cluster: Cores) -> Confirmations:
@@ -152,7 +152,7 @@ def test_a_confirmed_noevict_holds_against_a_leader_that_knows_only_the_switch_b
     assert not cluster.write(b"later").error
 
     assert lagging.core.namespaces["default"].eviction is Eviction.CLOCK
-    assert lagging.hosted(SOURCE).state.policy.eviction is Eviction.NOEVICT
+    assert lagging.shard(SOURCE).state.policy.eviction is Eviction.NOEVICT
 
 
 class Deaf:
@@ -176,7 +176,7 @@ def test_sleeping_shards_confirm_a_policy_again_and_again(level: int) -> None:
         cluster.ask(SetNamespace("default", budget_bytes))
         cluster.until(lambda: _all_know(cluster))
         cluster.until(lambda: confirmations(cluster) == ([], []), 0.1)  # sooner than a regular report
-        assert {cluster.led(g).hosted(g).state.policy.budget_bytes for g in (2, 3)} == {budget_bytes}
+        assert {cluster.led(g).shard(g).state.policy.budget_bytes for g in (2, 3)} == {budget_bytes}
 
 
 def test_a_leader_of_an_earlier_release_is_not_waited_for_once_it_knows_the_policy(monkeypatch: Any) -> None:
@@ -201,8 +201,8 @@ def test_a_new_namespace_is_created_and_deleted_on_its_nodes() -> None:
     assert isinstance(cluster.ask(CreateNamespace(jobs, parts)), Answer)
     cluster.until(lambda: cluster.have(3, *HERE) and cluster.have(4, *HERE))
     assert not cluster.write(b"job", 3).error
-    cluster.until(lambda: cluster.led(3).hosted(3).state.policy == Policy(5 * MIB, Eviction.NOEVICT))
-    cluster.until(lambda: all(node.hosted(3).reads.strict_ttl for node in cluster.on()))
+    cluster.until(lambda: cluster.led(3).shard(3).state.policy == Policy(5 * MIB, Eviction.NOEVICT))
+    cluster.until(lambda: all(node.shard(3).reads.strict_ttl for node in cluster.on()))
 
     assert isinstance(cluster.ask(DeleteNamespace("jobs")), Answer)
 
@@ -267,7 +267,7 @@ def test_a_shard_moves_to_a_node_that_joined() -> None:
     assert cluster.nodes[3].core.local_replicas.shards == {}
     cluster.nodes[4].restart()
     cluster.until(lambda: cluster.nodes[4].keys(group) == [b"a", b"b"])
-    cluster.until(cluster.nodes[4].hosted(group).group.has_quorum)
+    cluster.until(cluster.nodes[4].shard(group).group.has_quorum)
     assert cluster.nodes[4].read(group, b"a", Level.LINEARIZABLE).results[0].value == b"v"
 
 
@@ -283,7 +283,7 @@ def test_a_cancelled_plan_changes_nothing() -> None:
     assert isinstance(cluster.ask(CancelPlan(number, "a test", 0)), Answer)
 
     cluster.until(lambda: plan(cluster, number).phase is Phase.CANCELLED)
-    assert cluster.led().hosted(SOURCE).state.max_aborted_plan == number
+    assert cluster.led().shard(SOURCE).state.max_aborted_plan == number
     assert not cluster.write(b"a").error
 
 

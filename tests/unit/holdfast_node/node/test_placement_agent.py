@@ -86,7 +86,7 @@ def test_a_change_during_the_preparation_of_a_report_is_in_that_report() -> None
     next(steps)
     assert leader.core.agent._prepared[SOURCE].leads
 
-    leader.hosted(SOURCE).group.stop("a test")
+    leader.shard(SOURCE).group.stop("a test")
     list(steps)
 
     assert [replica.leads for _, report in found for replica in report.replicas] == [False]
@@ -147,7 +147,7 @@ def test_a_report_contains_what_the_log_has_decided() -> None:
     cluster.seal()
 
     said = {(r.sealed, r.seal_index, r.seal_term) for r in map(replica_of, cluster.on())}
-    sealed = cluster.nodes[1].hosted(SOURCE).state.sealed
+    sealed = cluster.nodes[1].shard(SOURCE).state.sealed
     assert sealed is not None
     assert said == {(PLAN, sealed.index, sealed.term)}
     assert not replica_of(cluster.nodes[1], LEFT).has_own_snapshot
@@ -157,7 +157,7 @@ def test_the_reported_staleness_is_bounded() -> None:
     """So the report of a replica that never had a leader can be encoded."""
     cluster = Cores()
     node = cluster.nodes[1]
-    node.hosted(SOURCE).group.staleness_ms = lambda: 1 << 40  # type: ignore[method-assign]
+    node.shard(SOURCE).group.staleness_ms = lambda: 1 << 40  # type: ignore[method-assign]
 
     assert node_messages.decode(node_messages.encode(report_of(node))) == report_of(node)
     assert replica_of(node).staleness_ms == STALENESS_MS_MAX
@@ -222,38 +222,38 @@ def test_only_the_leader_proposes() -> None:
         follower.core.agent.execute(order)
     cluster.world.run_for(1.0)
 
-    assert follower.hosted(SOURCE).state.sealed is None
+    assert follower.shard(SOURCE).state.sealed is None
 
 
 def test_a_repeated_order_is_executed_once() -> None:
     """Both while the first proposal is pending and after it was applied."""
     cluster = Cores()
     leader = cluster.led()
-    before = leader.hosted(SOURCE).group.applied_index
+    before = leader.shard(SOURCE).group.applied_index
     for _ in range(5):
         cluster.told(SealOrder(PLAN, SOURCE, True, HALVES, ()))
-    cluster.until(lambda: leader.hosted(SOURCE).state.sealed is not None)
+    cluster.until(lambda: leader.shard(SOURCE).state.sealed is not None)
     for order in (SealOrder(PLAN, SOURCE, True, HALVES, ()), SealOrder(PLAN + 1, SOURCE, True, HALVES, ())):
         cluster.told(order)
     cluster.world.run_for(0.5)
 
-    sealed = leader.hosted(SOURCE).state.sealed
+    sealed = leader.shard(SOURCE).state.sealed
     assert sealed is not None
     assert sealed.plan == PLAN
-    assert leader.hosted(SOURCE).group.applied_index == before + 1
+    assert leader.shard(SOURCE).group.applied_index == before + 1
 
 
 def test_an_aborted_plan_is_not_sealed() -> None:
     """Neither is proposed again. The Seal of a later plan is."""
     cluster = Cores()
     cluster.told(AbortOrder(PLAN, SOURCE))
-    cluster.until(lambda: cluster.led().hosted(SOURCE).state.max_aborted_plan == PLAN)
-    index = cluster.led().hosted(SOURCE).group.applied_index
+    cluster.until(lambda: cluster.led().shard(SOURCE).state.max_aborted_plan == PLAN)
+    index = cluster.led().shard(SOURCE).group.applied_index
     cluster.told(AbortOrder(PLAN, SOURCE))
     cluster.told(SealOrder(PLAN, SOURCE, True, HALVES, ()))
     cluster.told(UnsealOrder(PLAN, SOURCE))
     cluster.world.run_for(0.3)
-    assert cluster.led().hosted(SOURCE).group.applied_index == index
+    assert cluster.led().shard(SOURCE).group.applied_index == index
 
     cluster.seal(plan=PLAN + 1)
 
@@ -264,7 +264,7 @@ def test_a_plan_that_a_recovery_has_dropped_is_not_sealed() -> None:
     cluster.led().core.agent.plan_min = PLAN + 1
     cluster.told(SealOrder(PLAN, SOURCE, True, HALVES, ()))
     cluster.world.run_for(0.3)
-    assert cluster.led().hosted(SOURCE).state.sealed is None
+    assert cluster.led().shard(SOURCE).state.sealed is None
 
     cluster.seal(plan=PLAN + 1)
 
@@ -291,7 +291,7 @@ def test_an_order_transfers_a_leadership() -> None:
 
     leader.core.agent.execute(TransferOrder(SOURCE, to))
 
-    cluster.until(lambda: cluster.nodes[to].hosted(SOURCE).is_leader)
+    cluster.until(lambda: cluster.nodes[to].shard(SOURCE).is_leader)
 
 
 def test_a_needed_replica_is_not_removed_and_the_reason_is_logged(caplog: pytest.LogCaptureFixture) -> None:

@@ -12,7 +12,7 @@ from holdfast_node.placement.commands import DeleteNamespace, SetNamespace
 from holdfast_raft.wal.wal import WalOptions
 
 from tests.unit.holdfast_node.cores import SOURCE, Core
-from tests.unit.holdfast_node.kept_cores import VALUE, KeptCores
+from tests.unit.holdfast_node.process.kept_cores import VALUE, KeptCores
 from tests.unit.holdfast_node.scripted import delete_range
 
 
@@ -34,7 +34,7 @@ class SmallDisks(KeptCores):
 
     def delete_all(self) -> None:
         node, told = self.led(), []
-        shard = node.hosted(SOURCE)
+        shard = node.shard(SOURCE)
         data = delete_range(b"a", stamp_ms=shard.stamp_ms()).SerializeToString()
         shard.write(b"", 0, [data], [decode_operation(data)], node.monotonic() + 5, lambda *o: told.append(o))
         self.world.run_for(5)
@@ -48,14 +48,14 @@ def test_deleting_a_prefix_frees_three_full_disks(has_other_files: bool, restart
     """Restarts on them lose no key."""
     cluster = SmallDisks(eviction="noevict")
     assert cluster.is_refused_within(120)
-    count = cluster.led().hosted(SOURCE).state.key_count
+    count = cluster.led().shard(SOURCE).state.key_count
     if has_other_files:
         cluster.take_free_space()
     for _ in range(restarts):
         for node in cluster.on():
             node.restart()
         cluster.world.run_for(3)
-    assert cluster.led().hosted(SOURCE).state.key_count == count
+    assert cluster.led().shard(SOURCE).state.key_count == count
 
     cluster.delete_all()
 
@@ -67,7 +67,7 @@ def test_a_consumer_can_be_dropped_on_full_disks() -> None:
     """Its queue keeps the values of deleted keys."""
     cluster = SmallDisks(placement=True, level=LEVEL_MAX)
     cluster.ask(SetNamespace("default", set_consumer=Consumer(0, "db", stores=True, copies=False)))
-    cluster.until(lambda: bool(cluster.led().hosted(SOURCE).state.queues))
+    cluster.until(lambda: bool(cluster.led().shard(SOURCE).state.queues))
     assert cluster.is_refused_within(120)
     assert "disk" in cluster.write(b"b", value=VALUE).message
     cluster.take_free_space()

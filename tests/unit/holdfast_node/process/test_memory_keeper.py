@@ -21,7 +21,7 @@ from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.memory_keeper import SILENT_S, MemoryKeeper
 
 from tests.unit.holdfast_node.cores import LEFT, SOURCE, Cores, copy_of, moved_to
-from tests.unit.holdfast_node.kept_cores import VALUE, KeptCores
+from tests.unit.holdfast_node.process.kept_cores import VALUE, KeptCores
 from tests.unit.holdfast_node.scripted import delete_range, put
 
 SMALL = 4 * MIB
@@ -43,7 +43,7 @@ def test_a_cache_is_bounded_only_while_a_node_is_short_of_memory() -> None:
     cluster = KeptCores()
     for number in range(8):
         cluster.write(b"a%d" % number, value=VALUE)
-    shard = cluster.led().hosted(SOURCE)
+    shard = cluster.led().shard(SOURCE)
     assert shard.memory_bound == UNBOUNDED
 
     cluster.limit(SMALL, 3)
@@ -110,7 +110,7 @@ def test_a_queue_stops_growing_on_a_full_node() -> None:
     """Its namespace evicts, and its own bound is far away."""
     cluster = KeptCores(placement=True, level=LEVEL_MAX)
     cluster.ask(SetNamespace("default", set_consumer=Consumer(0, "db", stores=True, copies=False)))
-    cluster.until(lambda: bool(cluster.led().hosted(SOURCE).state.queues))
+    cluster.until(lambda: bool(cluster.led().shard(SOURCE).state.queues))
     cluster.limit(SMALL, 3)
 
     assert cluster.is_refused_within(30)
@@ -122,11 +122,11 @@ def test_the_halves_of_a_shard_are_bounded_from_their_start() -> None:
     cluster = KeptCores(eviction="noevict")
     cluster.limit(SMALL, 3)
     assert cluster.is_refused_within(20)
-    cluster.until(lambda: all(node.hosted(SOURCE).memory_bound.budget_bytes for node in cluster.on()))
+    cluster.until(lambda: all(node.shard(SOURCE).memory_bound.budget_bytes for node in cluster.on()))
 
     cluster.seal()
 
-    assert all(node.hosted(LEFT).memory_bound.budget_bytes for node in cluster.on())
+    assert all(node.shard(LEFT).memory_bound.budget_bytes for node in cluster.on())
 
 
 def test_entries_for_a_copy_are_kept_beyond_the_budget_for_logs() -> None:
@@ -134,7 +134,7 @@ def test_entries_for_a_copy_are_kept_beyond_the_budget_for_logs() -> None:
     cluster = KeptCores(nodes=4)
     cluster.limit(SMALL, 1, 2, 3)
     cluster.write(b"k", value=VALUE)
-    source = cluster.nodes[1].hosted(SOURCE).group
+    source = cluster.nodes[1].shard(SOURCE).group
     slow = copy_of(moved_to(1, 2, 4), from_nodes=(1,))._replace(bytes_per_s=8 << 10)
     cluster.nodes[4].core.agent.execute(slow)
     cluster.until(lambda: source.snapshots.is_copied)
@@ -153,7 +153,7 @@ def test_a_shard_that_has_dropped_its_state_is_empty() -> None:
     """It stays so if the next state cannot be read, and reports and metrics still look at it."""
     cluster = Cores()
     cluster.write(b"k")
-    shard = cluster.led().hosted(SOURCE)
+    shard = cluster.led().shard(SOURCE)
 
     shard.drop_state()
 
@@ -165,7 +165,7 @@ def test_new_keys_for_a_full_shard_are_refused_before_the_log() -> None:
     cluster = KeptCores(eviction="noevict")
     cluster.limit(SMALL, 3)
     assert cluster.is_refused_within(20)
-    journal = cluster.led().hosted(SOURCE).group.journal
+    journal = cluster.led().shard(SOURCE).group.journal
     before = journal.last_index
 
     refusal = cluster.write(b"new", value=VALUE)
@@ -182,7 +182,7 @@ def test_a_put_gets_the_room_that_a_delete_before_it_makes() -> None:
     cluster.limit(SMALL, 3)
     assert cluster.is_refused_within(20)
     node = cluster.led()
-    shard, told = node.hosted(SOURCE), []
+    shard, told = node.shard(SOURCE), []
 
     for op in (delete_range(b"a0", stamp_ms=shard.stamp_ms()), put(b"b0", VALUE, stamp_ms=shard.stamp_ms())):
         data = op.SerializeToString()
@@ -196,7 +196,7 @@ def test_an_answered_write_does_not_hold_its_caller() -> None:
     """A frame holds its writes. A node died because frames with large values waited for the collector."""
     cluster = Cores()
     node = cluster.led()
-    shard = node.hosted(SOURCE)
+    shard = node.shard(SOURCE)
     data = put(b"k", VALUE, stamp_ms=shard.stamp_ms()).SerializeToString()
 
     def done(*_: object) -> None: ...

@@ -12,7 +12,7 @@ from holdfast_raft.snapshots.transfer import SnapshotCapture
 
 from tests.unit.holdfast_node.cores import SOURCE
 from tests.unit.holdfast_node.dictionaries import trained
-from tests.unit.holdfast_node.kept_cores import KeptCores
+from tests.unit.holdfast_node.process.kept_cores import KeptCores
 
 LIMIT, SIZE = 4 * MIB, 8000
 FITTING = capacity(LIMIT) // SIZE
@@ -26,7 +26,7 @@ def small_cluster(compressing=(1, 2, 3), level=7, eviction="noevict"):
     cluster.world.run_for(2)
     nodes = sorted(cluster.on(), key=lambda node: node is not cluster.led())
     for at in compressing:
-        nodes[at - 1].hosted(SOURCE).state.pages.recompress(b"", trained(1))
+        nodes[at - 1].shard(SOURCE).state.pages.recompress(b"", trained(1))
     cluster.limit(LIMIT, *(node.number for node in nodes[1:]))
     return cluster
 
@@ -43,7 +43,7 @@ def written(cluster, count, value_of=bytes):
 
 
 def fullest_bytes(cluster):
-    return max(node.hosted(SOURCE).state.pages.stored_bytes for node in cluster.on())
+    return max(node.shard(SOURCE).state.pages.stored_bytes for node in cluster.on())
 
 
 def test_overwrites_that_compress_worse_are_refused_before_a_node_is_over_its_capacity():
@@ -78,7 +78,7 @@ def test_until_the_upgrade_is_finalized_only_what_an_old_node_could_load_is_admi
 def test_an_image_counts_the_pages_that_were_replaced_until_it_is_released():
     cluster = small_cluster(compressing=())
     written(cluster, 10)
-    state = cluster.led().hosted(SOURCE).state
+    state = cluster.led().shard(SOURCE).state
     image = state.freeze()
     assert state.pinned_bytes == 0
 
@@ -92,7 +92,7 @@ def test_an_image_counts_the_pages_that_were_replaced_until_it_is_released():
 def test_a_follower_that_waits_for_its_snapshot_does_not_empty_a_compressed_cache():
     cluster = small_cluster(eviction="clock")
     written(cluster, 50)
-    shard = cluster.led().hosted(SOURCE)
+    shard = cluster.led().shard(SOURCE)
     empty = ReplicaMemory(SOURCE, 0, 0, 0, is_compressed=False)
     report = MemoryReport(LIMIT, cache_bytes_max=shard.state.sizes.memory_bytes + 1, replicas=(empty,))
 
@@ -102,7 +102,7 @@ def test_a_follower_that_waits_for_its_snapshot_does_not_empty_a_compressed_cach
 def test_a_recovery_keeps_the_values_compressed():
     cluster = small_cluster()
     written(cluster, 50)
-    state = cluster.led().hosted(SOURCE).state
+    state = cluster.led().shard(SOURCE).state
 
     recovered, steps = state.recovered(b"", b"", 1000)
     list(steps)
@@ -115,7 +115,7 @@ def test_a_recovery_keeps_the_values_compressed():
 def test_writes_that_a_follower_has_not_reported_count_as_uncompressed(is_reported, is_full):
     cluster = small_cluster()
     leader = cluster.led()
-    shard, follower = leader.hosted(SOURCE), leader.number % 3 + 1
+    shard, follower = leader.shard(SOURCE), leader.number % 3 + 1
     before = shard.group.applied_index
     written(cluster, 10)
     applied = shard.group.applied_index if is_reported else before
@@ -135,14 +135,14 @@ def test_near_the_limit_writes_wait_for_a_snapshot_that_pins_many_pages(monkeypa
     for number in range(400):
         cluster.write(b"k%03d" % number, value=bytes(1000))
     leader = cluster.led()
-    group = leader.hosted(SOURCE).group
+    group = leader.shard(SOURCE).group
     leader.used_bytes = LIMIT * 9 // 10
     cluster.limit(LIMIT, leader.number)
     cluster.write(b"k000")
     monkeypatch.setattr(SnapshotCapture, "wants_turn", False)
     group.want_snapshot()
     cluster.world.run_for(0.5)
-    assert not leader.hosted(SOURCE).memory_bound.is_paused
+    assert not leader.shard(SOURCE).memory_bound.is_paused
 
     leader.used_bytes = 0
     cluster.world.run_for(0.5)
@@ -151,4 +151,4 @@ def test_near_the_limit_writes_wait_for_a_snapshot_that_pins_many_pages(monkeypa
     leader.used_bytes = LIMIT * 9 // 10
     cluster.world.run_for(0.5)
 
-    assert leader.hosted(SOURCE).memory_bound.is_paused
+    assert leader.shard(SOURCE).memory_bound.is_paused

@@ -18,14 +18,14 @@ def test_a_survivor_tells_a_policy_that_it_has_stored_but_not_applied():
     leader = cluster.led()
     survivor, other = (node for node in cluster.on() if node is not leader)
     cluster.ask(SetNamespace("default", eviction=Eviction.NOEVICT))
-    cluster.until(lambda: not survivor.hosted(SOURCE).state.policy.eviction.evicts)
+    cluster.until(lambda: not survivor.shard(SOURCE).state.policy.eviction.evicts)
     assert not cluster.write(b"kept").error
     cluster.world.run_for(0.1)
-    committed = leader.hosted(SOURCE).state.policy
+    committed = leader.shard(SOURCE).state.policy
     leader.kill()
     other.kill()
     survivor.restart()
 
-    shard = survivor.hosted(SOURCE)
+    shard = survivor.shard(SOURCE)
     assert shard.state.policy.eviction.evicts
     assert policy_of(describe_replica(shard, survivor.core.driver).policy) == committed

@@ -12,7 +12,7 @@ def test_the_time_to_live_runs_down_on_an_idle_shard():
     """On every replica. Otherwise a copy of the keys would live longer than they do."""
     cores = Cores()
     leader = cores.led()
-    shard = leader.hosted(SOURCE)
+    shard = leader.shard(SOURCE)
     data = operation("put", b"k", 1, shard.stamp_ms() + 5000, value=b"v", ttl_ms=60_000)
     shard.write(b"", 0, [data], [decode_operation(data)], leader.monotonic() + 5, lambda *_: None)
 

@@ -33,7 +33,7 @@ class Limited(Cores):
         return list(self.conducting().core.placement.state.shards_of("default"))  # type: ignore[union-attr]
 
     def states(self) -> list[Any]:
-        return [self.led(row.group).hosted(row.group).state for row in self.rows()]
+        return [self.led(row.group).shard(row.group).state for row in self.rows()]
 
     def counts(self) -> list[int]:
         return [state.key_count for state in self.states()]
@@ -43,7 +43,7 @@ class Limited(Cores):
         told: list[Any] = []
         groups = [max((r.start, r.group) for r in self.rows() if r.start <= c.encode())[1] for c in letters]
         for letter, group, node in zip(letters, groups, list(map(self.led, groups)), strict=True):
-            shard = node.hosted(group)
+            shard = node.shard(group)
             keys = [f"{letter}{self.written + i:05}".encode() for i in range(count)]
             self.written += count
             data = [put(key, bytes(size - 70), stamp_ms=shard.stamp_ms()).SerializeToString() for key in keys]

@@ -36,7 +36,7 @@ class Unreliable(Limited):
         self.sent = 0
 
     def newest(self, group: int) -> Any:
-        return max((node.hosted(group) for node in self.on()), key=lambda shard: shard.group.applied_index)
+        return max((node.shard(group) for node in self.on()), key=lambda shard: shard.group.applied_index)
 
     def slices(self) -> int:
         return sum(self.newest(group).state.policy.slice.keys for group in self.shard_groups)
@@ -52,7 +52,7 @@ class Unreliable(Limited):
     def offer(self, shard_number: int, count: int, told: list[Any]) -> None:
         """Sends new keys. `told` receives their errors, the keys stored or under way, and the time taken."""
         shard, began = self.newest(self.shard_groups[shard_number]), self.world.now
-        shard = next((s for n in self.on() if (s := n.hosted(shard.entry.group)).is_leader), shard)
+        shard = next((s for n in self.on() if (s := n.shard(shard.entry.group)).is_leader), shard)
         keys = [b"%c%05d" % (b"abc"[shard_number], self.written + i) for i in range(count)]
         self.written += count
         self.sent += count
@@ -113,7 +113,7 @@ def test_unused_room_of_a_shard_without_a_leader_makes_no_namespace_full(monkeyp
     """The others get what is left, and beyond that their callers are told to try again."""
     cluster = Unreliable(monkeypatch)
     for node in cluster.on():
-        holder = node.hosted(cluster.shard_groups[0]).slices
+        holder = node.shard(cluster.shard_groups[0]).slices
         holder.reports = lambda reports=holder.reports: (each._replace(leads=False) for each in reports())
     cluster.rest(1)
 
