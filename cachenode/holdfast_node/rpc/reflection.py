@@ -7,6 +7,7 @@ v1alpha only; v1 has the same messages in another package, so the same servicer 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import cache
 from typing import Any
 
 from google.protobuf import text_format
@@ -45,8 +46,9 @@ The library keeps each request until the next one arrives.
 """
 
 
-def methods() -> list[Method]:
-    """Returns the reflection methods of both versions, which describe all public services of a node."""
+@cache
+def _servicer() -> Any:
+    """Returns the library's servicer for the public services. It is built at the first request."""
     pool = DescriptorPool()  # not the default pool, which also has the messages between nodes
     ours = (
         cache_pb2,
@@ -67,10 +69,14 @@ def methods() -> list[Method]:
     pool.AddSerializedFile(_current_version().SerializeToString())
     names = [service.full_name for file in files for service in file.services_by_name.values()]
     library: Any = reflection  # its types do not have the servicer for asyncio
-    servicer = library.aio.ReflectionServicer((*names, SERVICE), pool=pool)
+    return library.aio.ReflectionServicer((*names, SERVICE), pool=pool)
+
+
+def methods() -> list[Method]:
+    """Returns the reflection methods of both versions, which describe all public services of a node."""
 
     async def serve(_: None, call: Call) -> None:
-        async for response in servicer.ServerReflectionInfo(_requests(call), None):
+        async for response in _servicer().ServerReflectionInfo(_requests(call), None):
             await call.send(response)
 
     paths = (f"/{service}/{METHOD}" for service in (SERVICE, OLD_SERVICE))

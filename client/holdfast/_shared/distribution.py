@@ -7,6 +7,8 @@ The metadata is imported when it is needed: that takes some milliseconds, and mo
 
 from __future__ import annotations
 
+from functools import cache
+
 NAME = "holdfast-cache"
 
 
@@ -15,6 +17,7 @@ def install_command(extra: str) -> str:
     return f"pip install '{NAME}[{extra}]'"
 
 
+@cache
 def installed_version() -> str:
     """Returns the version in the package metadata, or "unknown" if there is none."""
     return _version_of(NAME) or "unknown"  # a source tree that is not installed
