@@ -62,6 +62,11 @@ class Found(NamedTuple):
     invariant: str
     needed: list[int]
 
+    @property
+    def schedule(self) -> str:
+        """Its name, which several bugs may share."""
+        return f"{self.profile}-{self.replicas}-{self.seed}"
+
 
 def search(name: str, seeds: int, searches: int, like: Found | None = None) -> Found | None:
     """Runs several searches, each with its own seeds. None: no search found the bug.

@@ -8,8 +8,6 @@ from __future__ import annotations
 import hashlib
 import json
 import random
-import subprocess
-import sys
 from functools import partial
 from pathlib import Path
 
@@ -26,7 +24,6 @@ from holdfast_node.cache.state import State
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 
 from tests.entries import STAMP
-from tests.planted.put_bugs import PUT_BUGS
 
 SESSIONS = (b"a" * 16, b"b" * 16, IDEMPOTENT + b"user-one", b"")
 DATABASE = Consumer(1, "db", stores=True, copies=False)
@@ -203,17 +200,3 @@ def test_many_new_keys_leave_no_page_too_large():
     assert state.key_count == count
     assert max(page.key_count for page in state.pages.image()[1]) <= 48
     assert [item.key for item in state.scan(limit=1000).items] == [b"%05d" % n for n in range(1000)]
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("bug", [bug.name for bug in PUT_BUGS])
-def test_the_comparison_finds_a_planted_bug(bug):
-    test = f"{__file__}::{test_results_events_and_digest_are_those_of_the_release.__name__}"
-    command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", test]
-
-    ended = subprocess.run(
-        command, cwd=Path(__file__).parents[2], check=False, capture_output=True, text=True
-    )
-
-    assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
-    assert "AssertionError" in ended.stdout

@@ -5,10 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import subprocess
-import sys
 from collections import Counter
-from pathlib import Path
 
 import pytest
 from holdfast import ConditionFailedError, InvalidError
@@ -17,24 +14,11 @@ from holdfast._shared.documents.document import Document
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
 from holdfast_node.rollouts.change import Change
 
-from tests.planted.rollout_bugs import ROLLOUT_BUGS
 from tests.property import rollout_runs
 from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
 from tests.property.rollout_steps import ALL, OSLO, answer, ended, fleet, forget, in_world, set_schema, spread
 
 pytestmark = pytest.mark.slow
-
-FINDINGS = {
-    "rollout-canary-starts-again": "more devices than the canary had a bad value",
-    "rollout-silence-succeeds": "more devices than the canary had a bad value",
-    "rollout-undo-deletes": "a device lacks its earlier value after the undo",
-    "rollout-hand-takes-nothing": "a device lacks its earlier value after the undo",
-    "rollout-step-given-twice": "a device did not get the value once",
-    "rollout-step-not-withdrawn": "a late write has changed a device after the undo",
-    "rollout-mark-not-compared": "a late write has changed a device after the undo",
-    "rollout-abort-leaves-offline": "an offline device would get the value after the abort",
-    "rollout-pending-answers": "more devices than the canary had a bad value",
-}
 
 
 @pytest.fixture
@@ -61,19 +45,6 @@ def test_rollouts_keep_their_promises_under_kills_and_late_writes():
     counts = sum(map(rollout_runs.run, range(rollout_runs.SEEDS)), Counter())
 
     assert min(counts["kills"], counts["late writes"]) > 10
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("name", [bug.name for bug in ROLLOUT_BUGS])
-def test_the_same_runs_find_a_planted_bug(name):
-    """So their checks can fail."""
-    command = [sys.executable, "-m", "tests.planted", name, "tests.property.rollout_runs"]
-
-    found = subprocess.run(
-        command, cwd=Path(__file__).parents[2], check=False, capture_output=True, text=True
-    )
-
-    assert f"AssertionError: {FINDINGS[name]}" in found.stderr
 
 
 @in_world

@@ -1,24 +1,11 @@
-"""Schedules that once found a bug, by the name of the bug; see tests/planted/found_bugs.py.
-
-`make sim-planted` checks that each still finds its bug if the fix is removed.
-"""
+"""Schedules that once showed a fault. Those of tests/planted/found_bugs.py are in test_recorded.py."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.planted.found_bugs import FOUND_BUGS
-from tests.planted.search import recorded
 from tests.sim.plan import make_plan
-from tests.sim.reshape_schedule import schedule_of
 from tests.sim.schedule import Schedule
-
-
-@pytest.mark.parametrize("name", [bug.name for bug in FOUND_BUGS])
-def test_a_fixed_bug_does_not_come_back(name: str) -> None:
-    found = recorded()[name]
-
-    assert schedule_of(make_plan(found.seed, found.profile, found.replicas)).run().acknowledged > 0
 
 
 def test_a_disk_failure_just_before_the_healing_counts() -> None:

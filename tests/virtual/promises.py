@@ -93,7 +93,7 @@ class Users:
                 await asyncio.sleep(rng.uniform(0.2, 1.0))
                 with self.promise(SNAPSHOT):
                     written = await client.put(SETTING, str(number))
-                    revisions = await _snapshot(client, "setting/")
+                    revisions = await snapshot_of(client, "setting/")
                     demand(revisions.get(SETTING, 0) >= written.revision, f"{written}, then {revisions}")
 
     # ---- a web server that keeps its sessions only here, as the Django backend does ----
@@ -257,7 +257,7 @@ async def _write_impatiently(entrance, key: str) -> None:
         await entrance.put(key, "old", namespace="default", timeout_s=IMPATIENT_S)
 
 
-async def _snapshot(client: holdfast.Client, prefix: str) -> dict[bytes, int]:
+async def snapshot_of(client: holdfast.Client, prefix: str) -> dict[bytes, int]:
     """The revisions of the keys that a new watch has shown when the shard of SETTING has caught up."""
     revisions = {}
     async with asyncio.timeout(TIMEOUT_S), client.watch(prefix=prefix, or_snapshot=True) as watch:

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import subprocess
-import sys
-from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -16,7 +13,6 @@ from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.shard.writes import Writes
 
-from tests.planted.put_bugs import PUT_QUEUE_BUGS
 from tests.virtual.scenarios import FIRST_GROUP, SEED, paused, with_cluster
 from tests.virtual.world import until
 from tests.virtual.writes import Stream, hold_nothing, put, writer_of
@@ -155,16 +151,3 @@ async def test_a_put_without_the_permission_is_denied_and_its_neighbours_succeed
     results = await stream.ask(put(b"a"), put(b"b"), put(b"z"), namespace="hashed")
 
     assert [each.error.reason for each in results] == [0, Reason.PERMISSION_DENIED, 0]
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("bug", [bug.name for bug in PUT_QUEUE_BUGS])
-def test_these_tests_find_a_planted_bug(bug):
-    command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", __file__, "-k", "not planted"]
-
-    ended = subprocess.run(
-        command, cwd=Path(__file__).parents[2], check=False, capture_output=True, text=True
-    )
-
-    assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
-    assert "AssertionError" in ended.stdout

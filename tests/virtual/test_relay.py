@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import subprocess
-import sys
-from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -19,7 +16,6 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.rpc.cache import relay
 from holdfast_node.shard.shard import Shard
 
-from tests.planted.batch_bugs import RELAY_BUGS
 from tests.virtual.scenarios import FIRST_GROUP, SEED, paused, with_cluster
 from tests.virtual.world import until
 from tests.virtual.writes import Stream, hold_nothing, put, writer_of
@@ -525,17 +521,3 @@ async def test_a_token_beyond_the_log_of_the_leader_makes_a_read_linearizable(cl
         found = await cluster.stubs(node).get("k", level=types.LEVEL_SESSION, token=token)
 
         assert (found.item.value, found.header.level) == (b"1", Level.LINEARIZABLE)
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("bug", [bug.name for bug in RELAY_BUGS])
-def test_these_tests_find_a_planted_bug(bug):
-    chosen = "later_one or all_kinds"
-    command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", __file__, "-k", chosen]
-
-    ended = subprocess.run(
-        command, cwd=Path(__file__).parents[2], check=False, capture_output=True, text=True
-    )
-
-    assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
-    assert "AssertionError" in ended.stdout

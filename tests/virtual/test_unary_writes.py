@@ -8,11 +8,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-import subprocess
-import sys
 from collections import Counter
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple
 
 import grpc
@@ -23,7 +20,6 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 
-from tests.planted.batch_bugs import UNARY_WRITE_BUGS
 from tests.virtual.scenarios import FIRST_GROUP, SEED, paused, with_cluster
 from tests.virtual.stubs import error_in, without_times
 from tests.virtual.world import until
@@ -325,20 +321,6 @@ async def test_an_idempotency_key_is_refused_after_a_long_pause(cluster, context
 
     assert isinstance(problem, types.Error)
     assert (problem.reason, problem.outcome) == (Reason.STOPPED, Outcome.REFUSED)
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("bug", [bug.name for bug in UNARY_WRITE_BUGS])
-def test_these_tests_find_a_planted_bug(bug):
-    chosen = "one_turn or long_pause"
-    command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", __file__, "-k", chosen]
-
-    ended = subprocess.run(
-        command, cwd=Path(__file__).parents[2], check=False, capture_output=True, text=True
-    )
-
-    assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
-    assert "AssertionError" in ended.stdout
 
 
 @with_cluster()

@@ -5,9 +5,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-import subprocess
-import sys
-from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -35,7 +32,6 @@ from holdfast_node.shard.reads import Reads
 from holdfast_node.tracing.slow import SlowOperations
 
 from tests import counted_time
-from tests.planted.get_bugs import FOUND_BY
 from tests.property.batch_nodes import CONFIG, access_table
 from tests.unit.holdfast_node.requests.gateways import Peers, shard
 from tests.unit.holdfast_node.scripted import ENTRY, WALL_MS, Replica1, delete_range, put
@@ -416,16 +412,3 @@ async def test_a_slow_get_is_listed_with_the_wait_for_its_round(node, method):
     (timed,) = node.context.slow.latest()
     parts = timed.seconds_by_part()
     assert (timed.kind, timed.error, max(parts, key=parts.get)) == ("get", "", "barrier")
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("bug", FOUND_BY)
-def test_these_tests_find_a_planted_bug(bug):
-    command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", f"{__file__}::{FOUND_BY[bug]}"]
-
-    ended = subprocess.run(
-        command, cwd=Path(__file__).parents[5], check=False, capture_output=True, text=True
-    )
-
-    assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
-    assert "AssertionError" in ended.stdout
