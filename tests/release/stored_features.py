@@ -43,7 +43,7 @@ DJANGO: Final = {
 # These depend on the moment of reading, or are texts for people.
 CHANGING: Final = ("problem", "waits_for", "ttl_ms", "lag_s")
 # Nodes report these figures some seconds late. The keys and changes that they count are compared themselves.
-LATE: Final = ("queue", "keys", "bytes", "uncounted_shards")
+LATE: Final = ("queue", "keys", "bytes", "memory_bytes", "uncounted_shards")
 
 
 def connect(cluster: ProcessCluster, namespace: str, token: str | None = None) -> holdfast.BlockingClient:
