@@ -44,7 +44,7 @@ test-slow: setup .venv/.compiled #: run the tests that `make test` leaves out
 test-stress: setup #: run the tests in ARGS several times while repeatedly pausing their processes for 0.7 s: RUNS=10
 	$(PY) -m tests.stress $(if $(RUNS),--runs $(RUNS)) $(ARGS)
 test-lowest: setup #: run some of the tests with the lowest versions that pyproject.toml permits, and with protobuf 6
-	.ci/lowest
+	$(PY) -m tests.lowest $(ARGS)
 coverage: setup $(SAFETY) #: measure the branch coverage of raft/ by its unit tests; fails unless the SAFETY modules reach 100 %
 	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)
 	$(PY) -m coverage report

@@ -15,6 +15,7 @@ from holdfast_worker.write_behind.table import Table
 both = pytest.mark.parametrize("database", ["postgresql", "sqlite"], indirect=True)
 postgresql = pytest.mark.parametrize("database", ["postgresql"], indirect=True)
 sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
+AS_IT_IS = {"no_parameters": True}
 KEY_AND_VALUE = "CREATE TABLE t (key text PRIMARY KEY, value text)"
 
 
@@ -28,7 +29,7 @@ class Database:
 
     def __call__(self, *statements):
         with self.engine.connect() as connection:
-            results = [connection.execute(sql.text(each.replace(":", r"\:"))) for each in statements]
+            results = [connection.exec_driver_sql(each, execution_options=AS_IT_IS) for each in statements]
             return [tuple(row) for row in results[-1]] if results[-1].returns_rows else None
 
     def worker(self, table="t", columns=(), *, creates=False, copy="careful", url=None, **more):

@@ -320,10 +320,13 @@ def test_a_field_does_not_outlive_its_deadline(start):
         pytest.skip("fields expire from Redis 7.4 and Valkey 9 on")
     for key in ("past", "all", "some", "after the key"):
         client.hset(key, mapping={"user": "ann", "otp": "1"})
-    client.hpexpire("past", 1, "otp")
-    client.hpexpire("all", HOUR_MS, "user", "otp")
-    client.hpexpire("some", HOUR_MS, "otp")
-    client.hpexpire("after the key", 5 * HOUR_MS, "otp")
+    for key, ttl_ms, *fields in (
+        ("past", 1, "otp"),
+        ("all", HOUR_MS, "user", "otp"),
+        ("some", HOUR_MS, "otp"),
+        ("after the key", 5 * HOUR_MS, "otp"),
+    ):  # the lowest version of redis-py has no method for this
+        client.execute_command("HPEXPIRE", key, ttl_ms, "FIELDS", len(fields), *fields)
     client.pexpire("after the key", 2 * HOUR_MS)
     until(lambda: not client.hexists("past", "otp"))
 
