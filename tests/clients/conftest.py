@@ -10,12 +10,14 @@ import uuid
 from contextlib import ExitStack
 
 import pytest
+from holdfast_chaos.cluster.node_process import NodeProcess
 
 from tests.certificates import variables
 from tests.clients.driving import PACKAGES, Driver, chosen, install
 from tests.clients.languages import Installed
 from tests.integration.example_programs import Missing
-from tests.integration.secured_cluster import secured
+from tests.integration.process_cluster import running, spawn_warm
+from tests.integration.secured_cluster import command, secured
 
 NAMESPACES = (
     "shop --hashed --shards 16 --unit 2",
@@ -23,6 +25,12 @@ NAMESPACES = (
     "ordered --cut b --cut m",
     "fleet --noevict",
 )
+
+
+@pytest.fixture(autouse=True)
+def _warm_nodes(monkeypatch):
+    """These tests use the harness's cluster for its proxies, and restart its nodes often."""
+    monkeypatch.setattr(NodeProcess, "_spawn", spawn_warm)
 
 
 @pytest.fixture(params=chosen("python", *PACKAGES))
@@ -107,3 +115,10 @@ def stored(cluster):
 @pytest.fixture
 def key():
     return f"{uuid.uuid4().hex[:8]}/"
+
+
+@pytest.fixture(scope="module")
+def plain(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("plain"), nodes=1) as started:
+        command(started, "namespace create slow --max-rate 20 --replicas 1")
+        yield started

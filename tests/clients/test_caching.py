@@ -348,9 +348,19 @@ def test_a_revocation_empties_the_near_cache(name, start, connect, cluster, stor
     eventually(lambda: client.send("get", key=key, **FROM_MEMORY).exception(), "even old hits have ended")
 
 
-def test_no_hit_is_too_old_unless_the_cache_ignores_its_proof(installed, tmp_path):
+def test_no_hit_is_too_old(installed, tmp_path):
     drivers = commands(installed, chosen("python", *PACKAGES))
-    planted = {name: plant(name, installed(name), tmp_path) for name in drivers}
-    verdicts = asyncio.run(near.check(tmp_path / "cluster", drivers, planted))
+
+    verdicts = asyncio.run(near.check(tmp_path / "cluster", drivers, {}))
+
     assert {name: verdicts[name].problems for name in drivers} == {name: [] for name in drivers}
-    assert all(verdicts[f"planted {name}"].problems for name in drivers)
+
+
+@pytest.mark.extended
+def test_the_same_run_finds_a_cache_that_ignores_its_proof(installed, tmp_path):
+    names = commands(installed, chosen("python", *PACKAGES))
+    planted = {name: plant(name, installed(name), tmp_path) for name in names}
+
+    verdicts = asyncio.run(near.check(tmp_path / "cluster", {}, planted))
+
+    assert all(verdicts[f"planted {name}"].problems for name in names)

@@ -28,8 +28,9 @@ from tests import warm
 
 ROOT = Path(__file__).parents[2]
 POLL_S = 0.01
-POLL_MAX_S = 0.05
+POLL_MAX_S = 0.25
 FAMILIES = 3
+_spawn_cold = node_process.NodeProcess._spawn
 
 
 def eventually(reached: Callable[[], bool], what: str, within: float = START_WITHIN_S) -> None:
@@ -38,14 +39,18 @@ def eventually(reached: Callable[[], bool], what: str, within: float = START_WIT
     while not reached():
         assert time.monotonic() < end, f"within {within} s did not happen: {what}"
         time.sleep(pause)  # another process changes the condition, so it can only be polled
-        pause = min(pause * 1.2, POLL_MAX_S)  # polls take CPU time from the process that is waited for
+        pause = min(pause * 1.5, POLL_MAX_S)  # polls take CPU time from the process that is waited for
+
+
+def spawn_warm(node: node_process.NodeProcess, command: list[str], **options) -> subprocess.Popen[bytes]:
+    """In place of the harness's `NodeProcess._spawn`, which starts a new interpreter."""
+    if node.namespace or not warm.can_start(options["env"]):
+        return _spawn_cold(node, command, **options)
+    return warm.Popen(command, imports=warm.NODE, family=node.number % FAMILIES, **options)
 
 
 class _WarmNode(node_process.NodeProcess):
-    def _spawn(self, command: list[str], **options) -> subprocess.Popen[bytes]:
-        if not warm.can_start(options["env"]):
-            return super()._spawn(command, **options)
-        return warm.Popen(command, imports=warm.NODE, family=self.number % FAMILIES, **options)
+    _spawn = spawn_warm
 
 
 class NodeProcess:

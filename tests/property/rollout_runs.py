@@ -37,6 +37,8 @@ from tests import counted_time
 
 SEEDS = 2
 SOAK_S, DEADLINE_S = 5, 20
+BUSY_S = 5 * DEADLINE_S
+"""A worker that runs for longer is only waiting. Its answers then come ever later, so that it polls less."""
 
 
 class Keys:
@@ -167,14 +169,15 @@ class World:
             await self.jobs.ask(cache_pb2.Operation(key=state_key, put={"value": json.dumps(state).encode()}))
             await asyncio.sleep(0.01)
 
-        serve = self._serve
+        serve, now = self._serve, asyncio.get_running_loop().time
+        idle_from = now() + BUSY_S
 
         class Nodes(Admin):
             async def call(self, method, request, **_):
                 task = asyncio.ensure_future(serve(method.name, request))
                 task.add_done_callback(lambda done: done.cancelled() or done.exception())
                 answer = await asyncio.shield(task)
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(max(0.01, (now() - idle_from) / 20))
                 return answer
 
         job = msgspec.json.decode((await self.jobs.read(f"v1/jobs/fleet/{name}".encode()))[0], type=Job)
