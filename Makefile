@@ -9,10 +9,14 @@ SERVICE_CHAOS = --nemesis kill-leader,isolate-leader,partition-clients,pause-lea
 GOLOAD := $(abspath $(filter-out %/peers.go,$(wildcard bench/goload/*.go)))
 # Maven ends before an optimizing compiler would pay off.
 SHORT_LIVED_JVM := -XX:TieredStopAtLevel=1
-# Two workers for each core, because many tests wait for other processes. JOBS=0: no workers, as for --pdb.
-JOBS ?= $(shell $(PY) -c 'from holdfast_raft.platform.operating_system import usable_cpus; print(min(16, 2 * len(usable_cpus())))')
+CORES = $(shell $(PY) -c 'from holdfast_raft.platform.operating_system import usable_cpus; print(min(8, len(usable_cpus())))')
+# Many tests wait for other processes, but waiting nodes take CPU time too. JOBS=0: no workers, as for --pdb.
+JOBS ?= $(shell echo $$(((3 * $(CORES) + 1) / 2)))
+# Quick tests hardly wait, and each worker has to import all tests.
+test test-unit: JOBS = $(CORES)
 # The tests of a file share their cluster, so a file stays on one worker. tests/conftest.py orders the files.
-PYTEST = $(PY) -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
+PYTEST = $(PY) -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder --cpu-times=.cache/cpu/$@.tsv
+QUICK := -m "not slow and not extended"
 # The tests start thousands of processes, and each would compile all that it imports.
 unexport PYTHONDONTWRITEBYTECODE
 # Two hashes before its text put a verb into `make`; a hash and a colon only into `make help-all`.
@@ -33,17 +37,22 @@ run: .venv/.server ## start a 3-node cluster on this machine (state in ./.holdfa
 	@exec .venv/bin/holdfast dev --data ./.holdfast $(ARGS)
 demo: .venv/.server ## like `make run`, with a fleet of simulated devices; open the address that it prints (DEVICES=1000)
 	@exec .venv/bin/holdfast dev --data ./.holdfast --fleet $(DEVICES) $(ARGS)
-test-unit: setup .venv/.compiled ## run the product's unit tests, for quick feedback while you work
-	$(PYTEST) -m "not slow" tests/unit $(ARGS)
-test: setup .venv/.compiled ## run the unit tests, real clusters, the simulator and a short chaos run (5 to 8 minutes, needs only Python)
-	$(PYTEST) -m "not slow" $(ARGS)
-test-all: setup .venv/.compiled ## run every test, including earlier releases, the console, other languages and all chaos runs
-	$(PYTEST) $(ARGS)
-test-slow: setup .venv/.compiled #: run the tests that `make test` leaves out
-	$(PYTEST) -m slow $(ARGS)
+test-unit: setup .venv/.compiled ## run the product's quick unit tests, for feedback while you work
+	$(PYTEST) $(QUICK) tests/unit $(ARGS)
+test: setup .venv/.compiled ## run the quick tests, the recorded schedules, and devices on a real cluster (2 minutes, needs only Python)
+	$(PYTEST) $(QUICK) $(ARGS)
+test-all: setup .venv/.compiled ## run every test, and continue where an interrupted run has stopped; ARGS selects some tests instead
+	$(PYTEST) $(or $(ARGS),--resume)
+	$(if $(ARGS),,$(MAKE) test-lowest test-campaigns)
+test-slow: setup .venv/.compiled #: run the slow tests, and one part of the extended ones: PART=1 to 12, by default chosen by the commit
+	$(PYTEST) -m "slow or extended" --part=$(or $(PART),commit) $(ARGS)
+# As many nemeses as have time, in turn. How fast a shared machine recovers is not asserted here.
+test-campaigns: setup #: run two short campaigns: every kind of fault on a real cluster, and the HTTP fuzzer
+	$(MAKE) chaos CHAOS_SECONDS=120 CHAOS_RATE=50 SEED=1 OUT="$$(mktemp -d)/run" ARGS='--rate 400 --recovery-ms 15000 --p99-ms 5000'
+	$(MAKE) fuzz-http EXAMPLES=3 SEED=1
 test-stress: setup #: run the tests in ARGS several times while repeatedly pausing their processes for 0.7 s: RUNS=10
 	$(PY) -m tests.stress $(if $(RUNS),--runs $(RUNS)) $(ARGS)
-test-lowest: setup #: run some of the tests with the lowest versions that pyproject.toml permits, and with protobuf 6
+test-lowest: setup #: test the code that uses each dependency with its lowest permitted version, and with protobuf 6
 	$(PY) -m tests.lowest $(ARGS)
 coverage: setup $(SAFETY) #: measure the branch coverage of raft/ by its unit tests; fails unless the SAFETY modules reach 100 %
 	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)
@@ -105,7 +114,7 @@ readme-picture: setup #: retake the screenshot docs/images/console.png, from `ho
 sim: setup #: run simulated clusters under seeded faults: SEEDS=3000 or FIRST:END, PROFILE=, REPLICAS=1|3|5, RESULTS=file
 	$(PY) -m tests.sim run --seeds $(or $(SEEDS),300) $(if $(PROFILE),--profile $(PROFILE)) \
 	  $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(RESULTS),--results $(RESULTS))
-sim-planted: setup #: check that the simulator finds every planted bug (ARGS=--recorded uses the recorded seeds, and takes a minute)
+sim-planted: setup #: search for a schedule that finds each planted bug; ARGS="--recorded --write" replaces those that no longer do
 	$(PY) -m tests.planted.search $(ARGS)
 virtual: setup #: run whole nodes and the real SDK in virtual time, under seeded faults: SEEDS=100 or FIRST:END (ARGS=--help)
 	$(PY) -m tests.virtual run --seeds $(or $(SEEDS),100) $(ARGS)
@@ -184,9 +193,9 @@ bench.outages = $(PY) -m bench.outages $(ARGS)
 	@touch .venv/.server $@
 # In a new checkout, each worker would compile the same tests and libraries. Errors show in the run that follows.
 .venv/.compiled: | .venv/.ready
-	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only -m "not slow" $$half >/dev/null 2>&1 & done; wait
+	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only $$half >/dev/null 2>&1 & done; wait
 	@touch $@
 
-.PHONY: help help-all setup run demo test-unit test test-all test-slow test-stress test-lowest coverage check lint \
+.PHONY: help help-all setup run demo test-unit test test-all test-slow test-campaigns test-stress test-lowest coverage check lint \
   lint-proto lint-clients types format proto docs site dist dist-cluster test-deploy manifests vendor pictures \
   readme-picture sim sim-planted virtual differential chaos conformance clients fuzz-http example bench

@@ -1,10 +1,6 @@
-"""What every test shares: its environment, its tier, the order of files, and the rules for skips.
+"""What every test shares: its environment, the order of files, and the plugins of this folder.
 
-Fixtures live beside the tests that use them.
-
-The mark `slow` divides the tests: `make test` runs those without it, and `make test-slow` the others. A test
-gets it by `pytest.mark.slow`, by its folder, or by a `skipif`, since `make test` needs nothing but Python.
-Tests with the mark `extended` are slow too, and .ci/run leaves them out.
+Fixtures live beside the tests that use them. tiers.py says which tests run when.
 
 Property tests run without a per-example deadline, because a test asserts no times. HYPOTHESIS_PROFILE=deep
 runs twenty times the examples.
@@ -15,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import re
 import signal
 import warnings
 from functools import cache
@@ -25,18 +20,15 @@ import grpc
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import warm
+from tests import cpu_times, resuming, tiers, warm
 from tests.waiting import waiting_tasks
 
 TESTS = Path(__file__).parent
-SLOW_FOLDERS = [TESTS / name for name in ("bench", "console", "planted", "release", "unit/holdfast_chaos")]
-SLOW_FILE = re.compile(rb"(?m)^pytestmark = .*pytest\.mark\.(slow|skipif)\b")
 # The tests of "rpc", "requests" and "transport" mostly wait, and would leave the cores idle at the end.
 FIRST_FOLDERS = (
     *("clients", "release", "sim", "console", "integration", "virtual"),
     *("rpc", "requests", "transport", "property"),
 )
-QUICK = "not slow"
 GC_OBJECTS = 10_000  # as in a node: with Python's 700, collections take a tenth of a simulation
 
 os.environ["HOLDFAST_CONFIG"] = os.devnull  # the contexts of whoever runs the tests
@@ -67,8 +59,9 @@ def close_and_report_leaks(loop, close=asyncio.SelectorEventLoop.close):
 asyncio.SelectorEventLoop.close = close_and_report_leaks
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--skip-only", metavar="REGEX", help="fail a test that is skipped for any other reason")
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    for plugin in (tiers, cpu_times, resuming):
+        pluginmanager.register(plugin)
     parser.addoption("--cold", action="store_true", help="start each program in a new interpreter (warm.py)")
 
 
@@ -94,25 +87,6 @@ def pytest_collection():
         gc.enable()
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spares each worker of `make test` the import of folders and files whose tests are all slow."""
-    if config.option.markexpr != QUICK:
-        return None
-    if collection_path.match("test_*.py"):
-        return bool(SLOW_FILE.search(collection_path.read_bytes())) or None
-    return collection_path in SLOW_FOLDERS or None
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if any(map(item.get_closest_marker, ("skipif", "extended"))) or is_in_slow_folder(item.path):
-        item.add_marker("slow")
-
-
-@cache
-def is_in_slow_folder(path: Path) -> bool:
-    return any(map(path.is_relative_to, SLOW_FOLDERS))
-
-
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Puts the long files first and the short ones last, so that all workers end at about the same time."""
     items.sort(key=lambda item: rank_of(item.path))
@@ -122,21 +96,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def rank_of(path: Path) -> int:
     folders = Path(os.path.relpath(path, TESTS)).parts
     return next((rank for rank, name in enumerate(FIRST_FOLDERS) if name in folders), len(FIRST_FOLDERS))
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item):
-    report = yield
-    allowed = item.config.getoption("--skip-only")
-    if report.skipped and not hasattr(report, "wasxfail"):
-        _, _, reason = report.longrepr
-        if not item.get_closest_marker("slow"):
-            report.outcome = "failed"
-            report.longrepr = f"{reason}\n`make test` skips nothing. Mark a test that needs a tool as slow."
-        elif allowed is not None and not re.search(allowed, reason):
-            report.outcome = "failed"
-            report.longrepr = f"{reason}\nThis run allows only skips that match {allowed!r}."
-    return report
 
 
 @pytest.hookimpl(wrapper=True)

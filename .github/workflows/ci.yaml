@@ -1,4 +1,4 @@
-# Runs .ci/run. Each night and for a tag such as v0.7.0 it also runs the extended tests, and for a tag then `make dist`.
+# Runs .ci/run. Each night and for a tag such as v0.7.0 it also runs all extended tests, and for a tag then `make dist`.
 # It publishes nothing: the files are an artifact of the run.
 name: CI
 
@@ -38,7 +38,7 @@ jobs:
           init-shell: none
       - run: .ci/run
 
-      - name: Run the extended tests, and allow no skips
+      - name: Run all extended tests, and allow no skips
         if: github.event_name == 'schedule' || github.ref_type == 'tag'
         run: make test-all ARGS="-m extended --skip-only=^never"
 

@@ -10,6 +10,8 @@ import pytest
 from bench.driving import GeneratorFailedError, added, joined, ours, parsed
 from bench.load import Load, shares
 
+pytestmark = pytest.mark.extended
+
 MEASURED = (
     '{"errors":1,"event":"measured","last_error":"etcdserver: too many requests","operations":1500,'
     '"seconds":3.0}\n'

@@ -11,6 +11,8 @@ from bench import earlier
 from bench.__main__ import options_of
 from bench.driving import Run
 
+pytestmark = pytest.mark.extended
+
 
 def run(rate: int, node_us: float, client_us: float, errors: int = 0, *, is_sdk: bool = True) -> Run:
     cpu_us = {"leader": node_us, "node 2": node_us, "generator": client_us} if rate else {}

@@ -7,6 +7,8 @@ import pytest
 from bench.__main__ import ROWS, SINGLE, attempted, bench_of, is_complete, options_of
 from bench.result import RowResult
 
+pytestmark = pytest.mark.extended
+
 
 def shown(rows):
     return [RowResult(row, []) for row in rows]

@@ -6,6 +6,8 @@ import pytest
 
 from bench.outages.judge import Phase, Request, broken_promises, figures
 
+pytestmark = pytest.mark.extended
+
 PHASE = Phase("fault", began=10, back=20, ended=30)
 KILLED = {7: 15.0, 8: 45.0}
 

@@ -11,6 +11,8 @@ from bench import charts, evidence, exposition, plots, spread
 from bench.machine import etcd_version, first_version
 from bench.result import RowResult, measure
 
+pytestmark = pytest.mark.extended
+
 FACTS = {
     "commit": "abc",
     "versions": {"python": "3.11", "grpcio": "1", "etcd": "3.4.23", "redis": ""},

@@ -8,6 +8,8 @@ import pytest
 
 from bench import percentiles
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize(
     ("percent", "expected"),

@@ -9,6 +9,8 @@ import pytest
 
 from bench import processes
 
+pytestmark = pytest.mark.extended
+
 
 def test_cpu_time_is_that_of_the_whole_process():
     """It has all threads, and equals what the kernel reports when the process ends."""

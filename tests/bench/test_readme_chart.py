@@ -13,6 +13,8 @@ from bench import evidence, readme_chart, standard_rows
 from bench.driving import Run
 from bench.readme_chart import DOCS, TABLE
 
+pytestmark = pytest.mark.extended
+
 FIGURE = r"[\d. ]+(?:/s| ms)|etcd [\d.]+"
 
 

@@ -10,6 +10,8 @@ import pytest
 from bench import spread
 from bench.result import HEADLINE, RowResult, cpu_medians, measure
 
+pytestmark = pytest.mark.extended
+
 
 def test_a_spread_has_median_minimum_and_maximum():
     """Unlike a mean, the median ignores one disturbed round."""

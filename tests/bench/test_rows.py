@@ -12,6 +12,8 @@ from bench.driving import Run
 from bench.result import measure
 from bench.turns import elections
 
+pytestmark = pytest.mark.extended
+
 PLAIN, SECURED = "Go package, 48 shards", "Go package, 48 shards, TLS, token and TTL"
 
 

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import xml.etree.ElementTree as ET
 
+import pytest
+
 from bench import plots, scale, scale_record
 from bench.cuts import cuts
 from bench.load import Load
 from bench.overload_curve import Probe, recovered_after
 from bench.scale_record import Record
+
+pytestmark = pytest.mark.extended
 
 
 def test_an_interrupted_run_continues(tmp_path):

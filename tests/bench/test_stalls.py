@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from bench import stalls
 from bench.stalls import Span, Stall
+
+pytestmark = pytest.mark.extended
 
 
 def test_an_incomplete_line_is_ignored():

@@ -16,6 +16,8 @@ from bench import turns
 from bench.driving import Run
 from bench.turns import ATTEMPTS, LEAD_IN_S, Entry, Schedule
 
+pytestmark = pytest.mark.extended
+
 ROW = {"a": Entry("a", None), "b": Entry("b", None)}
 
 

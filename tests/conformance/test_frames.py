@@ -8,11 +8,14 @@ import socket
 from contextlib import asynccontextmanager
 
 import ngh2
+import pytest
 from holdfast_node.config import split_address
 from holdfast_node.network import server
 
 from tests.one_node import config_of, one_node
 from tests.waiting import waiting_until
+
+pytestmark = pytest.mark.slow
 
 EMPTY = bytes(5)
 PING, PONG = b"\0\0\x08\x06\0\0\0\0\0", b"\0\0\x08\x06\1\0\0\0\0"  # the headers of their frames

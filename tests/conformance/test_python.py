@@ -10,6 +10,8 @@ from tests.conformance import cases, programs
 from tests.conformance.clients import Driver, Route
 from tests.integration.process_cluster import running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory):

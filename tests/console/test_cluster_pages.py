@@ -11,6 +11,8 @@ from tests.console.browser import check_accessibility, log_in
 from tests.console.cluster import WebCluster, started
 from tests.console.generated_status import answer_with, generated_status
 
+pytestmark = pytest.mark.slow
+
 ODD = "<img src=x>\"'\u202e\x01שבת"
 ODD_SHOWN = "<img src=x>\"'\\u202e\\x01שבת"
 UNKNOWN = "\N{EN DASH}"

@@ -26,6 +26,8 @@ from tests.console.fleet_node import FleetNode, b64
 from tests.device_names import NAMES
 from tests.integration.command_line import Holdfast
 
+pytestmark = pytest.mark.slow
+
 BIG = 2**63 - 1
 MARKUP = "<img src=x onerror=alert(1)>'\"&"
 

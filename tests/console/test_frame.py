@@ -16,6 +16,8 @@ from tests.console.generated_status import answer_with, generated_status
 from tests.integration.dev_cluster import CLI
 from tests.integration.process_cluster import eventually
 
+pytestmark = pytest.mark.slow
+
 ODD = '<img src=x>"\u202e\x01'
 
 

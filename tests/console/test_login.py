@@ -7,6 +7,8 @@ from playwright.sync_api import expect
 
 from tests.console.browser import check_accessibility, log_in, unlock
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def support(rights_cluster):

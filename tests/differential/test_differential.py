@@ -94,6 +94,7 @@ def test_the_tables_of_djangos_auth_are_not_refused(site):
     assert database.connection.execute(query).fetchall() == [("ann", True, "pay")]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("refusal", "is_lost", "rules"),
     [("", False, set()), ("", True, {"row"}), ("FOREIGN KEY constraint failed", True, {"refused", "row"})],

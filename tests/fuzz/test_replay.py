@@ -9,6 +9,8 @@ import pytest
 
 from tests.fuzz.catalog import NAMES, load
 
+pytestmark = pytest.mark.slow
+
 FINDINGS = tomllib.loads(Path(__file__).with_name("findings.toml").read_text())
 
 

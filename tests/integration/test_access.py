@@ -19,6 +19,8 @@ from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command, secured
 from tests.integration.steady_writes import under_way
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -82,7 +84,6 @@ def test_a_token_file_is_replaced_without_a_failed_call(cluster, tmp_path):
         assert watch.next().value == b"v"
 
 
-@pytest.mark.slow
 def test_changes_of_roles_do_not_disturb_clients(cluster):
     """Not even those whose own role changes. The map keeps its epoch."""
     token = cluster.user("steady", "read write -n default --prefix w/")
@@ -228,7 +229,6 @@ def test_a_cache_with_rights_to_its_keys_works_beside_a_consumer_that_stores(clu
         eventually(lambda: told("other") == (b"",), "the news of the other consumer")
 
 
-@pytest.mark.slow
 def test_a_node_alone_keeps_its_rights_and_says_so(tmp_path):
     """Also after a restart. Without its copy it serves nobody, and without TLS it does not start."""
     with secured(tmp_path) as cluster:

@@ -16,6 +16,8 @@ from holdfast.v1 import types_pb2
 from tests.integration.direct import Node
 from tests.integration.process_cluster import FIRST_GROUP, ProcessCluster, eventually, running
 
+pytestmark = pytest.mark.slow
+
 SERVING = health_pb2.HealthCheckResponse.SERVING
 
 

@@ -41,6 +41,8 @@ from bench.raw_http2 import call_block, frame, get_of, message
 from tests.observed_node import WITHIN_S, observed_node, reached
 from tests.one_node import config_of
 
+pytestmark = pytest.mark.slow
+
 GET, PUT, STREAM = (f"/holdfast.v1.Cache/{name}" for name in ("Get", "Put", "Stream"))
 WATCH_HEALTH = "/grpc.health.v1.Health/Watch"
 LARGE = os.urandom(MIB)

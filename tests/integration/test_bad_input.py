@@ -26,6 +26,8 @@ from tests.integration.process_cluster import (
     running,
 )
 
+pytestmark = pytest.mark.slow
+
 R = types_pb2
 SPLIT = "m"
 TEN_MINUTES_MS = 600_000
@@ -310,7 +312,6 @@ def changed(node: NodeProcess, place: Path, *changes: tuple[str, str]) -> Path:
     return config
 
 
-@pytest.mark.slow
 def test_an_invalid_configuration_is_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
     """An unknown setting gets a suggestion, and a value outside its bounds gets the bounds."""
     node = cluster.nodes[1]
@@ -325,7 +326,6 @@ def test_an_invalid_configuration_is_refused(cluster: ProcessCluster, tmp_path: 
     assert str(tmp_path / "absent.toml") in start_refused(tmp_path / "absent.toml")
 
 
-@pytest.mark.slow
 def test_a_port_in_use_prevents_the_start(cluster: ProcessCluster, tmp_path: Path) -> None:
     """The node prints the address, for its gRPC and its HTTP port."""
     node = cluster.nodes[1]
@@ -343,7 +343,6 @@ def test_a_data_directory_in_use_prevents_the_start(cluster: ProcessCluster) -> 
     assert str(node.config.parent / "data") in said
 
 
-@pytest.mark.slow
 def test_a_data_directory_of_another_node_is_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
     """It is refused with both names, and is not changed.
 
@@ -366,7 +365,6 @@ def test_a_data_directory_of_another_node_is_refused(cluster: ProcessCluster, tm
     eventually(node.is_ready, "node 3 back")
 
 
-@pytest.mark.slow
 def test_a_damaged_wal_prevents_the_start(cluster: ProcessCluster, node: Node) -> None:
     """The node prints the segment, the offset and what to do.
 

@@ -13,6 +13,8 @@ from holdfast_chaos.reporting.report import page
 from holdfast_chaos.runner import RunOptions, check_run, run
 from holdfast_chaos.verdict import Verdict
 
+pytestmark = pytest.mark.slow
+
 FAULTS = ("kill-leader", "reshape", "isolate-leader")
 
 
@@ -50,7 +52,6 @@ def test_a_short_run_with_a_kill_splits_and_a_partition_is_valid(tmp_path: Path)
     assert "What each fault cost" in page(outcome.record, outcome.results)
 
 
-@pytest.mark.slow
 def test_no_client_is_silently_wrong_after_a_recovery_under_load(tmp_path: Path) -> None:
     """Three nodes lose two, and the survivor lags. The rules about times would measure this machine."""
     line = asyncio.run(run_seed(3, tmp_path, is_patient=True))

@@ -18,6 +18,8 @@ from tests.integration.command_line import WITHIN_S, Holdfast, Terminal, end
 from tests.integration.other_systems import imitation
 from tests.integration.process_cluster import ProcessCluster, eventually, running
 
+pytestmark = pytest.mark.slow
+
 OK, ERROR, USAGE, REFUSED, UNKNOWN = range(5)
 
 
@@ -302,7 +304,6 @@ AWKWARD = (
 )  # fmt: skip
 
 
-@pytest.mark.slow
 def test_scan_and_load_copy_a_namespace_exactly(holdfast: Holdfast, cluster: ProcessCluster) -> None:
     """With binary and empty values and times to live, through a pipe and through a named pipe."""
     random = Random(23)
@@ -383,7 +384,6 @@ context add other --endpoints 127.0.0.1:1
 """
 
 
-@pytest.mark.slow
 def test_commands_that_use_the_system_work_on_windows(holdfast: Holdfast, tmp_path: Path) -> None:
     """Those with files, signals or processes. Windows is imitated."""
     holdfast.environment |= imitation("win32", tmp_path) | {"HOLDFAST_CONFIG": f"{tmp_path}/config.toml"}

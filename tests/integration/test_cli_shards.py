@@ -13,6 +13,8 @@ from prompt_toolkit.document import Document
 from tests.integration.command_line import WITHIN_S, Holdfast
 from tests.integration.process_cluster import running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):

@@ -20,6 +20,8 @@ from tests.observed_node import observed_node, reached
 from tests.one_node import config_of
 from tests.wall_clock import system_ahead
 
+pytestmark = pytest.mark.slow
+
 WATCH_HEALTH = h2.call_block("/grpc.health.v1.Health/Watch"), h2.message(b"")
 
 

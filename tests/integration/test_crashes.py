@@ -15,6 +15,8 @@ import pytest
 from tests.integration.crash_runs import BEFORE, Run, end_all, kill_leader
 from tests.integration.process_cluster import running, with_client
 
+pytestmark = pytest.mark.slow
+
 REPEATS = int(os.environ.get("HOLDFAST_TEST_CRASHES", "2"))
 FORGETFUL = "tests.integration.forgetful_node"
 
@@ -39,7 +41,6 @@ def test_a_killed_leader_loses_no_acknowledged_write(tmp_path: Path) -> None:
         with_client(cluster, act)
 
 
-@pytest.mark.slow
 def test_killing_all_nodes_loses_no_acknowledged_write(tmp_path: Path) -> None:
     with running(tmp_path) as cluster:
 
@@ -50,7 +51,6 @@ def test_killing_all_nodes_loses_no_acknowledged_write(tmp_path: Path) -> None:
         with_client(cluster, act)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("torn", [False, True])
 def test_a_power_loss_loses_no_acknowledged_write(tmp_path: Path, torn: bool) -> None:
     """A node syncs before it acknowledges.
@@ -68,7 +68,7 @@ def test_a_power_loss_loses_no_acknowledged_write(tmp_path: Path, torn: bool) ->
         with_client(cluster, act)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_the_power_loss_test_can_fail(tmp_path: Path) -> None:
     with running(tmp_path, module=FORGETFUL) as cluster:
 

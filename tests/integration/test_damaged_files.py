@@ -34,6 +34,8 @@ from holdfast_raft.wal.records import HEADER_BYTES
 from tests.one_node import config_of, one_node
 from tests.waiting import waiting_until
 
+pytestmark = pytest.mark.slow
+
 SEGMENT_BYTES = 8 << 20
 WAL, SPARE, SNAPSHOT = "wal/0000000003.wal", "wal/0000000004.wal", "snapshots/2/*.snap"
 LAST = b"the last acknowledged value"
@@ -359,7 +361,6 @@ def test_a_last_copy_serves_what_is_left_after_a_salvage_and_a_recovery(history,
     assert value_in(data) == cell.salvaged
 
 
-@pytest.mark.slow
 def test_a_group_that_the_wal_has_lost_entirely_does_not_begin_again_empty(history, tmp_path):
     """Only its note is left. That proves the loss when the node is told to create the group."""
     data = copy(history.last, tmp_path / "data")

@@ -25,7 +25,10 @@ from tests.integration.process_cluster import ROOT, ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 from tests.integration.workers import EAGER_WORKER
 
-pytestmark = pytest.mark.skipif(shutil.which("prometheus") is None, reason="prometheus is not installed")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(shutil.which("prometheus") is None, reason="prometheus is not installed"),
+]
 
 DASHBOARDS = {f.stem: json.loads(f.read_text()) for f in (ROOT / "deploy/grafana/dashboards").iterdir()}
 QUERIES = {

@@ -29,6 +29,8 @@ from tests.integration.secured_cluster import SecuredCluster, command
 from tests.one_node import config_of, one_node
 from tests.sockets import PING, PREFACE, answer_to, dialled
 
+pytestmark = pytest.mark.slow
+
 REQUEST = pb.DevicesSyncRequest(namespace="fleet", device="lamp-1")
 
 
@@ -140,7 +142,6 @@ def test_it_closes_when_its_node_ends(cluster, channel, number):
     assert sync(channel).patch == "{}"
 
 
-@pytest.mark.slow
 def test_a_node_runs_without_standard_streams_and_in_any_folder(cluster, channel, tmp_path):
     """Python files there are not imported, and it stops cleanly."""
     node = cluster.nodes[1]

@@ -32,6 +32,8 @@ from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command, secured
 from tests.planted import device_bugs
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -87,7 +89,6 @@ def test_a_device_is_not_told_to_wait_for_a_full_queue(cluster, stubs):
     assert stubs[0].Sync(sync(), timeout=60).patch == '{"mode":"eco"}'
 
 
-@pytest.mark.slow
 def test_the_guides_work(cluster, stubs):
     """Their commands and their programs. The schema then holds on every node."""
     if not shutil.which("curl"):
@@ -102,7 +103,6 @@ def test_the_guides_work(cluster, stubs):
             call(stub, "Update", "lamp-17", desired='{"brightness":120}')
 
 
-@pytest.mark.slow
 def test_the_command_line_keeps_text_as_text(cluster, devices):
     """In names, values and labels. It guesses no number, and unset creates nothing."""
     odd = "<b>[red]\x1b[2J\x9b\u202e灯"
@@ -145,7 +145,6 @@ def test_a_restore_takes_back_what_a_device_got_after_the_backup(cluster, device
         assert restored.devices.get("restored").version > ahead.version
 
 
-@pytest.mark.slow
 def test_a_simulated_fleet_survives_a_killed_node(cluster, devices):
     """Every device ends with the settings of its document."""
     with ThreadPoolExecutor() as pool:
@@ -250,7 +249,6 @@ def program(language, home, address):
     return [sys.executable, programs.EXAMPLES / "device/device.py", address, "lamp-python"]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("language", ["c", "go", "python"])
 def test_an_example_device_takes_and_reports_its_settings(guarded, tmp_path, language):
@@ -293,7 +291,6 @@ def test_the_python_device_gets_its_settings_after_a_refusal(monkeypatch, reason
     assert len(clients) == connections
 
 
-@pytest.mark.slow
 def test_no_device_misses_a_change_under_faults(tmp_path):
     """With concurrent updates, on four nodes."""
     assert proofs_of_valid_run(
@@ -301,7 +298,7 @@ def test_no_device_misses_a_change_under_faults(tmp_path):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_the_checker_finds_forgotten_deletions(tmp_path):
     """`python -m tests.planted.device_bugs` tries all planted bugs."""
     assert "wrong document" in device_bugs.broken_rules("no-deletions", tmp_path / "run")

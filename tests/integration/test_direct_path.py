@@ -29,6 +29,8 @@ from tests.integration.secured_cluster import secured
 from tests.one_node import config_of, one_node, opened_stream
 from tests.sockets import PREFACE, answer_to, dialled
 
+pytestmark = pytest.mark.slow
+
 GREETING = framed(OPENING) + framed(wire.hello(bytes(16), ""))
 
 
@@ -168,7 +170,6 @@ def test_a_single_blocking_caller_needs_no_other_thread(client, monkeypatch):
 
 @pytest.mark.filterwarnings("ignore:coroutine .* never awaited")  # a signal can come before its first step
 @pytest.mark.parametrize("raised", [KeyboardInterrupt, TimeoutError])
-@pytest.mark.slow
 def test_signal_handlers_may_raise_and_may_use_the_client(client, raised):
     """The exception reaches the caller, and no later call gets the answer of an earlier one."""
     client.put_many({f"a{n}": str(n) for n in range(7)})
@@ -191,7 +192,6 @@ def test_signal_handlers_may_raise_and_may_use_the_client(client, raised):
         signal.signal(signal.SIGPROF, before)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("threads", "fault"), [(1, signal.SIGKILL), (1, signal.SIGSTOP), (8, signal.SIGKILL)]
 )
@@ -279,7 +279,6 @@ for direct in True, False:
 """
 
 
-@pytest.mark.slow
 def test_a_signal_handler_may_write_during_a_write(cluster):
     """Neither fails, and nothing hangs."""
     subprocess.run([sys.executable, "-c", SIGNALLED, cluster.endpoints], check=True, timeout=100)

@@ -18,6 +18,8 @@ from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 from tests.one_node import config_of, led, one_node
 
+pytestmark = pytest.mark.slow
+
 
 async def until(ask):
     async with asyncio.timeout(30):
@@ -114,7 +116,6 @@ def check_rights(cluster, owner, stranger):
             ask(cluster, method, denied, stranger)
 
 
-@pytest.mark.slow
 def test_crashes_and_a_lost_majority_are_known_after_a_restart_of_all_nodes(cluster):
     """With their times, an election, a plan, and the restarts of each node. Without a majority too."""
     cluster.run("plan pause balance")

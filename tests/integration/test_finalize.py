@@ -14,6 +14,8 @@ from holdfast_node.feature_levels import LEVEL_MAX
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import eventually, running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path):
@@ -64,7 +66,6 @@ def finalizing(node):
         yield PlacementStub(channel).FinalizeUpgrade.future(pb.FinalizeUpgradeRequest(), timeout=60)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("asked", [1, 3], ids=["at the leader", "forwarded"])
 def test_the_next_leader_finishes_the_same_call(cluster, placement, asked):
     """The leader changes while it waits for a node to store the level."""

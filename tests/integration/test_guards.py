@@ -30,6 +30,8 @@ from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 from tests.integration.workers import worker
 
+pytestmark = pytest.mark.slow
+
 JOBS = "holdfast.jobs"
 SOURCE = {"peer": "eu at eu-1:7400", "incarnation": 5, "consumer_id": 7}
 

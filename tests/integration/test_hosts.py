@@ -59,6 +59,7 @@ def networks_of(pids):
     return found
 
 
+@pytest.mark.extended
 def test_a_killed_harness_leaves_nothing(tmp_path):
     """The machine's interfaces and names never change, and no process keeps a host's namespace."""
     if not shutil.which("pgrep"):

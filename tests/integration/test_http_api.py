@@ -22,6 +22,8 @@ from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command
 from tests.repo.openapi import EXAMPLES
 
+pytestmark = pytest.mark.slow
+
 LINES = {"Content-Type": "application/x-ndjson"}
 ENVELOPES = {"Content-Type": "application/connect+json"}
 GZIP = {"Content-Encoding": "gzip"}

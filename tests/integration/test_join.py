@@ -16,6 +16,8 @@ from holdfast_chaos.cluster.layout import free_ports
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import ProcessCluster, running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
@@ -45,7 +47,6 @@ def test_other_nodes_use_the_advertised_address(cluster: ProcessCluster) -> None
     placement.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "says"),
     [
@@ -68,7 +69,6 @@ def test_a_node_that_cannot_join_prints_the_reason(
     assert not place.exists()
 
 
-@pytest.mark.slow
 def test_joining_a_missing_cluster_is_an_error(tmp_path: Path) -> None:
     """The node prints that no node answers at the address, and exits."""
     nobody, own, http = free_ports(3)

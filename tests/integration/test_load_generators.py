@@ -16,7 +16,7 @@ from bench.churn_curve import churn
 from bench.tally import Tally, tallied
 from tests.integration.process_cluster import ProcessCluster, running
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture(scope="module")

@@ -25,6 +25,8 @@ from holdfast_node.process.systemd import Reporter
 
 from tests.integration.process_cluster import ROOT
 
+pytestmark = pytest.mark.slow
+
 WITHIN_S = 90
 
 
@@ -76,7 +78,6 @@ def port() -> int:
     return free_base_port([0, 1, 100, 101])
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("processes", [1, 2])
 def test_an_empty_host_starts_and_one_with_data_starts_when_it_serves(processes, port, tmp_path):
@@ -100,7 +101,6 @@ def test_an_empty_host_starts_and_one_with_data_starts_when_it_serves(processes,
         assert f"EXTEND_TIMEOUT_USEC={STALL_S}000000" in again.lines
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("processes", "above"), [(1, 0), (2, 0), (2, 1)])
 def test_a_node_that_cannot_start_gives_the_cause(processes, above, port, tmp_path):
     with (
@@ -112,7 +112,6 @@ def test_a_node_that_cannot_start_gives_the_cause(processes, above, port, tmp_pa
     assert "READY=1" not in service.lines
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_the_first_host_of_a_list_of_nodes_starts_alone(port, tmp_path):
     """Without seeds, its second process ends again and again, because it cannot join yet."""

@@ -26,6 +26,8 @@ from tests.integration.process_cluster import ProcessCluster, eventually, runnin
 from tests.integration.recoveries import INTERRUPTED, plan_at
 from tests.integration.secured_cluster import command, secured
 
+pytestmark = pytest.mark.slow
+
 REFUSED, UNKNOWN = 3, 4
 
 
@@ -144,7 +146,6 @@ def lost_nodes_end_and_new_ones_get_replicas(cluster):
         assert [(item.key, item.value) for item in client.scan()] == [(b"a", b"second"), (b"z", b"last")]
 
 
-@pytest.mark.slow
 def test_a_recovery_that_is_interrupted_after_each_step_continues(tmp_path):
     """Of five nodes two survive. One shard keeps its majority, one loses it, and one loses all replicas."""
     with running(tmp_path, nodes=5, splits=("h", "p"), module=INTERRUPTED) as cluster:
@@ -194,7 +195,6 @@ def test_a_recovery_that_is_interrupted_after_each_step_continues(tmp_path):
         eventually(holds_only_the_map, "what the attempts left is removed")
 
 
-@pytest.mark.slow
 def test_rights_survive_and_only_an_administrator_recovers(tmp_path):
     """A lost node ends although its certificate has ended with it."""
     with secured(tmp_path) as cluster:
@@ -224,7 +224,6 @@ def test_rights_survive_and_only_an_administrator_recovers(tmp_path):
         assert cluster.nodes[1].reap() == 1
 
 
-@pytest.mark.slow
 def test_a_frozen_node_ends_when_it_wakes_and_one_that_has_recovered_too_is_reported(tmp_path):
     """Two clusters of one name never both go on in silence."""
     with running(tmp_path) as cluster:
@@ -246,7 +245,6 @@ def test_a_frozen_node_ends_when_it_wakes_and_one_that_has_recovered_too_is_repo
         assert (one.is_running(), two.is_running()) == (True, True)
 
 
-@pytest.mark.slow
 def test_a_survivor_finds_the_node_that_joined_while_it_was_down(tmp_path):
     """That node has the newer group."""
     with running(tmp_path) as cluster:
@@ -268,7 +266,6 @@ def test_a_survivor_finds_the_node_that_joined_while_it_was_down(tmp_path):
             assert client.get("k").value == b"new"
 
 
-@pytest.mark.slow
 def test_a_cluster_from_before_rights_continues_after_a_restart_halfway(tmp_path):
     """At the level that the recovery stores, a node without an access table serves nobody."""
     cluster = ProcessCluster(tmp_path, module=INTERRUPTED, extra="initial_level = 0")

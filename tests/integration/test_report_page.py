@@ -11,7 +11,7 @@ from holdfast_chaos.reporting.report import page
 from tests.integration.browser import asked, chromium, picture
 from tests.unit.holdfast_chaos.records import Script
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 LAID_OUT = """
   const drawings = [...document.querySelectorAll("svg")].map(svg => {

@@ -24,6 +24,8 @@ from holdfast_cli.app import root
 from tests.integration.process_cluster import ROOT, ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
+pytestmark = pytest.mark.slow
+
 PUT, DELETED = EventKind.PUT, EventKind.DELETED
 
 
@@ -184,7 +186,6 @@ def test_a_second_reader_waits_until_the_first_has_ended(client):
     assert applied == [b"old", b"new"]
 
 
-@pytest.mark.slow
 def test_a_slow_reader_keeps_its_lease_and_a_frozen_one_learns_of_its_loss(cluster):
     """Its page is in the second shard, and that is split meanwhile. The frozen one confirms nothing."""
     command(cluster, "namespace create leased")

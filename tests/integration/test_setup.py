@@ -51,6 +51,8 @@ from holdfast_node.rpc.placement.admin import check_majorities
 from tests.certificates import Certificates
 from tests.integration.process_cluster import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 class Hosts:
     """Three seeds with TLS, and a context for them."""
@@ -204,7 +206,6 @@ def test_only_the_administrator_bootstraps_once_and_only_if_all_nodes_are_empty(
     hosts.play(scenario)
 
 
-@pytest.mark.slow
 def test_empty_nodes_never_take_the_place_of_a_cluster(tmp_path, caplog, monkeypatch):
     """Init goes through admin.sock. Then a majority of disks is missing, then all, and then they return."""
     monkeypatch.setattr(joining, "JOIN_TIMEOUT_S", 0.5)
@@ -247,7 +248,6 @@ def test_empty_nodes_never_take_the_place_of_a_cluster(tmp_path, caplog, monkeyp
     hosts.play(scenario)
 
 
-@pytest.mark.slow
 def test_a_replaced_disk_that_returns_serves_nothing_once_it_knows(tmp_path):
     """It learns it at its start, or after a time alone in which it serves. It knows it when alone again."""
     hosts, copy = Hosts(tmp_path), tmp_path / "copy"
@@ -279,7 +279,6 @@ def test_a_replaced_disk_that_returns_serves_nothing_once_it_knows(tmp_path):
     hosts.play(scenario)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "says"), [(["--restore"], "backup restore"), ([], "does not belong to a user")]
 )
@@ -313,7 +312,6 @@ def test_a_crash_during_bootstrap_leaves_no_unprotected_cluster(words, says, tmp
     hosts.play(scenario)
 
 
-@pytest.mark.slow
 def test_only_the_founder_acts_until_the_restore_has_ended(tmp_path):
     """Others are told to wait, also after an abort. Then the backup's rights count, unless --no-users."""
     hosts = Hosts(tmp_path)
@@ -384,7 +382,6 @@ def test_a_cluster_that_cannot_be_protected_is_not_bootstrapped(level, restore, 
     hosts.play(scenario)
 
 
-@pytest.mark.slow
 def test_a_join_takes_no_majority_away(tmp_path, caplog):
     """The nodes were founded with [[nodes]], and move to seeds. One has the only replica of a shard."""
     hosts = Hosts(tmp_path)
@@ -568,7 +565,6 @@ def test_replace_of_the_wrong_host_names_the_right_one():
         asyncio.run(node_replace._advance(SimpleNamespace(list_nodes=list_nodes), "[fd00::1]", []))
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(os.geteuid() or not shutil.which("ip"), reason="namespaces need root and iproute2")
 def test_the_guides_install_a_cluster_and_replace_a_disk():

@@ -18,6 +18,8 @@ from tests.integration.guides import COMMAND
 from tests.integration.other_systems import imitation
 from tests.repo.sources import ROOT
 
+pytestmark = pytest.mark.slow
+
 GUIDE = (ROOT / "docs/start.md").read_text()
 
 
@@ -59,7 +61,6 @@ def check_readme(base):
     assert re.search(r"(holdfast shard split .*)", readme)[1] in GUIDE
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("system", ["this one", "an imitated macOS"])
 def test_the_commands_print_what_the_guide_shows(system, tmp_path, monkeypatch):
     """In order and without pauses. The watch stays open. The README shares the cluster."""

@@ -27,6 +27,8 @@ from tests.integration.secured_cluster import secured
 from tests.one_node import config_of, one_node
 from tests.waiting import waiting_until
 
+pytestmark = pytest.mark.slow
+
 HEALTHY, DEGRADED = pb.ShardStatus.STATE_HEALTHY, pb.ShardStatus.STATE_DEGRADED
 
 

@@ -19,6 +19,8 @@ from tests.observed_node import observed_node
 from tests.one_node import config_of, error_of
 from tests.wall_clock import system_ahead
 
+pytestmark = pytest.mark.slow
+
 SERVICE_CONFIG = Path(__file__).parents[2] / "proto/holdfast/v1/service_config.json"
 
 

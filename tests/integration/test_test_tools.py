@@ -17,7 +17,7 @@ from tests.repo.sources import ROOT
 from tests.stress import is_stopped, paused
 from tests.waiting import waiting_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 HANGING_TEST = """
 import asyncio

@@ -19,6 +19,8 @@ from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually, running, verified, with_client
 from tests.integration.steady_writes import under_way
 
+pytestmark = pytest.mark.slow
+
 
 def secured(home, nodes, **settings):
     certificates = Certificates(home / "certs")
@@ -117,7 +119,6 @@ def test_plain_http_is_told_to_use_https(single, monkeypatch):
     assert node.ask("/metrics") == (400, "this port requires TLS: use https://\n")
 
 
-@pytest.mark.slow
 def test_the_ca_is_replaced_without_a_failed_call(cluster, tmp_path):
     """Connections end at their maximum age meanwhile. Afterwards the old certificates are refused."""
     certificates, nodes = cluster.certificates, list(cluster.nodes.values())
@@ -152,7 +153,6 @@ def test_the_ca_is_replaced_without_a_failed_call(cluster, tmp_path):
     verified(cluster)
 
 
-@pytest.mark.slow
 def test_a_cluster_moves_to_tls_by_rolling_restarts(tmp_path):
     """Clients use plaintext during the first round and TLS afterwards. No call fails."""
     certificates = Certificates(tmp_path / "certs")

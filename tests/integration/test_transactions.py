@@ -18,6 +18,8 @@ from sqlalchemy import orm
 
 from examples.settings_service import postgres
 
+pytestmark = pytest.mark.slow
+
 READ, WRITE = sql.text("SELECT price FROM product"), sql.text("UPDATE product SET price = 20")
 
 
@@ -168,7 +170,6 @@ def test_a_session_of_the_caller_is_not_used_in_the_background(client, place):
     assert set(threads) == {threading.current_thread()}
 
 
-@pytest.mark.slow
 def test_an_uncommitted_row_of_pg8000_is_not_stored(server, client):
     """Its state is read from a private attribute."""
     place = sql.make_url(server.url).query
@@ -189,7 +190,6 @@ def test_an_uncommitted_row_of_pg8000_is_not_stored(server, client):
         assert (amount(), amount(), amount.counts["cluster"]) == (10, 10, 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 @pytest.mark.parametrize(
     ("before", "is_stored"),

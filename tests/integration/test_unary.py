@@ -15,6 +15,8 @@ from holdfast.v1 import cache_pb2_grpc, types_pb2
 from tests.integration.direct import Node, error_of, text_key
 from tests.integration.process_cluster import ProcessCluster, running
 
+pytestmark = pytest.mark.slow
+
 # The longest possible keys: each shard in an error has two of them.
 CUTS = tuple(letter * 1024 for letter in "gmt")
 RETRIES = {

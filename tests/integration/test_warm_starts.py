@@ -11,6 +11,8 @@ import pytest
 
 from tests import warm
 
+pytestmark = pytest.mark.slow
+
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
 IMPORTS = ("colorsys",)
 

@@ -22,6 +22,8 @@ from tests.integration.http_bytes import CHUNKED, GET, KEY, PUT, WATCH, statuses
 from tests.observed_node import WITHIN_S, observed_node, reached
 from tests.one_node import config_of
 
+pytestmark = pytest.mark.slow
+
 STREAM, ENVELOPES = "/holdfast.v1.Cache/Stream", "application/connect+proto"
 
 

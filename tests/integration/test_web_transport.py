@@ -25,6 +25,8 @@ from tests.integration.secured_cluster import SecuredCluster, all_connected
 from tests.one_node import config_of, led, one_node
 from tests.waiting import waiting_until
 
+pytestmark = pytest.mark.slow
+
 PUT_METHOD = "/holdfast.v1.Cache/Put"
 JSON = {"content-type": "application/json"}
 both_versions = pytest.mark.parametrize("is_http2", [False, True], ids=["1.1", "2"])

@@ -127,10 +127,8 @@ FINDERS = {
             "test_a_write_is_not_retried_after_a_later_one_of_its_key_has_succeeded": [
                 "run-retries-overtaken-write"
             ],
-            "test_every_node_serves_all_kinds_of_operation_as_text": [
-                "run-takes-any-write",
-                "range-waits-for-nothing",
-            ],
+            "test_a_write_that_has_failed_unseen_is_not_applied_after_a_later_one": ["run-takes-any-write"],
+            "test_every_node_serves_all_kinds_of_operation_as_text": ["range-waits-for-nothing"],
         },
     ),
     **_in_file(
@@ -151,8 +149,8 @@ FINDERS = {
         },
     ),
     **_in_file(
-        "integration/test_mqtt.py",
-        {"test_a_bridge_that_was_down_catches_up_in_both_directions": ["mqtt-resends-nothing"]},
+        "unit/holdfast_worker/mqtt/test_notices.py",
+        {"test_a_bridge_that_starts_sends_the_delta_that_a_device_has_missed": ["mqtt-resends-nothing"]},
     ),
 }
 

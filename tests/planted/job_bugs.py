@@ -1,6 +1,6 @@
 """Bugs where the changes of a job land. The simulator has neither a mirror nor a real database.
 
-property/mirror_runs.py and property/write_behind_runs.py find them, and the harness that of MQTT.
+finders.py names the test of each.
 """
 
 from __future__ import annotations

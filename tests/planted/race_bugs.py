@@ -1,4 +1,4 @@
-"""Races between nodes and clients, each a fix taken out again. The cluster in virtual time finds them."""
+"""Races between nodes and clients, each a fix taken out again. tests/virtual/test_races.py finds them."""
 
 from __future__ import annotations
 

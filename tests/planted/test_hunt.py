@@ -10,6 +10,8 @@ from tests.planted import hunt
 from tests.planted.bugs import BUGS
 from tests.planted.hunt import LATE, Hunted, Mix, report, without
 
+pytestmark = pytest.mark.extended
+
 
 def found(bug: str, nemeses: str, without_it: str = "") -> Hunted:
     command = f'... --nemesis {nemeses} --program "tests.planted {bug} node" --seed 1'

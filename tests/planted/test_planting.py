@@ -41,6 +41,7 @@ def run(*arguments: str, folder: Path = ROOT) -> subprocess.CompletedProcess[str
     )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EVERY_BUG)
 def test_every_edit_fits_the_current_sources(name: str) -> None:
     """The replaced text occurs exactly once in its module, and the edited module compiles."""
@@ -54,6 +55,7 @@ def test_every_edit_fits_the_current_sources(name: str) -> None:
         compile(after, str(file), "exec")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EVERY_BUG)
 def test_every_bug_is_described(name: str) -> None:
     """With its rule, its effect, and the events that reveal it."""
@@ -64,6 +66,7 @@ def test_every_bug_is_described(name: str) -> None:
     assert all((planted.what, planted.rule, planted.shown_by))
 
 
+@pytest.mark.extended
 def test_an_imported_module_is_refused() -> None:
     """The bug would have no effect. Nothing is planted."""
     before = list(sys.meta_path)
@@ -73,6 +76,7 @@ def test_an_imported_module_is_refused() -> None:
     assert sys.meta_path == before
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("text", ["is not in there at all", "import"])
 def test_an_edit_that_does_not_fit_is_refused(text: str) -> None:
     """Its text is missing or occurs twice. The error names the bug, the module and the text."""
@@ -86,6 +90,7 @@ def test_an_edit_that_does_not_fit_is_refused(text: str) -> None:
     assert sys.meta_path == before
 
 
+@pytest.mark.extended
 def test_an_edit_with_a_syntax_error_is_refused() -> None:
     """The error names the bug and the module. Nothing is planted."""
     before = list(sys.meta_path)
@@ -95,12 +100,14 @@ def test_an_edit_with_a_syntax_error_is_refused() -> None:
     assert sys.meta_path == before
 
 
+@pytest.mark.extended
 def test_a_missing_module_is_refused() -> None:
     """It may have been renamed. The error names the bug and the module."""
     with pytest.raises(PlantingError, match=r"a-bug: the module holdfast_raft\.gone does not exist"):
         plant(bug(Edit("holdfast_raft.gone", "a", "b")))
 
 
+@pytest.mark.extended
 def test_a_planted_bug_changes_only_its_own_process(tmp_path: Path) -> None:
     """Source files, caches and later processes stay as they are."""
     (tmp_path / "judge.py").write_text(JUDGE)
@@ -118,6 +125,7 @@ def test_a_planted_bug_changes_only_its_own_process(tmp_path: Path) -> None:
     assert {path: path.read_bytes() for path in caches} == caches
 
 
+@pytest.mark.extended
 def test_tracebacks_show_the_edited_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """They have the real file name and line, and linecache has the text that runs."""
     file = tmp_path / "planted_victim.py"
@@ -140,6 +148,7 @@ def test_tracebacks_show_the_edited_source(tmp_path: Path, monkeypatch: pytest.M
         del sys.modules["planted_victim"]
 
 
+@pytest.mark.extended
 def test_the_command_lists_the_bugs_and_refuses_other_names() -> None:
     """It also refuses to run without a module."""
     listed = run("list")
@@ -149,6 +158,7 @@ def test_the_command_lists_the_bugs_and_refuses_other_names() -> None:
     assert run("d1").returncode == run("d99", "holdfast_node").returncode == 2
 
 
+@pytest.mark.extended
 def test_a_node_runs_with_a_bug() -> None:
     """Its entry point gets its own arguments."""
     found = run("no-fsync", "holdfast_node", "--help")

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from tests.property.batch_runs import SEEDS, run
 
 
+@pytest.mark.slow
 def test_batched_calls_give_the_same_results_as_single_calls() -> None:
     """Whatever their users, request ids and deadlines. The runs must reach every kind of ending."""
     endings = sum(map(run, range(SEEDS)), Counter())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from holdfast.types import EventKind
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.encoding import commands
@@ -20,6 +21,8 @@ from tests.property.generated_logs import (
     POLICIES,
     entries,
 )
+
+pytestmark = pytest.mark.slow
 
 
 def events_of(state: State) -> list[tuple[Any, ...]]:

@@ -30,6 +30,8 @@ from holdfast_node.feature_levels import MARKS_LEVEL
 
 from tests.property.queue_world import KEYS, World
 
+pytestmark = pytest.mark.slow
+
 DATABASE = Consumer(1, "database", stores=True, copies=False)
 USED = KEYS[::5]
 

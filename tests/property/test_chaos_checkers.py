@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from tests.property import register_runs
 from tests.property.object_runs import ACCOUNTS, BALANCE, OBJECTS, is_explained, mutated, run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def judged(workload: str, operations: list[Operation]) -> CheckResult:

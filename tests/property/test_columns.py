@@ -16,6 +16,8 @@ from hypothesis import strategies as st
 
 from tests.entries import SESSION, STAMP, apply, copy_of, operation
 
+pytestmark = pytest.mark.slow
+
 KEYS = [b"k/%d" % number for number in range(30)]
 UNITS = st.sampled_from([None, Units(2, b"/", hashed=True)])
 rows = st.tuples(

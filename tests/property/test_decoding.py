@@ -158,6 +158,7 @@ def test_a_damaged_operation_of_a_device_is_decoded_as_by_protobuf_or_left_to_it
     assert decoded == {data: outcome(data, None) for data in decoded}
 
 
+@pytest.mark.slow
 @given(
     st.integers(1, 2**63 - 1), st.text(min_size=1, max_size=150), st.binary(min_size=4, max_size=300), UNITS
 )
@@ -206,6 +207,7 @@ victims = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(runs, max_size=4), UNITS, victims)
 def test_a_batch_has_the_bytes_that_protobuf_gives_it_and_is_read_back(runs, units, victims) -> None:
     message = stored.Batch(

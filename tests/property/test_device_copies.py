@@ -126,6 +126,7 @@ def test_a_copy_without_a_seal_is_noticed_by_revisions_that_its_key_has_not_reac
     assert other.call("Sync", since=point).patch == '{"a":2}'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_versions_rise_whichever_bytes_come_back(seed):
     """Also the same ones again, and those from before a leap. The document may be imported or deleted."""
@@ -229,6 +230,7 @@ def test_an_upgrade_keeps_points_and_starts_versions():
     assert [place.call("Sync", since=point).patch for point in (old, latest)] == ['{"a":2,"c":3}', '{"c":3}']
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_a_device_has_its_settings_after_any_sync(seed):
     """The current bytes move among namespaces, some from before feature level 4, whose revisions coincide."""

@@ -39,6 +39,7 @@ def compare(rng, taken):
         revisions.append(revisions[-1] + rng.randint(1, 200))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_both_paths_give_the_same_responses_and_stored_bytes(seed):
     """Answers and stored bytes, over random patches."""

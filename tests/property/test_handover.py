@@ -244,6 +244,7 @@ def test_from_level_5_a_merge_moves_deadlines_only_by_the_difference_of_the_cloc
     assert whole.stamp_ms == 5000
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from([b"a", b"b", b"x", b"y"]), min_size=1, max_size=6), st.booleans())
 def test_a_repeated_write_gets_its_first_answer_after_any_reshape(keys: list[bytes], merge: bool) -> None:
     """An operation that took effect in the source takes no effect in a target."""
@@ -273,6 +274,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(STEPS, st.sampled_from([KeyRange(b"", b"m"), KeyRange(b"m", b"")]))
 @SLOW
 def test_a_watcher_sees_each_event_once_across_splits_and_merges(

@@ -28,6 +28,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+pytestmark = pytest.mark.slow
+
 STAMP = 1_000_000
 REPLICAS = (Replica(1, "n:1"),)
 # Few letters, so that prefixes meet: units, separators, keys that are prefixes of others.

@@ -20,6 +20,8 @@ from holdfast_node.placement.policies.reported_loads import NodeLoad, ShardLoad
 
 from tests.placement_world import World, on_hosts
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 LOST = NodeLoad(down_ms=600_000)
 NEARLY_FULL = NodeLoad(
@@ -172,7 +174,6 @@ class History:
         return bool(planned.proposals or planned.cancels or plans)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_no_host_gains_a_majority_and_none_keeps_one(seed):
     """Whatever happens. Once all nodes are back, the planner ends, and no host has a majority."""

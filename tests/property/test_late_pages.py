@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-import pytest
-
 from tests.property import mirror_runs, write_behind_runs
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_mirror_follows_its_source_and_is_promoted() -> None:

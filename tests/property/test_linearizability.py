@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from tests.property.register_runs import is_explained, mutated, run, without_versions
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 OPERATIONS_MAX = 8
 

@@ -21,6 +21,8 @@ from hypothesis import strategies as st
 
 from tests.placement_world import World, cluster
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 SLOW = settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
@@ -211,7 +213,6 @@ def check_state(state: PlacementState) -> None:
     assert len(living) == len(set(living))
 
 
-@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
 def test_the_map_stays_complete_under_any_commands(data):

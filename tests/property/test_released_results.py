@@ -172,6 +172,7 @@ def test_results_events_and_digest_are_those_of_the_release(seed, monkeypatch):
     assert fingerprint(seed, monkeypatch) == json.loads(RELEASED.read_text())[seed]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(0, SEEDS, 3))
 def test_compression_changes_no_result_event_or_digest(seed, monkeypatch):
     """Neighbouring pages get different dictionaries, which are used even where they gain nothing."""

@@ -30,6 +30,7 @@ def run(kind: Kind, seed: int) -> Phase:
     return world.plan.phase
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", list(Kind))
 def test_a_plan_ends_completely_or_is_undone_completely(kind: Kind) -> None:
     """Messages may be lost, late, repeated or forgotten. A range never has two owners."""

@@ -42,6 +42,7 @@ async def replace(world: World, server: str = "new") -> None:
     await world.work("new", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "server", "fetches"),
     [(1, "new", True), (1, "new", False), (1, "old0", True), (MARKS_MAX + 1, "new", True)],

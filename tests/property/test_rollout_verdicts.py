@@ -60,6 +60,7 @@ async def test_an_undo_restores_what_devices_reported_and_names_those_that_keep_
     assert list(await world.outcomes("it", "kept")) == ["unknown"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [("one", "two"), ("two", "one")])
 @pytest.mark.parametrize("clears", [False, True])
 @in_world
@@ -81,6 +82,7 @@ async def test_undos_in_any_order_end_at_the_first_report(world, order, clears):
     assert world.desired() == {"d": {"level": "own"}}
 
 
+@pytest.mark.slow
 @in_world
 async def test_an_undo_brings_back_no_value_that_another_undo_has_failed_to_remove(world):
     """The device still reports it."""
@@ -118,6 +120,7 @@ async def test_a_deleted_value_that_a_device_still_reports_is_no_success(world):
     assert (found.state, dict(found.counts)) == ("done", {"kept": 1})
 
 
+@pytest.mark.slow
 @in_world
 async def test_a_device_that_leaves_a_group_gets_its_own_value_until_it_joins_another(world):
     """That value is no exception. One that does not report it is named."""
@@ -152,6 +155,7 @@ async def test_a_last_will_is_no_sign_of_life(world, unheard, state):
     assert (await world.work("it")).state == state
 
 
+@pytest.mark.slow
 @in_world
 async def test_no_stage_grows_while_a_device_that_has_fetched_the_change_is_not_judged(world):
     """Devices keep arriving, so some device is trying for a long time."""
@@ -260,6 +264,7 @@ async def hung(world):
     assert (await world.work("bad")).state == "aborted"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("reports", "state"), [(True, "done"), (False, "aborted")])
 @in_world
 async def test_a_rollout_back_to_the_reported_value_is_sent_and_judged(world, reports, state):
@@ -323,6 +328,7 @@ async def test_a_heartbeat_does_not_confirm_a_deletion(world, reported):
     assert [*await world.outcomes("again", "unchanged")] == ["d"]
 
 
+@pytest.mark.slow
 @in_world
 async def test_devices_whose_documents_are_deleted_stay_in_the_count(world):
     """They may still run the value, so their rollout is not done for lack of devices."""
@@ -412,6 +418,7 @@ async def test_a_report_may_be_a_last_will_however_late_it_comes(world):
     assert not await is_doubted()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "change", "after"),
     [({}, 9, {}), ({}, 9, {"level": 9}), ({"level": 1}, None, {})],

@@ -18,8 +18,6 @@ from tests.property import rollout_runs
 from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
 from tests.property.rollout_steps import ALL, OSLO, answer, ended, fleet, forget, in_world, set_schema, spread
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def world():
@@ -47,6 +45,7 @@ def test_rollouts_keep_their_promises_under_kills_and_late_writes():
     assert min(counts["kills"], counts["late writes"]) > 10
 
 
+@pytest.mark.slow
 @in_world
 async def test_stages_grow_after_the_soak_time_and_keep_the_rate(world):
     """Nobody beyond the canary is written while it soaks."""
@@ -62,6 +61,7 @@ async def test_stages_grow_after_the_soak_time_and_keep_the_rate(world):
     assert (found.state, found.stage, dict(found.counts)) == ("done", 4, {"succeeded": 30})
 
 
+@pytest.mark.slow
 @in_world
 async def test_a_stage_grows_only_as_far_as_its_answers_allow(world):
     """Silent devices keep their places for good, and the status says what is missing."""
@@ -81,6 +81,7 @@ async def test_a_stage_grows_only_as_far_as_its_answers_allow(world):
     assert (found.state, len(world.ever(level="new"))) == ("running", 30)
 
 
+@pytest.mark.slow
 @in_world
 async def test_devices_that_were_heard_last_come_first(world):
     """So a fleet that is mostly offline has a canary that answers. Among equals, names do not decide."""
@@ -114,6 +115,7 @@ async def test_devices_that_already_report_the_value_are_not_chosen_as_canaries(
     assert set((await world.outcomes("it", "failed")).values()) == {"it reports nothing for level"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("report", "state"), [({"level": 0}, "done"), ({}, "aborted")])
 @in_world
 async def test_a_value_that_is_desired_but_not_reported_is_sent_again_and_judged(world, report, state):
@@ -129,6 +131,7 @@ async def test_a_value_that_is_desired_but_not_reported_is_sent_again_and_judged
     assert (missed.patch, (await world.work("it")).state) == ('{"level":0}', state)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plan", [ALL, {"canary_devices": 2}, ALL | {"standing": True}])
 @in_world
 async def test_slow_devices_of_the_last_stage_still_abort_it(world, plan):
@@ -155,6 +158,7 @@ async def test_a_standing_rollout_aborts_if_its_few_answers_are_failures(world):
     assert (await world.work("it", 5 * DEADLINE_S)).state == "aborted"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("react", "state", "reached"), [(dict, "done", 20), (lambda _: {}, "aborted", 1)])
 @in_world
 async def test_devices_that_match_after_the_start_wait_for_the_canary(world, react, state, reached):
@@ -285,6 +289,7 @@ async def test_a_request_id_finds_only_the_same_start(world):
         await start("c", '{"c": 1}', devices=[])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("patch", "reports", "plan", "state"),
     [
@@ -327,6 +332,7 @@ async def test_watches_and_gateways_fetch_and_operators_do_not(world):
     assert list(await world.outcomes("it", "trying")) == ["d00", "d01"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "before", [{}, {"net": 5}, {"net": {}}, {"net": {"mtu": {"v4": 1}, "dns": [None], "ip": 1}, "old": True}]
 )
@@ -382,6 +388,7 @@ def random_patch(chance, *leaves, depth=3):
     return {name: value() or chance.choice(leaves) for name in chance.sample("ab", chance.randint(1, 2))}
 
 
+@pytest.mark.slow
 def test_after_undos_in_any_order_it_is_as_if_those_rollouts_had_never_run():
     """Also if one sets `wifi`, and another `wifi/ssid`."""
     for seed in range(300):
@@ -539,6 +546,7 @@ async def test_a_new_standing_rollout_replaces_the_defaults_of_an_aborted_one(wo
     assert world.desired() == {"plain": {"tz": "new"}, "unset": {}}
 
 
+@pytest.mark.slow
 @in_world
 async def test_a_document_remembers_a_limited_number_of_rollouts(world):
     """The latest can still be undone."""

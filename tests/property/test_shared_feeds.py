@@ -30,6 +30,8 @@ from tests.integration.prefix_client import PrefixClient
 from tests.property import watched_shards
 from tests.property.watched_shards import KEYS, Namespace
 
+pytestmark = pytest.mark.slow
+
 ACTS = ("put",) * 14 + ("call",) * 5 + ("split", "merge", "move")
 
 

@@ -17,6 +17,8 @@ from holdfast_raft.wal.wal import Created, SyncJob, Wal, WalDamaged, WalOptions
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
+pytestmark = pytest.mark.slow
+
 SMALL = WalOptions(segment_bytes=4096, segments_max=3, total_bytes_max=1 << 20)
 GROUPS = (1, 2, 3)
 
@@ -271,7 +273,6 @@ def travel(journey: Journey, steps: list[tuple]) -> None:
             journey.failed_sync()
 
 
-@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.integers(0, 2**32), st.booleans())
 def test_long_runs_lose_nothing(seed, scarce):

@@ -16,10 +16,11 @@ from holdfast_node.shard import watch_hub
 
 from tests.property.watched_shards import KEYS, Namespace
 
+pytestmark = pytest.mark.slow
+
 ACTS = ("put",) * 6 + ("split", "split", "merge", "merge", "merge", "move", "restart", "watch")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("policy", [Policy(), Policy(history_events=6)], ids=["all are kept", "few are kept"])
 def test_a_watch_gets_each_change_once_and_is_compacted_only_for_a_reason(policy: Policy) -> None:
     """The reasons are that events were dropped, or that the point is too many reshapes old."""
@@ -33,7 +34,6 @@ def test_a_watch_gets_each_change_once_and_is_compacted_only_for_a_reason(policy
         assert space.seen == space.written, f"seed {seed}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("policy", [Policy(), Policy(history_events=6)], ids=["all are kept", "few are kept"])
 def test_a_group_that_some_lines_have_forgotten_loses_no_change(policy: Policy) -> None:
     """Merges below level 5 forget it. That still shows in merges after the upgrade."""

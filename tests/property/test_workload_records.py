@@ -10,7 +10,7 @@ from holdfast_chaos.verdict import Verdict, overall
 
 from tests.property.workload_runs import run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 WORKLOADS = sorted(set(GENERATORS) - {"cache", "fleet", "watch"})
 

@@ -15,6 +15,8 @@ from tests.release import released, stored_level_5
 from tests.release.stored_cluster import lead_all
 from tests.release.stored_features import connect
 
+pytestmark = pytest.mark.slow
+
 RELEASE = "0.4.0"
 OLD, NEW = 1, 2
 

@@ -21,6 +21,8 @@ from tests.release.released import environment as environment_of
 from tests.release.released import require
 from tests.release.stored_cluster import NAMESPACES, lead_all, on_stored_data, write
 
+pytestmark = pytest.mark.slow
+
 RELEASE = "0.1.0"
 
 
@@ -38,7 +40,6 @@ def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
         yield found
 
 
-@pytest.mark.slow
 def test_nodes_of_two_versions_replicate_the_same_state(
     cluster: ProcessCluster, released: dict[str, str]
 ) -> None:
@@ -61,7 +62,6 @@ def test_nodes_of_two_versions_replicate_the_same_state(
         placement.close()
 
 
-@pytest.mark.slow
 def test_finalizing_needs_all_nodes_and_shuts_the_release_out(
     cluster: ProcessCluster, released: dict[str, str]
 ) -> None:

@@ -16,6 +16,8 @@ from tests.release.stored_cluster import NAMESPACES, Found, record_of, restored,
 from tests.release.stored_features import LATE, METERS, connect, corrected, follow_rollout, levels, steady
 from tests.release.working import worker
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="class")
 def record(request: pytest.FixtureRequest) -> Found:

@@ -46,6 +46,8 @@ from tests.release.stored_features import (
 from tests.release.stored_services import TIMES
 from tests.release.working import other_cluster, sql
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="class")
 def record(request: pytest.FixtureRequest) -> Found:

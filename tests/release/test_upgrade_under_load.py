@@ -8,8 +8,9 @@ from holdfast_node.feature_levels import LEVEL_MAX
 from tests.integration.chaos_runs import proofs_of_valid_run
 from tests.release import released
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("release", "level"),

@@ -9,6 +9,8 @@ import pytest
 
 from tests.repo.sources import ROOT, nodes, package_files
 
+pytestmark = pytest.mark.slow
+
 METHODS = {
     name
     for proto in (ROOT / "proto").rglob("*.proto")

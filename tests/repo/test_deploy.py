@@ -81,6 +81,7 @@ def test_workers_are_started_with_options_that_exist(tmp_path):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "is_healthy"), [(200, True), (503, False)])
 def test_health_checks_ask_the_node_and_no_proxy(status, is_healthy, tmp_path):
     """The command of the compose file, in an environment with a proxy that does not answer."""
@@ -164,6 +165,7 @@ def test_every_alert_fires_in_a_case():
     assert set(fired) == {rule["alert"] for group in groups for rule in group["rules"]}
 
 
+@pytest.mark.slow
 def test_every_alert_is_silent_in_a_case():
     """That case has all metrics of the alert, and expects that nothing fires."""
     groups = yaml.safe_load((DEPLOY / "prometheus-rules.yaml").read_text())["groups"]
@@ -182,6 +184,7 @@ def test_every_alert_is_silent_in_a_case():
     assert [alert for alert, names in needed.items() if not any(names <= given for given in silent)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed (Debian: prometheus)")
 def test_alerts_fire_as_their_cases_say():
     """By Prometheus's own test tool."""
@@ -199,6 +202,7 @@ def test_systemd_never_stops_restarting_a_node():
     assert {"Restart=always", "StartLimitIntervalSec=0"} <= set(lines)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
 @pytest.mark.parametrize(
     "name", ["holdfast.service", "holdfast-worker.service", "backup/holdfast-backup.service"]

@@ -29,6 +29,7 @@ COMMAND_LINE = re.compile(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(COMMANDS))
 def test_every_help_page_has_a_description_and_examples(name):
     """It starts with a sentence and ends with examples of the command."""
@@ -101,6 +102,7 @@ def leads_somewhere(link: str, start: Path) -> bool:
     return target.exists() and (not heading or heading in anchors(target))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", MARKDOWN, ids=shown)
 def test_links_between_pages_work(path):
     """Every linked file and heading exists."""
@@ -125,6 +127,7 @@ def test_the_indexes_link_to_every_page():
     assert [shown(p) for p in MARKDOWN if docs in p.parents and p not in {*indexes, *linked}] == []
 
 
+@pytest.mark.slow
 def test_cited_pages_exist():
     """So do the headings that comments, docstrings and pages cite."""
     dead = set()
@@ -169,6 +172,7 @@ def unknown_words(line: str) -> list[str]:
     return unknown
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [path for path in MARKDOWN if path.name != "CHANGELOG.md"], ids=shown)
 def test_commands_in_pages_exist(path):
     """This covers the verbs and options of every `holdfast ...`, and the target of every `make ...`."""

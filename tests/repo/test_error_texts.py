@@ -9,6 +9,8 @@ import pytest
 
 from tests.repo.sources import module_name, nodes, package_files
 
+pytestmark = pytest.mark.slow
+
 _TEXT = re.compile(
     r"\.(message|details|msg|strerror|why)\b|\b(str|repr|describe)\((problem|failure|refusal|exc|error)\b"
     r"|^(message|details|why)$"

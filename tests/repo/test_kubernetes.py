@@ -29,6 +29,7 @@ DOMAIN = f"{KUSTOMIZATION['namespace']}.svc"
 OLDEST, NEWEST = "1.31", "1.37"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [OLDEST, NEWEST])
 def test_the_manifests_fit_the_schemas(version):
     """Of the oldest supported Kubernetes and of a recent one."""

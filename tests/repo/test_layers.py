@@ -13,6 +13,8 @@ import pytest
 
 from tests.repo.sources import imports, module_name, nodes, package_files
 
+pytestmark = pytest.mark.slow
+
 # Pure modules: no event loop, network, clock, randomness or files. They compute results from their arguments.
 PURE = (
     "holdfast.types",

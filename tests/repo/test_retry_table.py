@@ -5,10 +5,13 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+import pytest
 from holdfast._shared.retry import is_transient
 from holdfast.errors import Reason
 
 from tests.repo.sources import nodes, package_files, shown
+
+pytestmark = pytest.mark.slow
 
 # Start of a path -> why it may list such reasons.
 MAY_LIST = {

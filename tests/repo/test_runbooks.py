@@ -45,6 +45,7 @@ def test_an_alert_names_its_cluster_and_its_runbook(alert):
         assert all('cluster="' in labels for labels in re.findall(f'alertname="{alert}"(.*)', CASES))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alert", RULES)
 def test_the_commands_of_a_runbook_parse(alert):
     """Their variables are labels of the alert."""

@@ -36,6 +36,7 @@ def today(part: str) -> dict[str, Any]:
     return record.PARTS[part]()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "part"),
     [(r, part) for r in RELEASES for part in record.PARTS if part != "worker" or r not in RELEASES[:2]],
@@ -151,6 +152,7 @@ CLIENT = ("holdfast", "Client")
 PUT_FIELDS = ("messages", "holdfast.v1.Put")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "change", "says"),
     [
@@ -341,6 +343,7 @@ PLAN = ("messages", "holdfast_node.v1.PlacementPlan")
 FIELD = {"number": 99, "type": "bytes", "cardinality": "singular"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "path", "is_growth"),
     [

@@ -23,6 +23,8 @@ from tests.repo.sources import (
     text_files,
 )
 
+pytestmark = pytest.mark.slow
+
 FUNCTION_LINES_MAX = 70
 # file:function -> why it may be longer.
 LONG_FUNCTIONS: dict[str, str] = {}

@@ -20,6 +20,8 @@ from holdfast_node.config.settings import SETTINGS
 from tests.planted.bugs import EVERY_BUG
 from tests.repo.sources import PACKAGES, ROOT, text_files
 
+pytestmark = pytest.mark.slow
+
 SHIPPED = sorted(set(PACKAGES.values()) - {"holdfast_chaos"})
 
 # file -> why it may touch the environment.

@@ -43,7 +43,7 @@ class BareCoreNode(SimNode):
         return self.core_class(
             self,
             self.number,
-            self.number,
+            100 + self.number,  # its incarnation
             driver,
             SimClock(self.cluster.world, self.number),
             self.cluster.beginning,

@@ -22,6 +22,7 @@ from tests.sim.tape import Tape
 # ---- births -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshots", [False, True])
 def test_after_power_loss_of_all_the_target_has_its_state_and_log(snapshots: bool) -> None:
     """A replica that was a copy no longer needs its source: its own files contain everything."""
@@ -187,6 +188,7 @@ def test_a_machine_that_cannot_apply_an_entry_ends_only_the_copy() -> None:
 CHANGES = frozenset(("create", "write", "sync", "rename", "unlink", "sync_dir"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [None, OFTEN], ids=["one snapshot", "many snapshots"])
 @pytest.mark.parametrize("first", range(6))
 def test_power_loss_of_a_copying_node_at_any_moment_loses_nothing(
@@ -221,6 +223,7 @@ def test_power_loss_of_a_copying_node_at_any_moment_loses_nothing(
     assert False in fates
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_power_loss_of_all_nodes_around_the_seal_loses_nothing(seed: int) -> None:
     """Whichever creation records were durable, all acknowledged writes are there."""
@@ -242,6 +245,7 @@ def test_power_loss_of_all_nodes_around_the_seal_loses_nothing(seed: int) -> Non
     assert cluster.finish() == [*items(10), b"moved"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_copies_over_a_failing_network_finish(seed: int) -> None:
     """Connections are reset and stall at any time."""
@@ -269,6 +273,7 @@ def test_copies_over_a_failing_network_finish(seed: int) -> None:
 # ---- ends -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["immediately", "midway", "caught up", "after a restart"])
 def test_a_copy_that_is_dropped_leaves_nothing(when: str) -> None:
     """No files, entries or timers are left, and the id is not used again."""

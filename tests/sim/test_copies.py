@@ -14,6 +14,7 @@ from tests.sim.moves import COPIES, SOURCE, SOURCE_NODES, TARGET, TARGET_NODES, 
 # ---- the ordinary way -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("limits", [None, OFTEN])
 def test_a_copy_under_load_catches_up_and_becomes_an_equal_replica(
@@ -110,6 +111,7 @@ def test_an_idle_copy_asks_twenty_times_a_second() -> None:
     assert 20 <= len(asked) <= 45
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [1000, 4000])
 def test_a_copy_respects_its_rate_limit(rate: int) -> None:
     """It applies to snapshots and entries, because the source's clients have priority."""
@@ -155,6 +157,7 @@ def test_two_copies_of_one_source_on_one_node_are_independent() -> None:
 # ---- sources that go away ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["killed", "stalled", "stopped", "retired"])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_copy_continues_elsewhere_when_its_source_fails(how: str, seed: int) -> None:
@@ -317,6 +320,7 @@ def test_a_copy_does_not_continue_from_a_state_whose_file_could_not_be_stored() 
     assert cluster.copies[4].machine.items == items(50)
 
 
+@pytest.mark.slow
 def test_the_log_stays_in_memory_during_a_copy() -> None:
     """Otherwise a copy would need one snapshot after the other, if the log grows faster than a snapshot is
     sent.
@@ -405,6 +409,7 @@ def test_a_copy_without_room_for_its_snapshot_continues_when_there_is_room() -> 
     assert cluster.copies[4].machine.items == items(50)
 
 
+@pytest.mark.slow
 def test_a_copy_keeps_its_own_log_short() -> None:
     """It takes snapshots of its own state, after enough entries or when the WAL asks. The replica continues
     from them.
@@ -433,6 +438,7 @@ def test_a_copy_keeps_its_own_log_short() -> None:
     assert cluster.agree() == tape
 
 
+@pytest.mark.slow
 def test_a_copy_takes_a_snapshot_after_enough_entries() -> None:
     """Like a group, so its log stays short in memory and at the next start."""
     cluster = Moves(28, LogLimits(snapshot_after_bytes=500, trailing_bytes=0))

@@ -7,7 +7,7 @@ import pytest
 from tests.sim.campaign import Result, problems, run_seed
 from tests.sim.evictions import NAMES
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

@@ -6,8 +6,9 @@ import pytest
 
 from tests.sim.campaign import Chunk, problems, run_chunk
 
+pytestmark = pytest.mark.extended
 
-@pytest.mark.slow
+
 @pytest.mark.timeout(600)
 def test_each_write_takes_effect_once_and_every_kind_of_repeat_happens() -> None:
     """See idempotency.py."""

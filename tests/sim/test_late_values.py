@@ -15,6 +15,8 @@ from holdfast_node.shard.reads import Read, Reads
 from tests.sim.plan import make_plan
 from tests.sim.reshape_schedule import schedule_of
 
+pytestmark = pytest.mark.slow
+
 LATER = (0.0, 0.001, 0.005, 0.02, 0.08, 0.2)
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.sim import leases
 from tests.sim.campaign import Result, run_seed
 from tests.sim.plan import PROFILES
@@ -9,6 +11,7 @@ from tests.sim.plan import PROFILES
 SEEDS = 16
 
 
+@pytest.mark.extended
 def test_no_schedule_breaks_a_rule() -> None:
     """The first seeds of the profile `leases`. Leases serve reads in them, and their leaders are deposed."""
     total = Result()

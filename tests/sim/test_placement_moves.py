@@ -96,6 +96,7 @@ def test_a_call_that_waits_for_the_shards_outlasts_a_move() -> None:
     cluster.until(lambda: controller.ask_for_policy("default", epoch) == ([], []), 1.0)
 
 
+@pytest.mark.slow
 def test_the_placement_group_moves_again_and_back() -> None:
     """Ids and epochs only increase, also on nodes that had the group before."""
     cluster = four(joined=3)
@@ -193,6 +194,7 @@ def test_a_cancelled_move_leaves_the_placement_group_in_place() -> None:
     assert moved(cluster, *THERE) == MOVED + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victims", [(1,), (2,), (4,), (1, 2, 3, 4)])
 @pytest.mark.parametrize("moment", ["prepare", "seal", "sealed", "retire"])
 def test_the_move_survives_a_restart_at_any_step(moment: str, victims: tuple[int, ...]) -> None:
@@ -216,6 +218,7 @@ def _has_come_to(cluster: Cores, number: int, moment: str) -> bool:
     return Phase[moment.upper()] in phases
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("here", "there"), [((1,), (1, 4)), ((1, 2, 3), (4, 5, 6))])
 def test_a_copy_that_is_lost_at_the_seal_is_replaced(here: tuple[int, ...], there: tuple[int, ...]) -> None:
     """No controller runs until the new group has a majority.

@@ -8,7 +8,7 @@ from tests.sim.campaign import Result, problems, run_seed
 from tests.sim.readers import READERS_SEEN
 
 SEEDS = 10
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

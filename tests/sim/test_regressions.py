@@ -20,11 +20,13 @@ def test_a_wiped_node_is_not_asked_to_transfer_a_leadership() -> None:
     assert Schedule(make_plan(59237)).run().acknowledged > 0
 
 
+@pytest.mark.slow
 def test_a_poisoned_entry_has_the_time_of_its_group() -> None:
     """A fixed bug of the simulator. It used the wrong wall clock of a new leader, and so expired keys."""
     assert Schedule(make_plan(9059)).run().acknowledged > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [14534, 16160])
 def test_a_wall_clock_behind_the_note_gives_no_age(seed: int) -> None:
     """The clock is set back, and the node restarts. Its age must not count from the restart."""

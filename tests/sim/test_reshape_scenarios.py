@@ -25,6 +25,8 @@ from tests.sim.plan import Plan as SchedulePlan
 from tests.sim.reshape_schedule import ReshapeSchedule
 from tests.sim.reshapes import VICTIMS, WISHES, Wish, cancel, propose
 
+pytestmark = pytest.mark.slow
+
 GROUPS = {Kind.SPLIT: 1, Kind.MERGE: 2, Kind.MOVE: 1}
 STEPS = {
     Kind.SPLIT: ("prepare", "seal", "sealed", "created", "retire", "done"),
@@ -98,7 +100,6 @@ def test_without_failures_a_reshape_passes_all_steps(kind: Kind) -> None:
     assert set(STEPS[kind]) <= set(scenario.heard)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "step"), ALL_STEPS)
 def test_a_reshape_ends_whichever_node_fails_at_any_step(kind: Kind, step: str) -> None:
     """Each participating node is killed or loses its power, immediately or a moment later."""
@@ -111,7 +112,6 @@ def test_a_reshape_ends_whichever_node_fails_at_any_step(kind: Kind, step: str) 
         assert plan.phase is Phase.DONE or step in ("prepare", "copying", "seal", "half-sealed"), (who, plan)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "delay"), list(itertools.product(Kind, (0.0, 0.0005, 0.003, 0.01))))
 def test_all_nodes_lose_power_right_after_the_seal_and_nothing_is_lost(kind: Kind, delay: float) -> None:
     """Whether or not a majority has the Seal, the targets have all data of the sources."""
@@ -141,7 +141,6 @@ def test_a_source_replica_that_lags_during_the_whole_reshape_catches_up(kind: Ki
     assert lagging
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", list(Kind))
 def test_a_seal_and_an_abort_race_and_the_first_applied_wins(kind: Kind) -> None:
     """The log of the last source decides how the plan ends, and clients get the matching map."""
@@ -184,7 +183,6 @@ def two_come(state: PlacementState, desk: AdminPlanner, _: random.Random) -> Sha
     return desk.move(state.placement.group, (4, 1))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wish", [one_goes, two_come])
 @pytest.mark.parametrize("step", STEPS[Kind.MOVE])
 def test_the_placement_group_moves_or_stays_whichever_node_fails_at_any_step(step: str, wish: Wish) -> None:
@@ -231,7 +229,6 @@ def test_a_briefly_led_group_still_gets_its_missing_replica() -> None:
     assert leader is not None
 
 
-@pytest.mark.slow
 def test_a_seal_and_a_cancellation_of_a_placement_move_race_and_the_first_wins() -> None:
     """The plan and the decision are in the same log. The group is either sealed or stays."""
     ended = set()

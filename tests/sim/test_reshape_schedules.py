@@ -12,7 +12,7 @@ import pytest
 from tests.sim.campaign import RESHAPES_SEEN, Campaign, Chunk, Result, problems
 
 SEEDS = 60
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

@@ -75,6 +75,7 @@ def test_a_followers_read_moves_to_the_new_leader_if_the_old_one_is_paused() -> 
     assert isinstance(out[0], RaftError)
 
 
+@pytest.mark.slow
 def test_a_follower_with_a_full_disk_accepts_no_entries_but_still_votes() -> None:
     """The rest of its last segment is for votes. The node continues to run and helps to elect a leader."""
     cluster = Cluster(
@@ -112,6 +113,7 @@ def test_a_follower_catches_up_when_its_disk_has_room_again() -> None:
     cluster.settle(within=60)
 
 
+@pytest.mark.slow
 def test_if_all_disks_are_full_the_leader_stays() -> None:
     """No other node is a better leader, so the leadership is offered only once a minute."""
     cluster = Cluster(
@@ -134,6 +136,7 @@ def test_if_all_disks_are_full_the_leader_stays() -> None:
     assert max(node.group().term for node in cluster.nodes.values()) <= term + 5
 
 
+@pytest.mark.slow
 def test_a_stopped_group_does_not_keep_old_segments() -> None:
     """Its entries stay readable, so the WAL can copy them forward and delete old segments."""
     cluster = Cluster(

@@ -9,22 +9,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.campaign import Campaign, Chunk, Result, median, problems
+from tests.sim.campaign import Campaign, Chunk, Result, median, problems, run_chunk
 from tests.sim.crash_points import crash_points
 from tests.sim.plan import Plan, as_words, from_words, make_plan
 from tests.sim.schedule import LEAST
 from tests.sim.shrink import shrink
-from tests.sim.test_first_seeds import FIRST_SEEDS
 
 SEEDS = 300
 # The schedules of the first test take minutes on a slow machine.
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(1200)]
 
 
 @pytest.fixture(scope="module")
 def total() -> Result:
-    """The totals of the seeds after those of test_first_seeds.py."""
-    chunks = [Chunk(first, 25, None, None) for first in range(FIRST_SEEDS, SEEDS, 25)]
+    """The totals of the first seeds."""
+    chunks = [Chunk(first, 25, None, None) for first in range(0, SEEDS, 25)]
     campaign = Campaign(chunks, results=None)
     for _ in campaign.run(jobs=2):
         pass
@@ -53,6 +52,12 @@ def test_everything_that_the_rules_check_occurs(total: Result) -> None:
     ):  # fmt: skip
         assert total.counts[what] > 0, what
     assert {kind.split()[1] for kind in total.kinds} == {"1", "3", "5"}
+
+
+def test_no_schedule_of_sleeping_groups_breaks_a_rule() -> None:
+    total = run_chunk(Chunk(0, 200, "sparse", None))
+
+    assert (total.failures, problems(total, "sparse")) == ([], [])
 
 
 TRACES = """

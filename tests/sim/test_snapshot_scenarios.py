@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 
+import pytest
 from holdfast_raft.consensus import own_snapshots
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.consensus.proposals import Applied
@@ -99,6 +100,7 @@ def test_a_new_leader_continues_when_a_follower_finishes_the_old_leaders_snapsho
     cluster.settle(within=60)
 
 
+@pytest.mark.slow
 def test_an_older_snapshot_that_finishes_late_does_not_block_a_newer_one() -> None:
     """After a short cut the leader has a newer snapshot than the one being synced. It is sent, too."""
     cluster = Cluster(seed=6, log_limits=OFTEN)
@@ -203,6 +205,7 @@ def test_a_follower_without_room_for_a_snapshot_gets_it_with_pauses() -> None:
     cluster.settle(within=60)
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_does_not_fit_is_refused_at_its_first_chunk_next_time() -> None:
     """Until there is more room. Otherwise a large state would be sent every second without success."""
     cluster = Cluster(seed=24, log_limits=OFTEN)

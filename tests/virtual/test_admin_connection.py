@@ -22,6 +22,8 @@ from tests.virtual.network import Network
 from tests.virtual.other_clusters import rebuild
 from tests.virtual.scenarios import paused, slow_disks, with_cluster
 
+pytestmark = pytest.mark.slow
+
 CREATE = pb.CreateNamespaceRequest(namespace={"name": "shop"})
 STALL_S = 40
 

@@ -13,6 +13,8 @@ from holdfast_node.rpc.placement.admin import PlacementAdmin
 from tests.virtual.scenarios import slow_disks, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def delayed_calls(monkeypatch):

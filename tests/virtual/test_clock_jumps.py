@@ -13,6 +13,8 @@ from holdfast.v1.access_pb2_grpc import AccessStub
 from tests.virtual.scenarios import NOTED_S, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 86_400_000
 
 

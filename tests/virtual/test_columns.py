@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 
 import holdfast
+import pytest
 
 from bench import exposition
 from tests.virtual.scenarios import with_cluster
+
+pytestmark = pytest.mark.slow
 
 
 @with_cluster(splits=["m"])

@@ -12,6 +12,8 @@ from holdfast_node.quotas import disk
 
 from tests.virtual.scenarios import with_cluster
 
+pytestmark = pytest.mark.slow
+
 
 def values(form):
     """All share a text that does not compress by itself, so only a dictionary helps."""

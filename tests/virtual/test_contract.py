@@ -31,6 +31,8 @@ from tests.virtual.entrances import (
 from tests.virtual.scenarios import nodes_of, paused, slow_disks, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 LEADER, FOLLOWER, NO_REPLICA = POSITIONS = "leader", "follower", "no replica"
 OK = "ok"
 SETTLED_S = 8.0
@@ -408,7 +410,6 @@ async def test_a_healthy_node_slows_a_stream_down_instead_of_letting_its_operati
         await check(cells, observe, {""})
 
 
-@pytest.mark.slow
 @with_four_nodes
 async def test_streams_that_give_way_to_another_namespace_are_slowed_down_and_not_refused(cluster):
     table = await Table.create(cluster)
@@ -454,7 +455,6 @@ async def test_an_error_does_not_blame_a_client_that_reads_at_once(cluster):
 
 @pytest.mark.parametrize("position", POSITIONS)
 @pytest.mark.parametrize("name", ENTRANCES)
-@pytest.mark.slow
 @with_four_nodes
 async def test_overload_spends_no_capacity_on_calls_that_then_fail(cluster, name, position):
     """At ten times a load that fits the rate limit, at least as many writes succeed."""

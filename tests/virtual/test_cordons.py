@@ -14,6 +14,8 @@ from holdfast_node.placement.cluster import PLACEMENT_GROUP
 
 from tests.virtual.scenarios import nodes_of, slow_disks, with_cluster
 
+pytestmark = pytest.mark.slow
+
 GRANTED = "granted"
 
 

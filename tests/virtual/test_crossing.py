@@ -18,6 +18,8 @@ from holdfast_cli.data.client import open_client
 from tests.virtual.other_clusters import OTHER, client_of, rebuild, redirected, second_cluster
 from tests.virtual.scenarios import with_cluster
 
+pytestmark = pytest.mark.slow
+
 
 def fails_as_replaced():
     return pytest.raises(holdfast.HoldfastError, match="was replaced")

@@ -1,8 +1,12 @@
 """A stream without a session slows a bulk of device operations down instead of shedding them."""
 
+import pytest
+
 from tests.virtual.devices import Stream, fleet, update
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.writes import hold_nothing
+
+pytestmark = pytest.mark.slow
 
 
 @with_cluster()

@@ -14,6 +14,8 @@ from tests.virtual.devices import SPACE, Stream, call, credential, desired, flee
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.writes import hold_nothing
 
+pytestmark = pytest.mark.slow
+
 WAYS = ("session", "forward", "bare")
 
 

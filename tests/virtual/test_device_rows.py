@@ -6,11 +6,14 @@ import asyncio
 import json
 import random
 
+import pytest
 from holdfast import Reason
 
 from tests.virtual.devices import SPACE, call, fleet
 from tests.virtual.scenarios import SEED, with_cluster
 from tests.virtual.stubs import error_of
+
+pytestmark = pytest.mark.slow
 
 
 class Firmware:

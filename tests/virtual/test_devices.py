@@ -16,8 +16,9 @@ from tests.virtual.devices import SPACE, WITH_DEVICE_PORT, call, device_stubs, f
 from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.stubs import error_of
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @with_cluster(4, settings=WITH_DEVICE_PORT)
 async def test_all_nodes_update_and_watch_one_device_through_a_split(cluster):
     """No update is lost, and each watch gets each field once."""
@@ -43,7 +44,6 @@ async def test_all_nodes_update_and_watch_one_device_through_a_split(cluster):
     await update_and_watch(range(8, 16))
 
 
-@pytest.mark.slow
 @with_cluster(4, settings=WITH_DEVICE_PORT)
 async def test_a_repeat_does_not_undo_a_later_update(cluster):
     """At another node it gets the first answer. When its receipt is gone, the outcome is unknown."""
@@ -139,7 +139,6 @@ async def test_bytes_that_are_put_back_are_a_copy(cluster):
     assert (await devices.sync("lamp")).version == found.version + 1
 
 
-@pytest.mark.slow
 @with_cluster(4, settings=WITH_DEVICE_PORT)
 async def test_a_count_and_a_watch_see_each_device_once_while_shards_change(cluster):
     """Between two pages, shards are split and merged, and a node is lost."""

@@ -15,6 +15,8 @@ from holdfast_chaos.cluster.links import CLIENTS, between
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 FAULTS = ["pause", "kill", "lose_power"]
 BEFORE = {"old": 1, "deleted": 1, "counter": 1, "touched": 1, "user:1:a": 1, "user:1:b": 1}
 # Each with its result if it succeeds.
@@ -65,7 +67,6 @@ async def seconds_of(cluster, call):
     return cluster.world.now - began
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["connected", "has missed", "new"])
 @pytest.mark.parametrize("fault", FAULTS)
 @with_cluster()
@@ -120,7 +121,6 @@ async def test_a_new_process_does_not_wait_in_full_again_when_it_gets_the_map(cl
     assert total_s - loads_s[0] < 1.5 * CACHE_TIMEOUT_S
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["connected", "reads first", "new"])
 @pytest.mark.parametrize("fault", FAULTS)
 @with_cluster(splits=["django:::1:m"])

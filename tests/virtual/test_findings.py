@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import re
 
+import pytest
 from holdfast_node.status.events.recorder import CHECK_S_MIN
 
 from tests.virtual.scenarios import with_cluster
+
+pytestmark = pytest.mark.slow
 
 
 @with_cluster()

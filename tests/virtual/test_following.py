@@ -16,6 +16,8 @@ from tests.virtual.other_clusters import OTHER, OURS, client_of, redirected, sec
 from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 async def whose(client, **options):
     return (await client.get("whose", **options)).value.decode()
@@ -101,7 +103,6 @@ async def test_a_stray_node_at_the_only_endpoint_does_not_attract_the_client_of_
         assert await whose(client) == "ours"
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_one_of_three_endpoints_is_followed_only_after_a_long_outage_and_left_when_that_ends(cluster):
     other, client = await second_cluster(cluster, OTHER), await client_of(cluster)

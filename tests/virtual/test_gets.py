@@ -28,6 +28,8 @@ from tests.virtual.scenarios import SEED, with_cluster
 from tests.virtual.stubs import HOUR_MS, error_in, without_times
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 SPACE = "limited"
 HEARD_S = 0.3
 """By then a follower has had two heartbeats."""

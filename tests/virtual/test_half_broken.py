@@ -17,6 +17,8 @@ from tests.virtual.callers import KEYS, SPLITS, Callers, Ended
 from tests.virtual.scenarios import SEED, ScenarioCluster
 from tests.virtual.world import run, until
 
+pytestmark = pytest.mark.slow
+
 QUICK_S = 0.5
 OBSERVED_S = 5.0
 
@@ -119,7 +121,6 @@ def complaints(fault: Fault, calls: dict[str, list[Ended]]) -> Iterator[str]:
             yield f"{name}: {len(wrong)} of {len(own)} ended like {wrong[-1].failure!r}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, pytest.param(5, marks=pytest.mark.extended)])
 @pytest.mark.parametrize("name", FAULTS)
 def test_calls_are_quick_and_succeed_soon_after_a_fault_of_one_node(name, nodes):

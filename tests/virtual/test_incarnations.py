@@ -14,6 +14,8 @@ from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 EMPTY_SNAPSHOT = [MarkKind.SNAPSHOT_BEGINS, MarkKind.CAUGHT_UP]
 
 

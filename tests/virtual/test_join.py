@@ -18,6 +18,8 @@ from tests.virtual.cluster import VirtualNode
 from tests.virtual.scenarios import nodes_of, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 async def listed(cluster, node_id):
     await cluster.hear_of(node_id)
@@ -70,7 +72,6 @@ def empty_machine(cluster, host, advertise, way):
     return node
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["seeds", "join"])
 @with_cluster()
 async def test_a_machine_with_the_configuration_of_another_does_not_take_its_place(cluster, way):
@@ -114,7 +115,6 @@ async def test_events_name_the_host_of_their_node_even_after_its_removal(cluster
     assert {"node-joined", "node-removed"} <= {event.kind for event in events}
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_a_joined_node_that_the_others_do_not_reach_names_its_port(cluster, monkeypatch):
     """As behind a firewall that passes only the main port."""

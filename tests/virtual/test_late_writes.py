@@ -12,6 +12,8 @@ from holdfast_chaos.cluster.links import between
 from tests.virtual.entrances import ENTRANCES, NodeError
 from tests.virtual.scenarios import with_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("name", ["unary", "bare stream", "forwarded session"])
 @with_cluster()

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 
 import holdfast
+import pytest
 from holdfast_chaos.cluster.layout import FIRST_GROUP
 from holdfast_chaos.cluster.links import between
 
 from tests.virtual.scenarios import paused, slow_disks, with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
+
+pytestmark = pytest.mark.slow
 
 LEASE_READS = 'holdfast_namespace_lease_reads_total{namespace="default"}'
 

@@ -17,6 +17,8 @@ from tests.virtual.scenarios import paused, slow_disks, with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 State = pb.LoadResponse
 
 

@@ -11,6 +11,8 @@ from holdfast import NearCache, Step
 from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 
 
@@ -26,7 +28,6 @@ async def followed(client, key):
     assert (await client.get(key, bound_ms=HOUR_MS)).served.path == "memory"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("namespace", ["default", "hashed"])
 @with_cluster()
 async def test_own_writes_are_seen_at_once_and_those_of_others_soon(cluster, namespace):

@@ -7,6 +7,8 @@ import pytest
 
 from tests.virtual import network, world
 
+pytestmark = pytest.mark.slow
+
 ADDRESS = "127.0.0.1", 7000
 
 

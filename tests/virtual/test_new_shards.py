@@ -12,6 +12,8 @@ from holdfast_node.placement.cluster import PLACEMENT_GROUP
 
 from tests.virtual.scenarios import nodes_of, with_cluster
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 
 

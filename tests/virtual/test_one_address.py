@@ -23,6 +23,8 @@ from tests.virtual.one_address import cut_off, load_balancer, tunnel_to
 from tests.virtual.scenarios import nodes_of, paused, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 def forwarded_frames():
     return patch.object(Relay, "start", autospec=True, side_effect=Relay.start)
@@ -50,7 +52,6 @@ async def stranger_to(cluster, namespace):
     return next(number for number in cluster.numbers if number not in nodes_of(first))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 @with_cluster()
 async def test_all_calls_work_at_once_through_one_address(cluster, replicas):
@@ -317,7 +318,6 @@ async def test_a_round_trip_of_600_ms_costs_no_connection(cluster):
     assert not [line for line in cluster.world.log if "lost node" in line]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_put", [True, False], ids=["put", "get"])
 @with_cluster()
 async def test_a_large_value_passes_a_slow_link(cluster, is_put):

@@ -22,6 +22,8 @@ from tests.virtual.scenarios import paused, slow_disks, with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 SPLITS = [str(number) for number in range(1, 9)]
 PATIENT = "raft.heartbeat_ms = 1000\nraft.election_min_ms = 3000\nraft.election_max_ms = 6000\n"
 
@@ -60,7 +62,6 @@ async def test_leaders_stay_at_the_node_that_reaches_all_and_spread_again_when_t
     await until(are_spread, "each node leads")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("end", ["kill", "pause", "lose_power"])
 @with_cluster(5, splits=SPLITS)
 async def test_unreachable_node_does_not_trigger_other_leader_transfers(cluster, end):

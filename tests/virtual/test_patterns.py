@@ -11,6 +11,8 @@ from holdfast.patterns import Cached, Lock, NamespaceEvictsError, RateLimit
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 @with_cluster()
 async def test_locks_and_limits_are_exact_while_the_leader_is_killed(cluster):

@@ -13,6 +13,8 @@ from tests.integration.direct import ASK_HERE
 from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.stubs import error_in, error_of
 
+pytestmark = pytest.mark.slow
+
 PLACEMENT_GROUP = 1
 READS = 20
 # Errors with which a replica may refuse a linearizable read.

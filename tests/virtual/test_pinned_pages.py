@@ -13,6 +13,8 @@ from holdfast_node.limits import MIB
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_of
 
+pytestmark = pytest.mark.slow
+
 KEYS = [f"k{number}" for number in range(24)]
 with_small_node = with_cluster(1, settings='memory_limit_bytes = "256MiB"')
 

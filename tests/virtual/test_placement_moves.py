@@ -14,6 +14,8 @@ from tests.virtual.scenarios import nodes_of, with_cluster
 from tests.virtual.stubs import failure_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 async def hear_of_all(cluster):
     for node in cluster.nodes.values():
@@ -46,7 +48,6 @@ async def test_invalid_changes_of_the_placement_group_are_refused(cluster):
         assert failure.code() is grpc.StatusCode.INVALID_ARGUMENT, method
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("moment_s", [0.0, 0.005, 0.02, 0.1, 0.3])
 @with_cluster(4)
 async def test_a_move_of_the_placement_group_survives_a_crash_of_its_leader(cluster, moment_s):

@@ -16,6 +16,8 @@ from tests.integration.prefix_client import PrefixClient
 from tests.virtual.scenarios import nodes_of, outside, paused, with_cluster
 from tests.virtual.stubs import failure_of
 
+pytestmark = pytest.mark.slow
+
 SPACE = "watched"
 WITHIN_S = 60
 
@@ -81,7 +83,6 @@ async def split_move_and_merge(cluster, cut):
     await cluster.carry_out("MergeShards", group=middle.group, other=last.group)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("layout", "cut"),
     [({"cuts": [b"p/m"]}, {"key": b"p/d"}), ({"hashed": True, "shards": 2}, {"place": b"\x40"})],

@@ -24,6 +24,8 @@ from tests.virtual.scenarios import paused, slow_disks, with_cluster
 from tests.virtual.world import until
 from tests.virtual.writes import hold_nothing
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def seen(monkeypatch):
@@ -320,7 +322,6 @@ async def send_until_done(cluster, streams, rng, model, operations):
         await asyncio.sleep(rng.uniform(0, 0.1))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{}, {"limits": {"operations_per_s": 600}}], ids=["whole", "in pieces"])
 @with_cluster()
 async def test_racing_streams_agree_with_a_model_through_faults_and_a_split(

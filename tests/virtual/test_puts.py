@@ -33,6 +33,7 @@ async def settled_stream(cluster):
     return stream
 
 
+@pytest.mark.slow
 @with_cluster(splits=["m"])
 async def test_a_repeated_frame_of_puts_gets_the_same_answer(cluster):
     """The second answer is to a repeat of the first's writes, so only its index and its time are newer."""
@@ -107,6 +108,7 @@ async def test_at_its_deadline_a_proposed_put_is_unknown_and_a_waiting_one_is_re
     await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_when_the_leadership_ends_a_proposed_put_is_unknown_and_a_waiting_one_is_refused(
     cluster, contexts
@@ -124,6 +126,7 @@ async def test_when_the_leadership_ends_a_proposed_put_is_unknown_and_a_waiting_
     await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @with_cluster(1)
 async def test_puts_count_as_load_whatever_their_outcome(cluster, contexts):
     """The planner splits a shard by these counts."""

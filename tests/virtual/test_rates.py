@@ -16,6 +16,8 @@ from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_in, error_of, failure_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 SPACE = "tenant"
 LARGE = "v" * 500_000
 

@@ -14,6 +14,8 @@ from holdfast.v1 import types_pb2 as types
 
 from tests.virtual.scenarios import with_cluster
 
+pytestmark = pytest.mark.slow
+
 
 async def level_of_read(client, key="k"):
     return (await client.get(key, level=Level.SESSION)).served.level
@@ -84,7 +86,6 @@ async def test_a_frame_has_only_the_entries_of_the_places_that_it_reads(cluster)
     assert all(token.cluster_id and token.incarnation for token in tokens)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["update", "get", "watch", "condition", "list", "import"])
 @with_cluster()
 async def test_a_replica_that_is_behind_does_not_serve_an_older_device(cluster, way):

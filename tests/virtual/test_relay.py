@@ -102,6 +102,7 @@ BAD_OPERATIONS = {
 }
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_bad_operation_gets_its_own_error_and_the_stream_continues(cluster, contexts):
     stream = Bare(cluster, await cluster.follower())
@@ -119,6 +120,7 @@ async def test_a_bad_operation_gets_its_own_error_and_the_stream_continues(clust
     await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_result_has_the_sequence_that_its_operation_was_given(cluster):
     stream = Bare(cluster, 1)
@@ -129,6 +131,7 @@ async def test_a_result_has_the_sequence_that_its_operation_was_given(cluster):
     assert (first.number, second.number, read.value) == (1, 2, b"2")
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_the_metadata_names_the_namespace_of_all_frames(cluster):
     await cluster.create("lamps")
@@ -193,6 +196,7 @@ async def test_the_operations_of_a_key_take_effect_in_order_through_faults(clust
     assert check_order(sent, await stream.receive(range(1, len(sent) + 1))) > len(sent) / 2
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_many_writes_of_one_key_share_entries(cluster):
     stream = Bare(cluster, await cluster.follower())
@@ -248,6 +252,7 @@ def losing_first_answers():
     return patch.object(Shard, "write", writing)
 
 
+@pytest.mark.slow
 @with_cluster(1)
 async def test_a_refused_write_is_not_retried_while_a_later_one_of_its_key_is_in_doubt(cluster):
     stream = Bare(cluster, 1)
@@ -277,6 +282,7 @@ async def test_a_write_that_has_failed_unseen_is_not_applied_after_a_later_one(c
         assert (failed.HasField("error"), later.HasField("error"), read.value) == (True, False, expected)
 
 
+@pytest.mark.slow
 @with_cluster(1)
 async def test_writes_that_a_retry_has_applied_out_of_order_do_not_both_succeed(cluster):
     """The first overflows, and the second makes room for it."""
@@ -291,6 +297,7 @@ async def test_writes_that_a_retry_has_applied_out_of_order_do_not_both_succeed(
     assert "another order" in failed.message
 
 
+@pytest.mark.slow
 @with_cluster(splits=["m"])
 async def test_the_answers_to_a_range_have_the_tokens_of_all_its_shards(cluster):
     call = cluster.stubs(1).cache.Stream()
@@ -304,6 +311,7 @@ async def test_the_answers_to_a_range_have_the_tokens_of_all_its_shards(cluster)
         assert [answers.token.start for answers in (*passed, last)] == [b"default\0", b"default\0m"]
 
 
+@pytest.mark.slow
 @with_cluster(5, splits=["m"])
 async def test_a_stuck_shard_holds_up_no_other_key_and_its_operations_end_by_their_deadlines(
     cluster, contexts
@@ -326,6 +334,7 @@ async def test_a_stuck_shard_holds_up_no_other_key_and_its_operations_end_by_the
     await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_stream_is_not_read_beyond_its_limit_and_leaves_nothing_behind(cluster, contexts):
     await cluster.lead(2, FIRST_GROUP)
@@ -345,6 +354,7 @@ async def test_a_stream_is_not_read_beyond_its_limit_and_leaves_nothing_behind(c
         await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @with_cluster(1)
 async def test_a_client_that_does_not_read_holds_little_memory_and_later_gets_all_results(cluster, contexts):
     stream, value = Bare(cluster, 1), bytes(100_000)
@@ -362,6 +372,7 @@ async def test_a_client_that_does_not_read_holds_little_memory_and_later_gets_al
     await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_operations_that_time_out_behind_a_long_timeout_one_do_not_pile_up(cluster, contexts):
     await cluster.lead(1, FIRST_GROUP)
@@ -383,6 +394,7 @@ async def test_operations_that_time_out_behind_a_long_timeout_one_do_not_pile_up
     await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @with_cluster(1)
 async def test_the_keys_of_transactions_count_against_the_room_of_the_node(cluster, contexts):
     wide = {"txn": {"then": [put(b"%d" % number) for number in range(128)]}}
@@ -394,6 +406,7 @@ async def test_the_keys_of_transactions_count_against_the_room_of_the_node(clust
     await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_permissions_without_tls")
 @with_cluster(1)
 async def test_a_stranger_is_refused_by_the_frame_and_a_user_by_the_key(cluster, contexts):
@@ -410,6 +423,7 @@ async def test_a_stranger_is_refused_by_the_frame_and_a_user_by_the_key(cluster,
     await hold_nothing(contexts)
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_session_read_without_a_token_is_linearizable(cluster):
     stream = Bare(cluster, await cluster.follower())
@@ -422,6 +436,7 @@ async def test_a_session_read_without_a_token_is_linearizable(cluster):
 # ---- sessions ----
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_at", ["leader", "follower"])
 @with_cluster()
 async def test_a_write_counts_once_whether_it_is_forwarded_or_not(cluster, first_at):
@@ -446,6 +461,7 @@ async def test_a_write_counts_once_whether_it_is_forwarded_or_not(cluster, first
     assert numbers == [1, 1]
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_only_a_frame_with_forward_is_forwarded_or_may_have_text(cluster):
     stream = await Stream.open(cluster, await cluster.follower())
@@ -458,6 +474,7 @@ async def test_only_a_frame_with_forward_is_forwarded_or_may_have_text(cluster):
     assert 0 < forwarded[0].revision < forwarded[1].revision
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_forwarded_refusal_tells_a_session_what_the_leader_would(cluster):
     """It corrects its clock by the stamp, and has seen the key's revision."""
@@ -478,6 +495,7 @@ async def test_a_forwarded_refusal_tells_a_session_what_the_leader_would(cluster
     assert found[Reason.CONDITION_FAILED].revision == revision
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_in_a_session_no_write_passes_one_that_the_client_may_send_again(cluster):
     stream = await Stream.open(cluster, await cluster.follower())
@@ -495,6 +513,7 @@ async def test_in_a_session_no_write_passes_one_that_the_client_may_send_again(c
     assert not (await cluster.stubs(1).get("k")).found
 
 
+@pytest.mark.slow
 @with_cluster(1)
 async def test_in_a_session_a_refusal_outlasts_the_write_that_got_it(cluster):
     """The first write has ended before the second one is read."""
@@ -511,6 +530,7 @@ async def test_in_a_session_a_refusal_outlasts_the_write_that_got_it(cluster):
     assert [result.error.reason for result in results] == [Reason.BUSY, Reason.BUSY, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("raised", ["index", "group"])
 @with_cluster()
 async def test_a_token_beyond_the_log_of_the_leader_makes_a_read_linearizable(cluster, raised):

@@ -16,10 +16,11 @@ from tests.integration.steady_writes import under_way
 from tests.virtual.scenarios import nodes_of, with_cluster
 from tests.virtual.stubs import failure_of
 
+pytestmark = pytest.mark.slow
+
 WATCHED = 90
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_a_split_a_merge_and_a_move_cause_no_error(cluster):
     """Steady writes, a counter and a watch continue through all three, and no write is lost."""
@@ -97,7 +98,6 @@ async def start_random_plan(cluster, kind):
     return (await cluster.admin.move(shard.group, random.choice(nodes_of(shard)), free)).id
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["split", "merge", "move"])
 @with_cluster(splits=("w/2", "w/5", "w/8"))
 async def test_a_plan_survives_a_crash_of_any_node(cluster, kind):

@@ -13,6 +13,8 @@ from holdfast_raft.wal.inspect import first_wal_id
 
 from tests.virtual.scenarios import NOTED_S, with_cluster
 
+pytestmark = pytest.mark.slow
+
 KEYS = [f"any/{n:02}" for n in range(20)]
 
 

@@ -12,6 +12,8 @@ from holdfast.admin import Limits
 from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 @with_cluster()
 async def test_every_node_knows_a_namespace_when_its_creation_returns(cluster):

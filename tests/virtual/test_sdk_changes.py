@@ -7,6 +7,8 @@ import pytest
 
 from tests.virtual.scenarios import with_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @with_cluster(1)
 async def test_take_shares_the_lease_of_a_follow_of_the_same_client_only(cluster):

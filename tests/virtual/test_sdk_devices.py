@@ -13,6 +13,8 @@ from holdfast.v1 import types_pb2
 
 from tests.virtual.scenarios import with_cluster
 
+pytestmark = pytest.mark.slow
+
 
 async def fleet(cluster, **settings) -> holdfast.Client:
     await cluster.create("fleet", eviction="EVICTION_NOEVICT")

@@ -14,6 +14,8 @@ from tests.integration.direct import ASK_HERE, text_key
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_of
 
+pytestmark = pytest.mark.slow
+
 SPLITS = ("h", "q")
 GROUPS = (2, 3, 4)
 KEYS = ("apple", "grape", "h", "kiwi", "melon", "q", "quince", "zest")
@@ -99,7 +101,6 @@ async def test_each_shard_has_its_own_leader(cluster):
     await cluster.verify()
 
 
-@pytest.mark.slow
 @with_cluster(settings=SMALL_WAL)
 async def test_a_replica_behind_the_log_catches_up_by_a_snapshot(cluster):
     """It was down while the leader trimmed its log. It reaches the same state, and can restart from it."""

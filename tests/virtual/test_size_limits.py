@@ -9,8 +9,9 @@ from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import failure_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @with_cluster()
 async def test_a_cache_evicts_at_its_limit_under_a_bulk_load(cluster):
     """No write fails, and most of the limit is used."""

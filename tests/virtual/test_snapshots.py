@@ -13,6 +13,8 @@ from holdfast_chaos.cluster.links import CLIENTS, between
 from tests.virtual.one_address import cut_off, load_balancer, tunnel_to
 from tests.virtual.scenarios import nodes_of, with_cluster
 
+pytestmark = pytest.mark.slow
+
 NEW = {b"k": b"new"}
 
 

@@ -15,6 +15,8 @@ from holdfast_node.rpc.cache.stream import CacheStream
 
 from tests.virtual.scenarios import paused, with_cluster
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60
 WAKES_EARLIER_S = 1.5
 

@@ -15,6 +15,8 @@ from holdfast_node.process.systemd import Reporter
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 class Service(Reporter):
     """Starts a node as systemd does, and notes what it hears, and when."""
@@ -57,7 +59,6 @@ async def return_behind(cluster, values: int, bytes_per_s: int) -> Service:
     return Service(cluster, 3)
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_a_node_that_cannot_catch_up_lets_the_start_time_out(cluster):
     service = await return_behind(cluster, 25, 20_000)
@@ -67,7 +68,6 @@ async def test_a_node_that_cannot_catch_up_lets_the_start_time_out(cluster):
     assert service.times("READY=1") == service.times("EXTEND_TIMEOUT_USEC=") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "bytes_per_s", "is_by_snapshot"),
     [(150, 320_000, False), (800, 1_000_000, True)],

@@ -18,6 +18,8 @@ from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 LAYOUTS = {"ordered": {"cuts": [b"user/2", b"user/5", b"user/8"]}, "hashed": {"hashed": True, "shards": 4}}
 
 
@@ -120,7 +122,6 @@ def small_table(monkeypatch):
     monkeypatch.setattr(record_budget, "TABLE_BYTES", 256 * limits.KIB)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_table")
 @with_cluster()
 async def test_a_bulk_load_with_idempotency_keys_blocks_no_other_caller(cluster):
@@ -193,7 +194,6 @@ async def test_the_metadata_names_the_namespace(cluster):
 # ---- ranges ----
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("namespace", "sends_next"), [("ordered", True), ("ordered", False), ("hashed", True)]
 )

@@ -22,6 +22,8 @@ from tests.virtual.devices import SPACE, WITH_DEVICE_PORT, call, device_stubs, f
 from tests.virtual.scenarios import nodes_of, outside, with_cluster
 from tests.virtual.stubs import error_of
 
+pytestmark = pytest.mark.slow
+
 
 def state_at(token, key, namespace="default"):
     """The group and index that a token demands for a key."""

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from holdfast import Level
 
 from tests.virtual.scenarios import NOTED_S, with_cluster
+
+pytestmark = pytest.mark.slow
 
 REPORT = "two clusters are named 'chaos'"
 

@@ -211,6 +211,7 @@ async def test_all_nodes_give_the_same_results_and_deduplicate_each_others_retri
     assert successes > CALLS / 4
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_permissions_without_tls")
 @with_cluster()
 async def test_all_nodes_deny_the_same_writes(cluster, contexts):
@@ -273,6 +274,7 @@ async def test_every_write_succeeds_once_during_a_fault(cluster, contexts, fault
     await calls.settled()
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_write_to_a_silent_leader_is_unknown_at_its_deadline_or_cancelled(cluster, contexts):
     """Either way the node forgets it, and a repeat counts once."""
@@ -323,6 +325,7 @@ async def test_an_idempotency_key_is_refused_after_a_long_pause(cluster, context
     assert (problem.reason, problem.outcome) == (Reason.STOPPED, Outcome.REFUSED)
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_a_failed_condition_names_the_revision_once_or_says_that_the_key_is_absent(cluster):
     client = await cluster.client()

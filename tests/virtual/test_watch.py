@@ -11,6 +11,8 @@ from holdfast.types import Event, EventKind, MarkKind
 from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 KEYS = 5
 NOTICED_S = 10.0  # the keepalive of a channel takes 15 s
 # More than the change history that a shard keeps (limits.py, HISTORY_BYTES_DEFAULT = 32 MiB).

@@ -10,6 +10,8 @@ from holdfast._shared import system
 
 from tests.virtual import cluster, world
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_leaked_task_fails_the_test_that_leaked_it():
     async def forgotten():

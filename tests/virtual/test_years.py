@@ -21,6 +21,8 @@ from tests.virtual.census import table_sizes
 from tests.virtual.scenarios import SEED, ScenarioCluster
 from tests.virtual.years import DAY_S, Years
 
+pytestmark = pytest.mark.slow
+
 STEPS = int(os.environ.get("HOLDFAST_TEST_STEPS", "5"))
 STEP_S = 1827 * DAY_S // STEPS
 STEPS_A_YEAR = STEPS // 5
@@ -68,7 +70,6 @@ def files_of(cluster: ScenarioCluster) -> Counter[str]:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(120 * STEPS)
 def test_after_five_years_the_data_is_right_and_nothing_has_piled_up(monkeypatch, contexts):
     """Three limits are lowered, so that the run reaches them."""

@@ -17,7 +17,9 @@ from tests.unit.holdfast.scripted_node import DIRECT_PORTS
 
 def pytest_generate_tests(metafunc):
     if {"ScriptedCluster", "ReshapedCluster"} & vars(metafunc.module).keys():
-        metafunc.parametrize("stream_path", ["grpc", "direct"], indirect=True)
+        metafunc.parametrize(
+            "stream_path", ["grpc", pytest.param("direct", marks=pytest.mark.slow)], indirect=True
+        )
 
 
 class Dialling(DirectConnection):

@@ -11,6 +11,7 @@ from tests.unit.holdfast.scripted_node import ScriptedCluster
 from tests.waiting import waiting_until
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cuts", [(), (b"s/0100", b"s/0200")], ids=["one-shard", "three-shards"])
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.__name__)
 def test_all_client_scenarios_pass_over_the_wire(scenario, cuts):

@@ -11,6 +11,7 @@ from holdfast.units import Units
 from tests.unit.holdfast.vectors import VECTORS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vector", VECTORS["endpoints"], ids=lambda vector: vector["text"])
 def test_endpoints_are_read_as_in_every_language(vector):
     assert list(parse_endpoints(vector["text"])) == vector["addresses"]

@@ -25,6 +25,7 @@ def entries() -> st.SearchStrategy[Shard]:
     )
 
 
+@pytest.mark.slow
 @given(st.lists(entries(), max_size=6))
 def test_at_every_key_the_latest_group_serves(laid):
     """For any entries laid over a map in any order: the greatest group whose range contains the key."""

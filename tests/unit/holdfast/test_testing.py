@@ -23,6 +23,7 @@ from holdfast.testing import FakeBlockingClient, FakeClient
 from tests.unit.holdfast.scenarios import SCENARIOS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.__name__)
 def test_the_fake_passes_all_client_scenarios(scenario):
     async def run():

@@ -26,6 +26,7 @@ def seen_at(position: bytes, merged: list[TokenEntry]) -> tuple[int, int]:
     return max(found, default=(0, 0))
 
 
+@pytest.mark.slow
 @given(st.lists(entries(), max_size=12))
 def test_every_position_keeps_the_greatest_group_and_index(merged):
     """No merge loses information."""
@@ -36,6 +37,7 @@ def test_every_position_keeps_the_greatest_group_and_index(merged):
         assert (held or [(0, 0)]) == [seen_at(position, merged)]
 
 
+@pytest.mark.slow
 @given(st.lists(entries(), max_size=12))
 def test_entries_are_ordered_and_do_not_overlap(merged):
     """After any sequence of merges."""
@@ -45,6 +47,7 @@ def test_entries_are_ordered_and_do_not_overlap(merged):
         assert left.end <= right.start
 
 
+@pytest.mark.slow
 @given(st.lists(entries(), max_size=12).map(sorted))
 def test_appending_gives_the_same_as_splicing(merged):
     """Entries in ascending order, as in an encoded token, take a shorter way."""
@@ -58,6 +61,7 @@ def test_appending_gives_the_same_as_splicing(merged):
     assert list(zip(token._starts, token._ends, strict=True)) == [entry[:2] for entry in token.entries]
 
 
+@pytest.mark.slow
 @given(st.lists(entries(), max_size=8), st.lists(entries(), max_size=8))
 def test_a_merge_covers_both_tokens(one, other):
     """A token covers another only if it is at least as far at every position."""
@@ -69,6 +73,7 @@ def test_a_merge_covers_both_tokens(one, other):
     assert left.covers(right) == all(seen_at(p, one) >= seen_at(p, other) for p in POINTS)
 
 
+@pytest.mark.slow
 @given(st.lists(entries(), max_size=8), st.sampled_from(POINTS), st.integers(1, 5), st.integers(0, 10))
 def test_a_replica_may_serve_what_it_has_applied(merged, position, group, index):
     """A smaller group in the token is satisfied, the same waits for the index, a greater one forbids."""
@@ -82,6 +87,7 @@ def test_a_replica_may_serve_what_it_has_applied(merged, position, group, index)
     assert wanted is Token("c", merged).standing(position, group, index)
 
 
+@pytest.mark.slow
 @given(st.lists(entries(), max_size=8), st.integers(0, 9), st.integers(1, 3), st.integers(1, 5))
 def test_a_range_needs_the_highest_index_of_its_positions(merged, low, width, group):
     """`needed` is the greatest index of any position in the range, None where a later group has served."""

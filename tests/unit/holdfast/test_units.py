@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast.keys import KeyRange
 from holdfast.units import Units, even_cuts, hash_of, is_among, unit_of
 from hypothesis import given
@@ -32,6 +33,7 @@ def test_an_allowed_cut_never_splits_a_unit(cut, key, parts):
     assert len({other < cut for other in others}) == 1
 
 
+@pytest.mark.slow
 @given(KEYS, KEYS, KEYS, st.integers(0, 3), st.booleans())
 def test_an_aligned_cut_is_allowed_and_inside(cut, start, end, parts, hashed):
     keys, units = KeyRange(start, end), Units(parts, hashed=hashed)
@@ -54,6 +56,7 @@ def test_the_hash_of_a_unit_never_changes():
     assert hash_of(b"device/1/").hex() == "92da13f98b54f0cd"
 
 
+@pytest.mark.slow
 @given(st.lists(KEYS, max_size=8), KEYS, st.integers(0, 2))
 def test_keys_of_a_unit_are_adjacent_and_in_order(keys, prefix, parts):
     """Also in a hashed namespace."""
@@ -68,6 +71,7 @@ def test_keys_of_a_unit_are_adjacent_and_in_order(keys, prefix, parts):
     )
 
 
+@pytest.mark.slow
 @given(st.lists(KEYS, max_size=8), KEYS, KEYS, st.booleans(), st.integers(0, 2), st.booleans())
 def test_a_range_of_places_holds_every_key_of_the_range_and_no_other(keys, start, end, prefix, parts, hashed):
     """Where a range has one range of places, that is exactly its keys: who asks there needs no filter."""
@@ -78,6 +82,7 @@ def test_a_range_of_places_holds_every_key_of_the_range_and_no_other(keys, start
     assert found is None or all((units.placed(key) in found) == (key in meant) for key in [*keys, start])
 
 
+@pytest.mark.slow
 @given(st.lists(KEYS, max_size=8), KEYS, KEYS)
 def test_is_among_selects_exactly_the_keys_of_the_range(keys, start, end):
     """When all places are read."""

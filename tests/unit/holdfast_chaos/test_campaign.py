@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from holdfast_chaos.campaign import line_of, lines, next_seed, options_of, summary, table
 from holdfast_chaos.checkers import availability
 from holdfast_chaos.nemesis.registry import NEEDS_A_SPARE, NEMESES
@@ -13,6 +14,8 @@ from holdfast_chaos.scenarios import DAMAGE
 from holdfast_chaos.verdict import Finding, Verdict, conclude
 
 from tests.unit.holdfast_chaos.records import busy, fault
+
+pytestmark = pytest.mark.extended
 
 SEEDS = range(1, 400)
 LINE = {

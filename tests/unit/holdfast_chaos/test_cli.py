@@ -18,6 +18,8 @@ from holdfast_chaos.runner import RunOptions, header_of
 
 from tests.unit.holdfast_chaos.records import Script
 
+pytestmark = pytest.mark.extended
+
 DEMANDS = {"settings": {"demands": {"operations_min": 1}}}
 
 

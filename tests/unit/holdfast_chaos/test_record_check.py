@@ -10,6 +10,8 @@ from holdfast_chaos.verdict import Verdict, overall
 
 from tests.unit.holdfast_chaos.records import Script
 
+pytestmark = pytest.mark.extended
+
 NO_DEMANDS = {"settings": {"demands": {"operations_min": 1}}}
 
 

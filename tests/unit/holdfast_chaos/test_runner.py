@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
 from holdfast_chaos.cluster.cluster import PLAIN_NODE
 from holdfast_chaos.history.record_file import RecordFile
 from holdfast_chaos.nemesis.registry import NEMESES
@@ -22,6 +23,8 @@ from holdfast_chaos.runner import (
 from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import Script
+
+pytestmark = pytest.mark.extended
 
 LONG = RunOptions(nemeses=tuple(NEMESES), seconds=600.0, seed=4)
 

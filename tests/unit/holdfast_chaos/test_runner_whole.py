@@ -17,6 +17,8 @@ from holdfast_chaos.reporting.wording import time_spent
 from holdfast_chaos.verdict import Verdict
 from holdfast_chaos.workloads import client_pool
 
+pytestmark = pytest.mark.extended
+
 
 class Node:
     """A process that always runs."""

@@ -8,6 +8,8 @@ from holdfast_chaos.plan.schedule import WRONG_CLOCKS
 from holdfast_chaos.runner import RunOptions, plan_of
 from holdfast_chaos.scenarios import SCENARIOS, scenario_runs
 
+pytestmark = pytest.mark.extended
+
 TEN_MINUTES = RunOptions(seconds=600.0, seed=9)
 
 

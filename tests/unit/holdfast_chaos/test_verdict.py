@@ -7,6 +7,8 @@ import itertools
 import pytest
 from holdfast_chaos.verdict import FINDINGS_MAX, CheckResult, Finding, Verdict, as_json, conclude, overall
 
+pytestmark = pytest.mark.extended
+
 ORDER = [Verdict.INVALID, Verdict.UNKNOWN, Verdict.VOID, Verdict.VALID]
 
 

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import click
+import pytest
 from holdfast_cli.app import COMMANDS, GROUPS, HIDDEN, root
 
 # Prints the modules that were loaded for the help pages of all commands.
@@ -26,6 +27,7 @@ print(*(set(sys.modules) - before))
 """
 
 
+@pytest.mark.slow
 def test_no_help_page_loads_what_only_a_running_command_needs():
     """If this fails: lazy.py shows how a module of commands imports gRPC, rich, asyncio or the SDK."""
     command = [sys.executable, "-c", EVERY_HELP_PAGE]

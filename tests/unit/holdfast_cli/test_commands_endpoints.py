@@ -10,6 +10,7 @@ from tests.unit.holdfast.vectors import VECTORS
 from tests.unit.holdfast_cli.console import Console
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vector", VECTORS["endpoints"], ids=lambda vector: vector["text"])
 def test_commands_read_endpoints_as_every_client_does(vector):
     options = Options.of_cluster(vector["text"], timeout_s=5)

@@ -43,6 +43,7 @@ def test_commands_are_completed():
     assert answer.stdout.split() == ["plain,show", "plain,split"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("bash") is None, reason="no bash here")
 def test_the_script_is_valid_bash():
     """Including the comments."""

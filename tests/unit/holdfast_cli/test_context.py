@@ -98,6 +98,7 @@ def test_a_change_keeps_what_others_wrote_and_hides_the_file(file):
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
 
 
+@pytest.mark.slow
 def test_changes_at_the_same_time_are_all_kept(file):
     """Scripts may add contexts in parallel."""
 

@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 # `asyncio.timeout` cancels its task, as the timer of each poll for jobs does. Here that moment lasts.
 PROGRAM = """
 import asyncio, signal, sys

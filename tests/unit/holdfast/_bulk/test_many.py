@@ -168,6 +168,7 @@ def test_all_calls_have_one_deadline():
     assert len(failure.outcomes) == 2 * many.IN_FLIGHT_MAX + 1
 
 
+@pytest.mark.slow
 def test_each_answer_extends_the_deadline():
     """Without a timeout for the whole list, a list of any length completes while answers arrive."""
 
@@ -187,6 +188,7 @@ def test_each_answer_extends_the_deadline():
     assert counted_time.run(run()) == (4 * many.IN_FLIGHT_MAX, 5.0)
 
 
+@pytest.mark.slow
 def test_a_cluster_that_does_not_answer_is_reported_in_time():
     """After a call failed for lack of an answer, the deadline is not extended: a dead shard costs it only
     once.

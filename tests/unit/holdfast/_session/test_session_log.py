@@ -80,6 +80,7 @@ def test_a_new_leader_is_no_reason_for_a_warning(lines, monkeypatch):
     assert not any(word in line for line in lines.lines for word in ("customer", "secret"))
 
 
+@pytest.mark.slow
 def test_operations_that_fail_together_share_a_line(lines, monkeypatch):
     """2000 callers that wait for a leader are one event."""
     monkeypatch.setattr(liveness, "PONG_S", 60)  # the node shares its loop with all these callers

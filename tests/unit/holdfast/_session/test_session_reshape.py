@@ -423,6 +423,7 @@ def test_a_moved_cluster_is_found_by_the_endpoints():
     assert asyncio.run(run()) == (2, 1)
 
 
+@pytest.mark.slow
 def test_many_reshapes_are_invisible_to_callers_and_watchers(always_young):
     """Counters are exact, session reads never go back, a watch misses nothing, and no pause is long."""
 

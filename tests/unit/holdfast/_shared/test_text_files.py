@@ -83,6 +83,7 @@ def test_a_line_is_there_as_soon_as_a_pipe_has_it(pack):
         assert next(lines) == "b,2\n"
 
 
+@pytest.mark.slow
 def test_a_gzip_bomb_is_refused_early():
     """Endless repetition, even as legal lines, is not unpacked to its end."""
     bomb = gzip.compress(b"%999d\n" % 0 * 20_000)

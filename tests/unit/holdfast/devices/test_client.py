@@ -153,6 +153,7 @@ def test_a_schema_refuses_a_setting_with_its_path(client, patch, field):
 DOUBLING = {"$defs": {"30": {}} | {str(n): {"allOf": [{"$ref": f"#/$defs/{n + 1}"}] * 2} for n in range(30)}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "rules",
     [

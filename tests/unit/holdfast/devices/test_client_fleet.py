@@ -61,6 +61,7 @@ def test_a_pattern_that_matches_no_device_is_reported(client, caplog):
     assert caplog.text.count("is not a pattern") == 2
 
 
+@pytest.mark.slow
 def test_a_page_fits_a_response_however_its_documents_grow(client, monkeypatch):
     """With its fields, a document of 10 KB can have 500 KB. gRPC's clients take 4 MiB."""
     sizes, call = [], FakeDevices.call
@@ -86,6 +87,7 @@ def test_each_value_has_one_group(client):
     assert both.groups == [(("oslo", True), 8)]
 
 
+@pytest.mark.slow
 def test_pages_add_up(client, monkeypatch):
     """A slow node answers with a part after each scan, and large documents end a scan early."""
     monkeypatch.setattr(FakeDevices, "elapsed_ms", 1000)
@@ -96,6 +98,7 @@ def test_pages_add_up(client, monkeypatch):
     assert len([*client.devices.list("n", where="desired/odd=1")]) == 125
 
 
+@pytest.mark.slow
 def test_too_many_groups_are_refused(client):
     """A part of them would pass for all."""
     for number in range(1001):

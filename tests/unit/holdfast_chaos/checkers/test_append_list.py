@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.checkers import append_list
 from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 def appended(*elements: str) -> Script:

@@ -12,6 +12,8 @@ from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import NS, Script, busy, fault, rules
 
+pytestmark = pytest.mark.extended
+
 
 def judged(script: Script, **demands: Any) -> Any:
     return availability.check(script.operations, script.notes, Demands(**demands))

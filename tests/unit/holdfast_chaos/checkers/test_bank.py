@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from holdfast_chaos.checkers import bank
 
 from tests.unit.holdfast_chaos.records import Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 def moved(amount: int, *, at: tuple[float, float | None] = (0, 1), script: Script | None = None) -> Script:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.history.record import Type
 from holdfast_chaos.record_check import check_record
 
 from tests.unit.holdfast_chaos.records import Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 def test_every_call_without_a_definite_answer_has_failed():

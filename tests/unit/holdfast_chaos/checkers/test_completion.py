@@ -8,6 +8,8 @@ from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import Script, rules
 
+pytestmark = pytest.mark.extended
+
 
 def noted(*phases: dict[str, object], end: bool = True) -> Script:
     script = Script()

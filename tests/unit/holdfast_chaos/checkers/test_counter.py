@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.checkers import counter
 
 from tests.unit.holdfast_chaos.records import Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 def violations(script: Script) -> list[str]:

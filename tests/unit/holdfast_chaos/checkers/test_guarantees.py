@@ -7,6 +7,8 @@ from holdfast_chaos.checkers import guarantees
 
 from tests.unit.holdfast_chaos.records import Script, rules
 
+pytestmark = pytest.mark.extended
+
 MINE = {"session": "mine"}
 
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.checkers import labels
 from holdfast_chaos.record_check import check_record
 from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 class Operator:

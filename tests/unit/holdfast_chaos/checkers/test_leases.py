@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.record_check import check_record
 
 from tests.unit.holdfast_chaos.records import Script
+
+pytestmark = pytest.mark.extended
 
 
 def test_a_run_with_leases_is_void_unless_one_has_served_a_read():

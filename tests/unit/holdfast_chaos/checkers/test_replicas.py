@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from holdfast_chaos.checkers import replicas
 from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 def digest(script: Script, node: int, index: int, text: str, **more: Any) -> Script:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.checkers import sets
 from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 def added(*elements: str) -> Script:

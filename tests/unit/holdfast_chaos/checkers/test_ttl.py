@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.checkers import ttl
 from holdfast_chaos.checkers.ttl import CLOSE_MIN, SETTLE_MS, Clocks, Span
 from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import NS, Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 def given(ttl_ms: int = 1000) -> Script:

@@ -7,6 +7,8 @@ from holdfast_chaos.checkers import values
 
 from tests.unit.holdfast_chaos.records import Script, rules
 
+pytestmark = pytest.mark.extended
+
 
 def violations(script: Script) -> list[str]:
     return rules(values.check(script.operations))

@@ -9,6 +9,8 @@ from holdfast_chaos.history.record import RecordError
 
 from tests.unit.holdfast_chaos.records import Script
 
+pytestmark = pytest.mark.extended
+
 
 def test_notes_become_watches():
     """Each watch has its own items in order. Unknown kinds of notes are ignored."""

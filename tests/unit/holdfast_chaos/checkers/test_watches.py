@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.checkers import watches
 from holdfast_chaos.checkers.watches import CaughtUp, Change, Cut, Item, Point, Resumed, Watched
 from holdfast_chaos.verdict import Verdict
 
 from tests.unit.holdfast_chaos.records import rules
+
+pytestmark = pytest.mark.extended
 
 
 def put(revision: int, key: str, value: str = "") -> Change:

@@ -13,6 +13,8 @@ from holdfast_chaos.cluster.links import Link
 
 from tests import counted_time
 
+pytestmark = pytest.mark.extended
+
 
 class Target:
     """A transport that records what it gets, and when."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from holdfast_chaos.cluster import host_network
 
+pytestmark = pytest.mark.extended
+
 
 def test_nothing_is_made_in_the_namespaces_of_the_machine(tmp_path, monkeypatch):
     """No command runs before the harness has left them."""

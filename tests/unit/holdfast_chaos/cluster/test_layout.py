@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from holdfast_chaos.cluster.layout import (
     FIRST_PORT,
     PEERS_ABOVE,
@@ -19,6 +20,8 @@ from holdfast_chaos.cluster.layout import (
     reserve,
 )
 from holdfast_node.config import load
+
+pytestmark = pytest.mark.extended
 
 SETTINGS = "[wal]\nsegment_bytes = 8388608\ntotal_bytes_max = 33554432\n"
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from holdfast_chaos.cluster.links import CLIENTS, Links, between, both_ways
+
+pytestmark = pytest.mark.extended
 
 
 def test_a_link_is_one_direction():

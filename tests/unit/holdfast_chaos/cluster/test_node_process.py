@@ -16,6 +16,8 @@ import pytest
 from holdfast_chaos.cluster.layout import NodeSpec, free_ports
 from holdfast_chaos.cluster.node_process import NodeEndedError, NodeProcess, eventually
 
+pytestmark = pytest.mark.extended
+
 # Answers every GET with the status in a file beside its configuration.
 SERVE = """
 import http.server, pathlib, sys

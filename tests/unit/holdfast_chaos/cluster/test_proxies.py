@@ -14,6 +14,8 @@ from holdfast_chaos.cluster.layout import PEERS_ABOVE, free_ports
 from holdfast_chaos.cluster.links import Links
 from holdfast_chaos.cluster.proxies import Proxy
 
+pytestmark = pytest.mark.extended
+
 CALLER, NODE = 2, 1
 SOON_S = 0.15
 """Time to wait for something that must not happen."""

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 import pytest
 from holdfast_chaos.cluster.socket_owners import SocketOwners, inode_of
 
+pytestmark = pytest.mark.extended
+
 NODE, OTHERS = 3, 0
 CALL = "import socket, sys; s = socket.create_connection(('127.0.0.1', int(sys.argv[1]))); sys.stdin.read()"
 CALL_BY_6 = (

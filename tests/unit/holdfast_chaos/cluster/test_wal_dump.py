@@ -13,6 +13,8 @@ from holdfast_raft.wal.inspect import dump
 from holdfast_raft.wal.replay import replay_wal
 from holdfast_raft.wal.wal import Created, Wal, WalOptions
 
+pytestmark = pytest.mark.extended
+
 STATE = {
     "term": 3,
     "base_index": 3,

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, AppliedValue, Change, Observed, judge
 
+pytestmark = pytest.mark.extended
+
 IN_TIME = [(value, 1000 * value + 50) for value in range(7)]
 
 

@@ -6,6 +6,8 @@ import pytest
 from holdfast_chaos.fleets.rollout_judge import BAD, GOOD, Kill, Observed, Seen, judge
 from holdfast_chaos.verdict import Verdict
 
+pytestmark = pytest.mark.extended
+
 
 def valid():
     """The canary of the bad rollout is 3 of 300."""

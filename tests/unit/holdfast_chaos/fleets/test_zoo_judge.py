@@ -6,6 +6,8 @@ import pytest
 from holdfast_chaos.fleets.zoo_judge import Observed, RolloutSnapshot, Truth, judge
 from holdfast_chaos.fleets.zoo_plan import HARMS, KINDS, NEW, Device, Plan, plan_of
 
+pytestmark = pytest.mark.extended
+
 EARLIER = 5
 UNTOUCHED, HAS_IT, IS_BACK = Truth(EARLIER), Truth(NEW, 10), Truth(EARLIER, 10)
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.history.key_access import KeyRead, KeyWrite, puts_of, reads_of, writes_of
 
 from tests.unit.holdfast_chaos.records import Script
+
+pytestmark = pytest.mark.extended
 
 ASK = {
     "then": [["put", "x", "a"], ["get", "x"], ["get", "y"], ["delete", "z"]],

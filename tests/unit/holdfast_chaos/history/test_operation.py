@@ -6,6 +6,8 @@ import pytest
 from holdfast_chaos.history.operation import FOREVER, notes, pair, text_of
 from holdfast_chaos.history.record import Event, RecordError, Type
 
+pytestmark = pytest.mark.extended
+
 PUT = Event(1, Type.INVOKE, "put", 10, "k", "v", line=2)
 OK = Event(1, Type.OK, "put", 20, "k", revision=3, node=2, line=3)
 

@@ -10,6 +10,8 @@ from holdfast.types import Outcome
 from holdfast_chaos.history.outcomes import closing_type, present_revision, reason_text
 from holdfast_chaos.history.record import Type
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("reason", list(Reason))
 def test_a_write_fails_only_on_proof(reason):

@@ -7,6 +7,8 @@ import json
 import pytest
 from holdfast_chaos.history.record import Event, Header, RecordError, Type, encode_event, encode_header, read
 
+pytestmark = pytest.mark.extended
+
 HEADER = Header(
     "0.1.0", 7, "register", ("kill-leader",), 3, "python -m holdfast_chaos run", settings={"slack_ms": 5}
 )

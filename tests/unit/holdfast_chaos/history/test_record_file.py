@@ -6,6 +6,8 @@ import pytest
 from holdfast_chaos.history.record import Event, Header, Type
 from holdfast_chaos.history.record_file import RecordFile, load
 
+pytestmark = pytest.mark.extended
+
 HEADER = Header("0", 1, "register", (), 3, "again")
 INVOKE = Event(1, Type.INVOKE, "get", 10, "k")
 

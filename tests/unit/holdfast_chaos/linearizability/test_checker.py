@@ -9,6 +9,8 @@ from holdfast_chaos.verdict import CheckResult, Verdict
 
 from tests.unit.holdfast_chaos.records import NS, Script
 
+pytestmark = pytest.mark.extended
+
 VALID, INVALID, UNKNOWN = Verdict.VALID, Verdict.INVALID, Verdict.UNKNOWN
 
 

@@ -15,6 +15,8 @@ from holdfast_chaos.linearizability.model import (
     step,
 )
 
+pytestmark = pytest.mark.extended
+
 A5 = State("a", 5, 5)
 MAYBE = State("a", UNKNOWN, 6)
 GONE = State(None, 0, 5)

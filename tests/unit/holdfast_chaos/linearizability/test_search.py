@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from holdfast_chaos.history.operation import FOREVER
 from holdfast_chaos.linearizability.search import Budget, Call, SearchResult, search
+
+pytestmark = pytest.mark.extended
 
 
 def step(state: int, op: tuple[str, int]) -> tuple[int, ...]:

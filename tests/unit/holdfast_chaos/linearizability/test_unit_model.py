@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.linearizability.model import ModelOp, State
 from holdfast_chaos.linearizability.unit_model import UnitOp, UnitState, step
+
+pytestmark = pytest.mark.extended
 
 X1 = UnitState((("x", State("a", 1, 1)),), 1)
 READ_Y = ("y", ModelOp("get", None, 0))

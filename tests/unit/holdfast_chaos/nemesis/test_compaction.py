@@ -7,9 +7,12 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from holdfast_chaos.cluster.admin import Replica
 from holdfast_chaos.nemesis import compaction
 from holdfast_chaos.nemesis.fault_context import FaultContext
+
+pytestmark = pytest.mark.extended
 
 
 def compacted(monkeypatch: Any, *, every: int) -> tuple[FaultContext, int]:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+import pytest
 from holdfast_chaos.nemesis.damage import TAIL_BYTES, flip_bits, tear_tail, used_bytes
+
+pytestmark = pytest.mark.extended
 
 
 def preallocated(folder: Path, used: int, size: int) -> Path:

@@ -11,6 +11,8 @@ from holdfast_chaos.cluster.control_client import NoControlError
 from holdfast_chaos.nemesis import disks
 from holdfast_chaos.nemesis.fault_context import FaultContext
 
+pytestmark = pytest.mark.extended
+
 
 class Node:
     """A scripted node. Its faults count as fired from the fifth poll on.

@@ -7,9 +7,12 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from holdfast_chaos.cluster.links import Links, between
 from holdfast_chaos.nemesis import client_crash, partitions
 from holdfast_chaos.nemesis.fault_context import FaultContext
+
+pytestmark = pytest.mark.extended
 
 
 def staged(

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import pytest
 from holdfast_chaos.checkers.availability import faults_of
 from holdfast_chaos.cluster.admin import LostPlanError
 from holdfast_chaos.cluster.control_client import NoControlError
@@ -16,6 +17,8 @@ from holdfast_chaos.nemesis.fault_runner import PROOFS_MAX, FaultRunner
 from holdfast_cli.tools.fault_schedule import Planned
 
 from tests.unit.holdfast_chaos.runs import Desk
+
+pytestmark = pytest.mark.extended
 
 PLAN = (Planned("kill-one", 0.0, 0.03, 1), Planned("pause-leader", 0.05, 0.08, 2))
 

@@ -8,10 +8,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from holdfast_chaos.cluster.admin import Replica
 from holdfast_chaos.cluster.layout import FROZEN, WAL
 from holdfast_chaos.nemesis.fault_context import FaultContext
 from holdfast_chaos.nemesis.freeze import freeze
+
+pytestmark = pytest.mark.extended
 
 
 class Node:

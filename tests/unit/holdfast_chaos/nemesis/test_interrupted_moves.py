@@ -14,6 +14,8 @@ from holdfast_chaos.cluster.links import Links
 from holdfast_chaos.nemesis import admin_actions, interrupted_moves
 from holdfast_chaos.nemesis.fault_context import FaultContext
 
+pytestmark = pytest.mark.extended
+
 GROUP, NEXT = 2, 9
 
 

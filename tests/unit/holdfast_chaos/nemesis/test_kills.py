@@ -12,6 +12,8 @@ import pytest
 from holdfast_chaos.cluster.node_process import NodeEndedError
 from holdfast_chaos.nemesis.kills import KILLED_STATUS, kill_isolated_leader, wait_ready
 
+pytestmark = pytest.mark.extended
+
 
 def waited(status: int | None) -> None:
     """Waits for a node that ends with this status before it is ready."""

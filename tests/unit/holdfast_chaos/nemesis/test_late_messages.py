@@ -14,6 +14,8 @@ from holdfast_chaos.cluster.links import Links
 from holdfast_chaos.nemesis import fault_context, late_messages
 from holdfast_chaos.nemesis.fault_context import FaultContext
 
+pytestmark = pytest.mark.extended
+
 GROUP, PLACEMENT = 2, 1
 
 

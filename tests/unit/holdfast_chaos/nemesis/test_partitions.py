@@ -7,6 +7,8 @@ import random
 import pytest
 from holdfast_chaos.nemesis import partitions
 
+pytestmark = pytest.mark.extended
+
 THREE, FIVE = (1, 2, 3), (1, 2, 3, 4, 5)
 
 

@@ -14,6 +14,8 @@ import pytest
 from holdfast_chaos.cluster.node_process import NodeProcess
 from holdfast_chaos.nemesis.pauses import pause_until_end
 
+pytestmark = pytest.mark.extended
+
 
 class Node(NodeProcess):
     """A process that does nothing."""

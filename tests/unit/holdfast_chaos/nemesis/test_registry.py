@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.nemesis.registry import MOVES_SHARDS, NEEDS_CONTROL, NEMESES
 from holdfast_chaos.plan.schedule import KINDS
+
+pytestmark = pytest.mark.extended
 
 
 def test_every_scheduled_fault_has_a_nemesis():

@@ -16,6 +16,8 @@ from holdfast_chaos.node.faulty_disk import Failpoint, FaultyDisk, SkewedTime
 from holdfast_chaos.node.unsynced_disk import UnsyncedDisk
 from holdfast_raft.platform.file_disk import FileDisk
 
+pytestmark = pytest.mark.extended
+
 NAMES = itertools.count(os.getpid() * 100)  # only names the socket; no port is opened
 
 

@@ -10,6 +10,8 @@ from holdfast_chaos.node.faulty_disk import Failpoint, FaultyDisk, SkewedTime
 from holdfast_chaos.node.unsynced_disk import UnsyncedDisk
 from holdfast_raft.platform.file_disk import FileDisk
 
+pytestmark = pytest.mark.extended
+
 
 class EndedError(Exception):
     """Replaces the end of the process."""

@@ -5,8 +5,11 @@ from __future__ import annotations
 import random
 from collections import Counter
 
+import pytest
 from holdfast_chaos.plan.key_rotation import KeyRotation
 from holdfast_chaos.plan.keyspace import PARTS
+
+pytestmark = pytest.mark.extended
 
 
 def test_a_key_is_replaced_after_some_operations():

@@ -9,6 +9,8 @@ import pytest
 from holdfast_chaos.plan.schedule import KINDS
 from holdfast_cli.tools.fault_schedule import Times, plan
 
+pytestmark = pytest.mark.extended
+
 TIMES = Times(length=300.0)
 
 

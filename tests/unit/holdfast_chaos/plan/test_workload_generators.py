@@ -18,6 +18,8 @@ from holdfast_chaos.plan.workload_generators import DEVICES, GENERATORS, UNIT_KE
 
 from tests.unit.holdfast_chaos.records import Script
 
+pytestmark = pytest.mark.extended
+
 PROCESSES = 8
 
 

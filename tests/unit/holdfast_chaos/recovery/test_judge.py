@@ -7,6 +7,8 @@ from dataclasses import replace
 import pytest
 from holdfast_chaos.recovery.judge import WRITES_MIN, Miss, Observed, Token, Write, result, summary
 
+pytestmark = pytest.mark.extended
+
 KILLED, UNTIL = 10_000, 9_000
 
 

@@ -11,6 +11,8 @@ from holdfast_chaos.history.key_writes import Write
 from holdfast_chaos.regions.judge import Arrival, Limits, Observed, judge
 from holdfast_chaos.verdict import Verdict
 
+pytestmark = pytest.mark.extended
+
 A, B = "order/a", "order/b"
 LIMITS = Limits(rate=3)
 GOOD = Observed(

@@ -9,6 +9,8 @@ from contextlib import ExitStack, contextmanager
 import pytest
 from holdfast_chaos.regions.relay import relay
 
+pytestmark = pytest.mark.extended
+
 
 @contextmanager
 def relayed(delay_s):

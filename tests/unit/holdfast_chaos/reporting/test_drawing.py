@@ -6,6 +6,8 @@ import pytest
 from holdfast_chaos.reporting import drawing
 from holdfast_chaos.reporting.drawing import Scale
 
+pytestmark = pytest.mark.extended
+
 
 def test_a_scale_maps_its_ends():
     """Also if there is only one value."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.reporting.timeline import BINS_MAX, quantile, timeline_of
 
 from tests.unit.holdfast_chaos.records import Script
+
+pytestmark = pytest.mark.extended
 
 
 def test_operations_count_when_they_end():

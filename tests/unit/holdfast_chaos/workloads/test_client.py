@@ -14,6 +14,8 @@ from holdfast_chaos.plan.generator import SEEN, Request
 
 from tests.unit.holdfast_chaos.runs import Desk
 
+pytestmark = pytest.mark.extended
+
 
 def test_an_operation_has_an_invoke_and_a_reply(tmp_path: Path) -> None:
     """The invoke has the request and the session, the reply the result and the node."""

@@ -19,6 +19,8 @@ from holdfast_chaos.verdict import Verdict, overall
 
 from tests.unit.holdfast_chaos.runs import Desk
 
+pytestmark = pytest.mark.extended
+
 # test_watchers.py covers watchers. The fake's clock stands still, so no key expires.
 WORKLOADS = sorted(set(GENERATORS) - {"cache", "fleet", "watch", "ttl"})
 

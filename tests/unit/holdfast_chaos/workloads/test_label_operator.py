@@ -8,6 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from holdfast_chaos.checkers import labels
 from holdfast_chaos.history.record import Event
 from holdfast_chaos.verdict import Verdict
@@ -15,6 +16,8 @@ from holdfast_chaos.workloads import label_operator
 from holdfast_chaos.workloads.label_operator import LabelOperator
 
 from tests.unit.holdfast_chaos.runs import Desk
+
+pytestmark = pytest.mark.extended
 
 
 class Admin:

@@ -9,12 +9,15 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from holdfast_chaos.cluster.admin import Replica, at_same_index
 from holdfast_chaos.cluster.wal_dump import Entry
 from holdfast_chaos.workloads import replica_monitor
 from holdfast_chaos.workloads.replica_monitor import ENTRIES_MAX, ReplicaMonitor, _differing
 
 from tests.unit.holdfast_chaos.runs import Desk
+
+pytestmark = pytest.mark.extended
 
 
 def replica(node: int, index: int, *, leads: bool = False, term: int = 1, group: int = 2) -> Replica:

@@ -15,6 +15,8 @@ from holdfast_chaos.workloads.watchers import Watcher, record_changes
 
 from tests.unit.holdfast_chaos.runs import Desk
 
+pytestmark = pytest.mark.extended
+
 
 def test_watches_and_the_reference_agree(tmp_path: Path, monkeypatch) -> None:
     """Watches that are closed and resumed miss nothing, and the reference has every change."""

@@ -7,6 +7,8 @@ from holdfast_chaos.history.key_writes import Write
 from holdfast_chaos.verdict import Verdict
 from holdfast_chaos.write_behind.judge import NEEDED, Commit, Departure, Observed, Read, Wait, judge
 
+pytestmark = pytest.mark.extended
+
 WRITES = [Write("1", 10, 11), Write("2", 20, 21), Write(None, 30, 31), Write("4", 40, 41)]
 
 

@@ -150,6 +150,7 @@ def test_no_node_of_a_host_is_removed_if_one_cannot_go():
     assert "holdfast node drain cache-3 --wait" in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("found", "says"),
     [

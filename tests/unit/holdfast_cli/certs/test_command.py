@@ -51,6 +51,7 @@ def test_keys_are_private_and_no_certificate_outlives_its_ca():
     assert len({row["valid_until"] for row in json.loads(certs("show -o json").stdout)}) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "cause"),
     [

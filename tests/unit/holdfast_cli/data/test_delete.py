@@ -58,6 +58,7 @@ def test_a_dry_run_counts_the_keys(console):
     assert console.json("scan", "--count") == {"count": 1200}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failing", "status", "says"), [(1, 3, "nothing was changed"), (2, 4, "1000 keys were")]
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast.errors import Reason
 from holdfast.types import Outcome
 
@@ -81,6 +82,7 @@ def test_nothing_is_written_of_a_file_that_is_refused(tmp_path):
     assert console.run("scan", "--count").stdout == "0\n"
 
 
+@pytest.mark.slow
 def test_the_last_of_equal_keys_wins_and_is_reported():
     """Within a batch and between batches."""
     console = Console()

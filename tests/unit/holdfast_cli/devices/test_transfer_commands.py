@@ -236,6 +236,7 @@ def test_the_latest_of_several_messages_about_a_device_counts(console):
     assert console.json("device", "show", "lamp")["desired"] == {"level": 3}
 
 
+@pytest.mark.slow
 def test_a_list_of_twins_that_azure_may_have_ended_early_is_reported(console):
     """`az iot hub device-twin list` stops after 1000 without a word."""
     twins = [{"deviceId": f"fan-{number}", "tags": {}} for number in range(1000)]

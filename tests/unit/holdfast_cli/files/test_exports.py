@@ -47,6 +47,7 @@ def test_rows_of_etcdctl_may_be_filtered_before():
     assert [row.key for row in read.rows] == [b"/bin", b"a:[", b"\xff"]
 
 
+@pytest.mark.slow
 def test_an_export_on_one_long_line_is_read_in_pieces():
     """The whole of etcd is one line, longer than any legal row."""
     value = "b24h" * 100_000

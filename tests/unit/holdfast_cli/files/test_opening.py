@@ -89,6 +89,7 @@ def test_columns_that_are_not_used_are_named():
     assert (read.keys, read.remarks) == ({"lamp/1": "on"}, ["the column 'Room' is not used"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

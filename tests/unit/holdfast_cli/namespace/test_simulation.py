@@ -12,6 +12,8 @@ from holdfast_node.rpc.placement.usage import sample_message
 
 from tests.unit.holdfast_cli.namespace.sampled_cache import KEY_BYTES, SampledCache, zipf
 
+pytestmark = pytest.mark.slow
+
 TRACE = zipf(1500, 5000)
 CAPACITY = 150 * KEY_BYTES
 
@@ -61,7 +63,6 @@ def assert_agrees(found, load, capacity, **options):
     assert found.ratios == pytest.approx(expected, abs=0.03)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("load", [fills, mixed_sizes, expires, deletes, asks_for_absent_keys, never_fills])
 def test_predictions_agree_with_replays(load):
     """Within 3 points, with reads spread over three nodes and writes at one."""
@@ -81,7 +82,6 @@ def test_the_policy_of_the_namespace_is_simulated():
     assert_agrees(found, load, CAPACITY, policy="adaptive")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("hot_key", [b"hot-3", b"hot-5"])
 def test_a_part_of_the_keys_stands_for_all(monkeypatch, hot_key):
     """Also if one key has half of the reads, whether it is sampled or not."""

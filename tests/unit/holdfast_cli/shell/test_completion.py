@@ -27,6 +27,7 @@ def complete():
         yield lambda line: interpreter.connection.run(find(line))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "becomes"),
     [

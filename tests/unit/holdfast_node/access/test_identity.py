@@ -48,6 +48,7 @@ def company(tmp_path_factory):
     return Company(tmp_path_factory.mktemp("company"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "usages", "hosts", "name", "is_blocked"),
     [

@@ -2,11 +2,14 @@
 
 import sys
 
+import pytest
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.keyspace.history import PUT
 from holdfast_node.cache.keyspace.record import pack_record
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.eviction.queues import Queues
+
+pytestmark = pytest.mark.slow
 
 KEYS = 20_000
 

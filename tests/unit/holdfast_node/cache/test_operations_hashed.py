@@ -215,6 +215,7 @@ def test_an_atomic_delete_over_too_many_keys_is_refused() -> None:
     assert (result.error, state.key_count) == (int(Reason.TOO_MANY_KEYS), len(MANY))
 
 
+@pytest.mark.slow
 def test_a_repeated_delete_does_not_return_the_next_start() -> None:
     """Snapshots do not contain it, and all replicas must answer alike."""
     state = filled(*MANY)
@@ -265,6 +266,7 @@ def test_the_next_page_names_no_key_outside_of_the_prefix() -> None:
     assert not any(b"secret" in scan(state, b"mine", limit=limit).page.next for limit in range(1, 40))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("level", "names_it"), [(1, True), (2, False)])
 def test_the_next_page_of_a_delete_names_no_other_key(level: int, names_it: bool) -> None:
     """From the level of rights on. Results are replicated state, so below it they stay as in 0.1.0."""

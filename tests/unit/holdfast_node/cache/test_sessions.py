@@ -232,6 +232,7 @@ def test_plain_puts_with_idempotency_keys_are_recognised_alone_and_together() ->
     assert attempt(state, 70_000, 7, "put", value=b"v", ttl_ms=50).error == Reason.SEQUENCE_REUSED
 
 
+@pytest.mark.slow
 def test_repeats_get_their_values_however_much_their_user_has_written() -> None:
     """No mark frees these records, so the limit of a session's values would soon be reached."""
     state, swap = at_level(5), {"value": b"v" * 1000, "return_previous": True}

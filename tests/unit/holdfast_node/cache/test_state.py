@@ -53,6 +53,7 @@ def test_a_write_too_far_ahead_is_refused() -> None:
     assert (beyond.error, beyond.field) == (Reason.INVALID, "not_after_ms")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "left"), [(0, None), (1, None), (2, 1), (7, 3), (600, None), (5000, None)])
 def test_the_middle_key_divides_any_two_keys(count: int, left: int | None) -> None:
     """There are keys on both sides of it. Keys of a single page are divided into equal halves."""

@@ -265,6 +265,7 @@ json_like = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from([s.name for s in SETTINGS if "[]" not in s.name] + ["nodes", "namespaces", "x"]),
     json_like,

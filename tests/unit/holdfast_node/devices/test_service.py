@@ -75,6 +75,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     return lambda test: asyncio.run(main(test))
 
 
+@pytest.mark.slow
 def test_syncs_read_in_one_batch_and_each_gets_its_own_document(run: Run) -> None:
     """Also beside large values, and in an unknown namespace."""
 

@@ -70,6 +70,7 @@ def held(replica):
     return set(keys_of(replica.shard.state))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", POLICIES)
 def test_replicas_evict_the_same_keys_without_knowing_the_policy(name):
     """The victims are in the log. The shard stays full and within its budget, with no entry of its own."""
@@ -241,6 +242,7 @@ def test_a_value_above_the_budget_evicts_nothing():
     assert len(held(replica)) == 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", POLICIES)
 def test_an_entry_that_is_larger_than_the_budget_is_applied(name):
     """CLOCK makes the room for which the policy has no keys."""
@@ -251,6 +253,7 @@ def test_an_entry_that_is_larger_than_the_budget_is_applied(name):
     assert replica.shard.state.key_count == 100
 
 
+@pytest.mark.slow
 def test_a_lowered_budget_evicts_by_the_policy():
     """In several entries, because one evicts at most 1000 keys."""
     replica = leader("lru", 3000)
@@ -262,6 +265,7 @@ def test_a_lowered_budget_evicts_by_the_policy():
     assert held(replica) == set(named(b"a", 100, 500))
 
 
+@pytest.mark.slow
 def test_a_new_leader_knows_the_order_of_the_writes():
     """It adopts the keys of its state in steps."""
     first = leader("fifo", 2000)
@@ -418,6 +422,7 @@ def test_a_write_that_depends_on_the_value_counts_as_a_read(kind):
     assert key in held(replica)
 
 
+@pytest.mark.slow
 def test_eviction_starts_before_all_keys_are_adopted():
     """Writes may be waiting for the room, and adopting a million keys can take minutes."""
     state = State(Policy(5000 * SIZE))
@@ -433,6 +438,7 @@ def test_eviction_starts_before_all_keys_are_adopted():
     assert replica.shard.state.key_count <= 4000
 
 
+@pytest.mark.slow
 def test_a_search_without_victims_leaves_nothing_under_way():
     """All keys were read, so the first search only moves them."""
     replica = leader("lru", 5000)

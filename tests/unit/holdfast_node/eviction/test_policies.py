@@ -13,6 +13,8 @@ from holdfast_node.eviction.policies import DEFAULT, POLICIES
 from bench import textbook, written_first
 from bench.written_first import READ, READ_THROUGH, WRITE
 
+pytestmark = pytest.mark.slow
+
 CAPACITY, LENGTH = 400, 10_000
 
 
@@ -65,7 +67,6 @@ def hit_ratio(name, trace):
     return 100 * (1 - textbook.replay(trace, missing_of, store) / len(trace))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(POLICIES.keys() - {DEFAULT}))
 @pytest.mark.parametrize("trace", ["recent", "scans"])
 def test_a_policy_hits_as_its_textbook_version_does(name, trace):
@@ -75,7 +76,6 @@ def test_a_policy_hits_as_its_textbook_version_does(name, trace):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("trace", "gain"),
     [
@@ -93,7 +93,6 @@ def test_the_default_beats_lru_unless_only_recency_counts(trace, gain):
     assert hit_ratio(DEFAULT, TRACES[trace]) > textbook.hit_ratio("lru", TRACES[trace], CAPACITY) + gain
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("load", written_first.LOADS)
 @pytest.mark.parametrize("trace", ["", "recent"])
 def test_the_default_keeps_keys_that_are_written_first_as_lru_does(load, trace):

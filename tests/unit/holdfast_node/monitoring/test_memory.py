@@ -104,6 +104,7 @@ def test_a_failed_allocation_ends_the_process_if_memory_is_short(memory, where, 
     assert ("node.out_of_memory" if status else "MemoryError") in ended.stderr
 
 
+@pytest.mark.slow
 def test_a_parse_that_fails_while_memory_is_short_is_no_verdict_on_the_operation():
     """Older versions of protobuf do not tell the two apart, and replicas must not differ."""
     program = """

@@ -58,6 +58,7 @@ def test_the_middle_generation_is_collected_before_it_takes_long(
     assert generations == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("takes_s", "count"), [(0, 10), (0.1, 2)])
 def test_old_cycles_are_collected_each_minute_unless_that_takes_long(generations, takes_s, count):
     garbage = YoungGarbage(lambda: generations.count(2) * takes_s)

@@ -151,6 +151,7 @@ def issued(folder, name, curve, days, issuer=""):
     return {"ca_file": str(folder / "root.crt"), "cert_file": cert, "key_file": key}
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_a_chain_of_another_tool_serves_and_ends_with_its_intermediate(tmp_path):
     """A key that only gRPC cannot use is refused, or clients would be locked out without a word."""
@@ -177,6 +178,7 @@ def node_of(folder, ca, **fields):
     return issue(folder, "holdfast-node", by=ca, usages=(SERVER, CLIENT), hosts=[LOOPBACK], **fields)
 
 
+@pytest.mark.slow
 def test_an_intermediate_is_the_anchor_for_grpc_and_for_ssl(tmp_path, caplog):
     """Its sister is not trusted, and the node logs why."""
     root = issue(tmp_path, "root")

@@ -61,6 +61,7 @@ def test_silent_and_surplus_connections_are_closed(tmp_path, monkeypatch) -> Non
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("connections_max", "served"), [(100, 30), (40, 24)])
 def test_a_client_may_open_many_connections_before_it_writes(tmp_path, monkeypatch, connections_max, served):
     """A busy gateway does. When they were closed, it was too busy with its retries to ever get through."""
@@ -88,6 +89,7 @@ def has_ipv6() -> bool:
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
 def test_all_interfaces_of_ipv4_include_only_the_loopback_of_ipv6(tmp_path) -> None:
     """For many clients, localhost is ::1. A firewall may have no rules for the other addresses."""

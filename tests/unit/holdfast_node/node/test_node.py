@@ -61,6 +61,7 @@ def test_a_cluster_starts_as_configured() -> None:
     assert repr(core).startswith("<NodeCore 2: <LocalReplicas of node 2: [2, 3]")
 
 
+@pytest.mark.slow
 def test_a_restart_uses_the_saved_metadata() -> None:
     """Also if the cluster has changed since the configuration was written and no other node runs."""
     cluster = planned_by_hand()
@@ -167,6 +168,7 @@ class Deaf:
         return getattr(self._core, name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [0, LEVEL_MAX])
 def test_sleeping_shards_confirm_a_policy_again_and_again(level: int) -> None:
     """Also below the feature level at which their logs have epochs."""
@@ -233,6 +235,7 @@ def test_metadata_is_applied_once_and_never_an_older_one() -> None:
 # ---- whole plans ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_split_and_a_merge_keep_all_keys() -> None:
     """The sources are removed everywhere, and the keys are still there after all nodes restart."""
     cluster = planned_by_hand()

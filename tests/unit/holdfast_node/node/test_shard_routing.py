@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import NamedTuple
 
+import pytest
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
@@ -53,6 +54,7 @@ def test_a_key_goes_to_the_shard_of_its_range() -> None:
     assert routing().locate("default", b"m") is HIGH_HERE
 
 
+@pytest.mark.slow
 @given(
     st.sets(st.sampled_from((LOW_HERE, HIGH_HERE, ALONE_HERE))),
     st.sampled_from(("default", "other", "away", "unknown")),

@@ -174,6 +174,7 @@ def comparable(value):
     return text.replace("mappingproxy({})", "{}")  # a default must not be a dict
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "value", "encode", "decode"),
     [

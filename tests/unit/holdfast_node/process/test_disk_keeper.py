@@ -15,6 +15,8 @@ from tests.unit.holdfast_node.cores import SOURCE, Core
 from tests.unit.holdfast_node.process.kept_cores import VALUE, KeptCores
 from tests.unit.holdfast_node.scripted import delete_range
 
+pytestmark = pytest.mark.slow
+
 
 class SmallDisks(KeptCores):
     """Each has room for about 90 values."""
@@ -42,7 +44,6 @@ class SmallDisks(KeptCores):
         assert not any(node.keys(SOURCE) for node in self.on())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("has_other_files", "restarts"), [(False, 0), (True, 3)])
 def test_deleting_a_prefix_frees_three_full_disks(has_other_files: bool, restarts: int) -> None:
     """Restarts on them lose no key."""
@@ -62,7 +63,6 @@ def test_deleting_a_prefix_frees_three_full_disks(has_other_files: bool, restart
     assert not cluster.is_refused_within(count // 2)
 
 
-@pytest.mark.slow
 def test_a_consumer_can_be_dropped_on_full_disks() -> None:
     """Its queue keeps the values of deleted keys."""
     cluster = SmallDisks(placement=True, level=LEVEL_MAX)
@@ -79,7 +79,6 @@ def test_a_consumer_can_be_dropped_on_full_disks() -> None:
     assert not cluster.is_refused_within(5)
 
 
-@pytest.mark.slow
 def test_deleting_a_namespace_frees_three_full_disks() -> None:
     """Even if other files have taken all free space."""
     cluster = SmallDisks(eviction="noevict", placement=True, level=LEVEL_MAX)
@@ -91,7 +90,6 @@ def test_deleting_a_namespace_frees_three_full_disks() -> None:
     cluster.until(lambda: all(node.disk.free_bytes() > 4 * MIB for node in cluster.on()), 15)
 
 
-@pytest.mark.slow
 def test_a_cache_evicts_for_its_disks() -> None:
     """It takes twice as many values as fit."""
     assert not SmallDisks().is_refused_within(200)

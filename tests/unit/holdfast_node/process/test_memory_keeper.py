@@ -78,6 +78,7 @@ def test_slow_turns_do_not_make_a_quiet_node_look_silent(monkeypatch: pytest.Mon
     assert max(later - earlier for earlier, later in pairwise(rounds_at)) < SILENT_S / 2
 
 
+@pytest.mark.slow
 def test_a_full_node_collects_garbage_again_within_a_minute_of_a_freeze(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -106,6 +107,7 @@ def test_a_full_node_collects_garbage_again_within_a_minute_of_a_freeze(
         keeper.run().send(None)
 
 
+@pytest.mark.slow
 def test_a_queue_stops_growing_on_a_full_node() -> None:
     """Its namespace evicts, and its own bound is far away."""
     cluster = KeptCores(placement=True, level=LEVEL_MAX)
@@ -117,6 +119,7 @@ def test_a_queue_stops_growing_on_a_full_node() -> None:
     assert "a node's memory" in cluster.write(b"a").message
 
 
+@pytest.mark.slow
 def test_the_halves_of_a_shard_are_bounded_from_their_start() -> None:
     """Otherwise their leaders would lift the budget until the next check."""
     cluster = KeptCores(eviction="noevict")
@@ -129,6 +132,7 @@ def test_the_halves_of_a_shard_are_bounded_from_their_start() -> None:
     assert all(node.shard(LEFT).memory_bound.budget_bytes for node in cluster.on())
 
 
+@pytest.mark.slow
 def test_entries_for_a_copy_are_kept_beyond_the_budget_for_logs() -> None:
     """Otherwise the copy of a shard under writes starts over again and again. They pause no write."""
     cluster = KeptCores(nodes=4)
@@ -176,6 +180,7 @@ def test_new_keys_for_a_full_shard_are_refused_before_the_log() -> None:
     assert not cluster.write(b"a0", value=VALUE).error
 
 
+@pytest.mark.slow
 def test_a_put_gets_the_room_that_a_delete_before_it_makes() -> None:
     """It is not judged by the state until the entries before it are applied."""
     cluster = KeptCores(eviction="noevict")

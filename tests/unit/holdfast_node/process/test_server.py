@@ -181,6 +181,7 @@ def test_a_stopped_replica_restarts_its_node_once(tmp_path: Path, monkeypatch: p
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_reflection_answers_both_versions(tmp_path: Path) -> None:
     """A tool finds all public services with their files, by whichever version of the protocol it speaks."""
 

@@ -17,6 +17,8 @@ from holdfast_node.process.server import run
 
 from tests.one_node import config_of, free_ports
 
+pytestmark = pytest.mark.slow
+
 
 async def start(config, stack):
     ready, stop = asyncio.Event(), asyncio.Event()

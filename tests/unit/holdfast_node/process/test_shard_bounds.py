@@ -14,6 +14,8 @@ from tests.unit.holdfast_node.cores import SOURCE
 from tests.unit.holdfast_node.dictionaries import trained
 from tests.unit.holdfast_node.process.kept_cores import KeptCores
 
+pytestmark = pytest.mark.slow
+
 LIMIT, SIZE = 4 * MIB, 8000
 FITTING = capacity(LIMIT) // SIZE
 """About so many values fit without compression."""

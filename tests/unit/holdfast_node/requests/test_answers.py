@@ -200,6 +200,7 @@ def test_a_read_is_not_refused_once_it_has_memory() -> None:
     in_a_loop(scenario)
 
 
+@pytest.mark.slow
 def test_a_read_that_waits_too_long_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -126,6 +126,7 @@ def flood(peers: Peers, tmp_path: Path, timeout_s: float, cut_off_after_s: float
     return counted_time.run(main())
 
 
+@pytest.mark.slow
 def test_a_flood_starts_in_pieces_while_another_namespace_is_active(tmp_path: Path) -> None:
     peers = Peers({2: [DONE]})
 
@@ -133,6 +134,7 @@ def test_a_flood_starts_in_pieces_while_another_namespace_is_active(tmp_path: Pa
     assert max(count for _, count in peers.frames) == CHUNK_COST // CALL_COST
 
 
+@pytest.mark.slow
 def test_writes_that_wait_in_the_queue_for_half_their_time_are_refused(tmp_path: Path) -> None:
     peers = Peers({2: [DONE]}, after_s=0.015)
 
@@ -141,6 +143,7 @@ def test_writes_that_wait_in_the_queue_for_half_their_time_are_refused(tmp_path:
     assert endings == {None: len(peers.sent), (Reason.BUSY, Outcome.REFUSED): 2000 - len(peers.sent)}
 
 
+@pytest.mark.slow
 def test_writes_are_checked_again_after_their_wait_in_the_queue(tmp_path: Path) -> None:
     peers = Peers({2: [DONE]}, after_s=0.015)
 
@@ -149,6 +152,7 @@ def test_writes_are_checked_again_after_their_wait_in_the_queue(tmp_path: Path) 
     assert endings == {None: len(peers.sent), (Reason.NO_QUORUM, Outcome.REFUSED): 2000 - len(peers.sent)}
 
 
+@pytest.mark.slow
 def test_a_small_value_passes_large_ones_that_wait(tmp_path: Path, monkeypatch) -> None:
     """Also if it has arrived together with large ones."""
     sizes, finish = [], Finished.finish

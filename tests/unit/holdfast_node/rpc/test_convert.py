@@ -93,6 +93,7 @@ def test_any_bytes_are_a_frame_or_refused(data: bytes) -> None:
             take(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_nested", [False, True])
 def test_a_flood_of_empty_rows_is_refused_before_it_is_parsed(is_nested: bool) -> None:
     """Parsed, 16 MiB of them take 600 MB. The largest valid request passes."""
@@ -158,6 +159,7 @@ for name, (take, data) in floods.items():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads the peak of memory from /proc")
 def test_no_flood_of_empty_fields_takes_much_memory() -> None:
     """In frames, their operations and tokens, and the methods of Backup. The kernel measures it."""
@@ -185,6 +187,7 @@ def test_a_flood_is_answered_under_its_sequence_and_its_neighbours_are_served() 
     assert messages.sequences_of([flood]) == [300]
 
 
+@pytest.mark.slow
 def test_the_largest_catalog_of_a_restore_is_parsed() -> None:
     """A full access table, and as many namespaces as a cluster may have, each with all consumers."""
     consumer = {field.name: 1 for field in types_pb2.Consumer.DESCRIPTOR.fields if field.cpp_type <= 4}

@@ -193,6 +193,7 @@ def test_the_expired_records_of_a_user_who_has_stopped_block_no_other() -> None:
     assert load.rows["written"] > RECORDS / 2
 
 
+@pytest.mark.slow
 def test_users_and_sizes_share_the_rate_equally() -> None:
     replica = slowed()
     loads = [Load(20, 1), Load(2, 8), Load(4, 8, user=1)]
@@ -212,6 +213,7 @@ def test_many_small_callers_are_served_in_the_order_of_their_arrival() -> None:
     assert [outcome_of(told) for told in frames] == ["written"] * served + ["refused"] * (200 - served)
 
 
+@pytest.mark.slow
 def test_a_short_timeout_write_overtakes_long_timeout_writes_in_its_lane() -> None:
     assert single_writes(slowed(), 3, Load(80, 1), timeout=2) == {"written"}
 
@@ -239,6 +241,7 @@ def test_a_flood_takes_no_place_of_another_lane_and_the_queue_has_a_limit(monkey
     assert list(map(outcome_of, others)) == ["waiting"] * 10 + ["refused"] * 10
 
 
+@pytest.mark.slow
 def test_repeats_and_request_ids_pass_even_if_there_is_no_room_for_keys() -> None:
     replica = slowed()
     fill_with_request_ids(replica)
@@ -252,6 +255,7 @@ def test_repeats_and_request_ids_pass_even_if_there_is_no_room_for_keys() -> Non
     assert list(map(outcome_of, frames)) == ["written"] * 2
 
 
+@pytest.mark.slow
 def test_failed_conditions_use_up_no_room() -> None:
     """They leave no record. A caller that polls a lock may exceed the ceiling."""
     replica = leader()
@@ -273,6 +277,7 @@ def test_a_deposed_leader_sends_waiting_writes_to_its_successor() -> None:
     assert {outcome.reason for [(outcome, _)] in frames} == {Reason.NOT_LEADER}
 
 
+@pytest.mark.slow
 def test_the_leader_reports_pacing_until_it_has_ended() -> None:
     replica = slowed()
     text = "node 1 delays or refuses writes with idempotency keys in shard 7"
@@ -282,6 +287,7 @@ def test_the_leader_reports_pacing_until_it_has_ended() -> None:
     assert problems(replica) == {}
 
 
+@pytest.mark.slow
 def test_the_leader_reports_a_full_table_and_what_it_refuses(monkeypatch) -> None:
     replica = leader()
     fill_with_request_ids(replica)

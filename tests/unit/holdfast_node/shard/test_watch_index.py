@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import pytest
 from holdfast.keys import KeyRange
 from holdfast_node.shard.watch_index import BLOCK_RANGES_MAX, WatchIndex
 from hypothesis import given
@@ -17,6 +18,7 @@ RANGES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(RANGES, max_size=30), st.data())
 def test_every_watcher_of_a_key_is_found_once(ranges: list[KeyRange], data: st.DataObject) -> None:
     """`match` agrees with a plain scan, also after removals."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_node import limits
 from holdfast_node.shard import watch_hub
 from holdfast_node.shard.watcher import ReplayBudget, WatchBudget
@@ -35,6 +36,7 @@ def has_all(receiver: Receiver) -> bool:
     return any(piece.caught_up for piece in receiver.batches)
 
 
+@pytest.mark.slow
 def test_watches_of_one_stream_share_its_room() -> None:
     """However many snapshots a client requests, it gets only as much as it takes."""
     stage, room, other = stage_of(3), ReplayBudget(BATCH), ReplayBudget(BATCH)

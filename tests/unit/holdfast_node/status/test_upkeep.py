@@ -44,6 +44,7 @@ def test_a_table_is_reported_above_85_percent(table, highest_silent, limit):
     assert found(highest_silent + 1) == [f"the cluster uses {highest_silent + 1} of at most {limit} {table}"]
 
 
+@pytest.mark.slow
 def test_revocations_fill_the_access_table_by_number_or_by_size():
     small = access_pb2.Revocation(key="a")
     large = access_pb2.Revocation(key="a" * 64, name="n" * 128)

@@ -121,6 +121,7 @@ def printed(response):
     return printer.parts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "response",
     [

@@ -8,6 +8,7 @@ from holdfast_raft.transport.messages import Append, PreVote, RaftMessage, Repli
 from tests.unit.holdfast_raft.continued_group import BASE, GROUP, MEMBERS, ContinuedGroup
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [(2, 1, 3), (1, 2, 3), (3, 1, 2), (1, 3, 2)])
 @pytest.mark.parametrize("apart", [0.0, 0.001, 0.02, 0.1])
 def test_the_first_member_leads_within_ms_once_a_majority_is_created(

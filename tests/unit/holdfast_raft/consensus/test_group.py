@@ -218,6 +218,7 @@ def test_a_replica_whose_disk_lost_synced_entries_stops() -> None:
     assert isinstance(cluster.write(b"after"), Applied)
 
 
+@pytest.mark.slow
 def test_the_wal_stays_short_while_groups_snapshot() -> None:
     """Unneeded segments are freed, also those with entries of an idle group."""
     options = WalOptions(segment_bytes=8 << 10, segments_max=3)

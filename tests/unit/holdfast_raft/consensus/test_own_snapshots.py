@@ -1,5 +1,6 @@
 """When a replica takes snapshots of its own state, in simulated time."""
 
+import pytest
 from holdfast_raft.consensus import own_snapshots
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.snapshots.pace import LARGE_BYTES
@@ -39,6 +40,7 @@ def test_a_small_state_has_a_short_log_under_steady_writes():
         assert cluster.to_replay() < 25
 
 
+@pytest.mark.slow
 def test_a_pause_leaves_nothing_to_replay_but_many_pauses_write_only_half_as_much_as_the_log():
     cluster = Piles()
     cluster.burst(ADD, 20, 3)

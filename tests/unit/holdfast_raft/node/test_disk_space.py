@@ -13,6 +13,7 @@ from holdfast_raft.errors import Busy, DiskFull
 from tests.unit.holdfast_raft.small_disks import ADD, DELETE, REPLACE, SEGMENT, SmallDisks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("segments", "has_snapshot"), [(10, True), (100, False)])
 def test_snapshots_come_while_there_is_room_for_them(segments, has_snapshot):
     """So a state that fits can be overwritten for ever."""

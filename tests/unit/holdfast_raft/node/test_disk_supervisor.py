@@ -44,6 +44,7 @@ def write_for(cluster: Cluster, seconds: float, data: bytes = b"x", every: float
     return [each[0] for each in outcomes if each]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("threads", [BOTH, ("wal",), ("files",)])
 def test_a_leader_whose_disk_hangs_hands_over_reports_it_and_recovers(threads, caplog):
     """Whichever of its threads waits for the disk."""
@@ -140,6 +141,7 @@ def test_a_leader_keeps_a_group_that_has_no_majority_without_it():
     assert (cluster.leader(), leader.group().term) == (leader, term)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "seconds"), [(3, 2.7), (3, 5), (3, 12), (1, 5), (1, 12)])
 def test_disks_that_are_all_slow_keep_their_leader_and_take_writes(nodes, seconds):
     """A cluster with slow disks is only slow."""
@@ -183,6 +185,7 @@ def test_a_single_node_refuses_writes_with_the_cause_once_too_many_wait(monkeypa
     assert isinstance(cluster.write(b"again"), Applied)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("threads", [BOTH, ("files",)])
 def test_nothing_grows_on_a_node_whose_disk_has_a_fault(monkeypatch, threads):
     """As a former leader its term is not durable, so every reply to a heartbeat would wait."""
@@ -200,6 +203,7 @@ def test_nothing_grows_on_a_node_whose_disk_has_a_fault(monkeypatch, threads):
     assert held() == before
 
 
+@pytest.mark.slow
 def test_the_loop_makes_no_call_on_the_disk_for_a_write():
     """It would hang there, and the node could not say why."""
     cluster, _ = led()

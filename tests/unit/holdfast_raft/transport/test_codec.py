@@ -99,6 +99,7 @@ def test_every_kind_of_message_is_covered_here():
     assert set(NODE_MESSAGES) == set(get_args(m.PeerMessage))
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(*NODE_MESSAGES.values()), max_size=5))
 def test_joined_envelopes_contain_all_messages_in_order(said):
     assert decode(b"".join(encode(one) for one in said)) == said

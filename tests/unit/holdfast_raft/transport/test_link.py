@@ -185,6 +185,7 @@ uvloop.run(main(*map(int, sys.argv[1:4])))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("talking", [False, True], ids=["silent", "talking"])
 @pytest.mark.parametrize("victim", [1, 2], ids=["dialler", "acceptor"])
 def test_a_killed_peer_is_immediately_reported_as_closed_by_the_peer(victim, talking):

@@ -116,6 +116,7 @@ def test_a_copy_is_recovered_from_later_segments(disk, wal, restart):
     assert found.entries[-1][1] == 142
 
 
+@pytest.mark.slow
 def test_a_creation_record_at_the_end_of_a_segment_is_complete(tmp_path):
     """A new segment begins with the state before the record, wherever the boundary is."""
     for size in range(100, 200):

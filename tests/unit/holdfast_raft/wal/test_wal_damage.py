@@ -178,6 +178,7 @@ def test_a_segment_of_another_node_is_refused(disk, tmp_path):
         reopened(disk)
 
 
+@pytest.mark.slow
 def test_a_segment_that_a_start_has_made_is_refused_wherever_it_is_cut(disk):
     """The marks are gone too, and the cut may be between two records. But the file had zeros after them."""
     wal = started(disk)

@@ -53,6 +53,24 @@ def test_of_two_reads_at_once_the_later_one_is_sent(monkeypatch):
     asyncio.run(scenario())
 
 
+def test_a_bridge_that_starts_sends_the_delta_that_a_device_has_missed():
+    async def scenario():
+        async with FakeClient() as client, asyncio.timeout(60), asyncio.TaskGroup() as group:
+            await client.devices.update("d", {"a": 1})
+            notices = Notices(
+                client, Settings(), deltas := Deltas(), Fetches(Settings(), Mock()), NOBODY_REVOKED
+            )
+            filling = group.create_task(notices.fill_gaps(()))
+            await asyncio.sleep(0)
+            while notices.is_resending:  # noqa: ASYNC110 - it has no event
+                await asyncio.sleep(0)
+            filling.cancel()
+            await notices.close()
+        return [deltas.get_nowait() for _ in range(deltas.qsize())]
+
+    assert asyncio.run(scenario()) == [{"a": 1}]
+
+
 def test_a_watch_that_has_fallen_behind_loses_no_delta():
     """The change that it has missed is read, and later ones come from a new watch."""
 

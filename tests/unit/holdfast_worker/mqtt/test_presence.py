@@ -112,6 +112,7 @@ async def test_accepted_requests_cost_no_write(bridge, clock, **_):
     assert await bridge.revision() == revision
 
 
+@pytest.mark.slow
 @with_bridge
 async def test_a_restless_device_gets_few_writes_but_never_stays_connected(bridge, clock, **_):
     """Its latest rejection is noted in the end."""

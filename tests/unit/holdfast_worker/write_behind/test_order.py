@@ -12,6 +12,8 @@ from holdfast.units import EVERYWHERE
 from holdfast_worker.write_behind.database.dialect import Refusal
 from holdfast_worker.write_behind.order import Order, Tries
 
+pytestmark = pytest.mark.slow
+
 
 class Jobs:
     """Each step takes 1 ms. parents: the table and the key that each key needs."""

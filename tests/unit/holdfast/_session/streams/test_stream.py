@@ -195,6 +195,7 @@ def test_a_frame_holds_128_operations_for_each_shard_and_512_in_all(keys, sizes)
     assert asyncio.run(run()) == sizes
 
 
+@pytest.mark.slow
 def test_a_frame_holds_at_most_128_operations():
     async def act(_, client):
         await asyncio.gather(*(client.get("k") for _ in range(5000)))

@@ -25,6 +25,7 @@ def test_texts_have_the_order_of_their_kind(ascending):
         assert Condition(f'reported/v <= "{low}"').judge(high) == NO, (low, high)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("condition", "value", "verdict"),
     [

@@ -73,6 +73,7 @@ def test_a_refusal_names_its_cause(rules, cause):
         accepted(rules)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rules", "good", "bad", "cause"),
     [
@@ -107,6 +108,7 @@ def test_a_keyword_that_is_accepted_counts(rules, good, bad, cause):
         schema.check(text, {"a": bad})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rules", "value"),
     [
@@ -149,6 +151,7 @@ def test_closed_objects_may_be_nested():
     schema.check(accepted(rules), reduce(lambda inner, _: {"a": inner}, range(14), 1))
 
 
+@pytest.mark.slow
 def test_a_stored_schema_is_compiled_between_other_work():
     """An earlier release accepted more patterns than this one."""
     text = json.dumps(names(8))
@@ -166,6 +169,7 @@ def test_a_stored_schema_is_compiled_between_other_work():
         schema.check(text, {"n7": "1"})
 
 
+@pytest.mark.slow
 def test_a_stored_schema_that_cannot_be_compiled_in_short_steps_must_be_replaced():
     """The library compiles all patternProperties in one call."""
     with pytest.raises(InvalidError, match=r"pass 96 MiB.*holdfast device schema"):

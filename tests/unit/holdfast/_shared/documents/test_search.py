@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.conditions import value_at
 from holdfast._shared.documents.document import PLAIN
@@ -20,6 +21,7 @@ def stored(text):
     return PLAIN + DeviceRecord(created_ms=1, reported={"json": text}).SerializeToString()
 
 
+@pytest.mark.slow
 @given(st.dictionaries(NAMES, VALUES), st.lists(NAMES, min_size=1, max_size=2))
 @example({"b": {"a": 1}, "a": 2}, ["a"])
 @example({'x"a': 1}, ["a"])

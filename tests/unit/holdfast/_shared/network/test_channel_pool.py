@@ -63,6 +63,7 @@ async def interrupted_admin(endpoints, passes):
     return await interrupted(connection.close(), passes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "attempt",
     [

@@ -313,6 +313,7 @@ TLS_MISTAKES = {
 }
 
 
+@pytest.mark.slow
 @both_channels
 @pytest.mark.parametrize("cause", TLS_MISTAKES)
 def test_a_write_that_tls_prevents_was_not_sent_and_is_explained(kind, cause, tmp_path):

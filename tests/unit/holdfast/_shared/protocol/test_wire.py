@@ -19,6 +19,7 @@ def parsed(kind: bytes) -> pb.Operation:
     return pb.Operation.FromString(kind)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(U64, st.binary(min_size=1, max_size=1024), U64, st.binary(max_size=600)), max_size=4)
 )

@@ -14,6 +14,7 @@ from holdfast_cli.app import root
 from tests.repo.sources import ROOT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ADVICE)
 def test_the_commands_parse(kind):
     """With their options and arguments."""

@@ -142,6 +142,7 @@ async def test_another_process_takes_over_from_one_that_died():
     assert (await waiting, db.loads) == ("old", 1)
 
 
+@pytest.mark.slow
 @in_loop
 async def test_only_probes_reach_a_database_that_is_down():
     """Stale values are served for the whole minute, and a probe ends the outage."""

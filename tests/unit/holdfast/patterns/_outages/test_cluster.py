@@ -84,6 +84,7 @@ async def test_an_outage_is_learned_once_and_other_shards_go_on(monkeypatch, cap
     assert [caplog.text.count(words) for words in ("does not answer", "in use again")] == [1, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["invalidate", "invalidate_all", "invalidate_tags", "writing", "set"])
 @in_loop
 async def test_what_fails_is_repeated_and_bypassed_meanwhile(how):

@@ -4,6 +4,8 @@ import pytest
 from holdfast_chaos.checkers.services import cache
 from holdfast_chaos.history.record import Event, Type
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize(
     ("client", "bound_ms", "began_ms", "rules"),

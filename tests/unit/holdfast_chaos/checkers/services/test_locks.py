@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_chaos.checkers.services import locks
 from holdfast_chaos.checkers.ttl import Clocks, Span
 
 from tests.unit.holdfast_chaos.records import NS, Script, rules
+
+pytestmark = pytest.mark.extended
 
 
 def found(*holds: tuple[int, int, int], lost: bool = True, clocks: Clocks | None = None) -> list[str]:

@@ -57,6 +57,7 @@ def advised(said):
     return shlex.split(re.search(r"--column( '[^']*'| [^\s,]+){2}", said)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "name", "labels"), PLATFORMS.values(), ids=PLATFORMS)
 def test_the_refusals_lead_to_an_import_without_secrets(text, name, labels):
     """Each names the option that ends it."""
@@ -75,6 +76,7 @@ def test_the_refusals_lead_to_an_import_without_secrets(text, name, labels):
     assert KEY not in str(devices)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "title",
     [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 
+import pytest
 from holdfast_cli.tools.bench.latencies import Latencies, greatest_of
 from hypothesis import given
 from hypothesis import strategies as st
@@ -35,6 +36,7 @@ def test_a_latency_is_in_its_bucket(micros: int) -> None:
     assert bucket_of(greatest) + 1 == bucket_of(greatest + 1)
 
 
+@pytest.mark.slow
 @given(MICROS, st.sampled_from([0.0, 50.0, 90.0, 99.0, 99.9, 100.0]))
 def test_a_percentile_is_never_too_small(values: list[int], percent: float) -> None:
     """It is at most 0.8 % above the true percentile (nearest rank), and never above the maximum."""
@@ -45,6 +47,7 @@ def test_a_percentile_is_never_too_small(values: list[int], percent: float) -> N
     assert true <= reported <= min(true * 1.008, max(values))
 
 
+@pytest.mark.slow
 @given(MICROS, MICROS)
 def test_merging_equals_counting_together(some: list[int], others: list[int]) -> None:
     """Two merged histograms, one of them sent through JSON, equal one that counted everything."""

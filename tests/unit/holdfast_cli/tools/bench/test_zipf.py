@@ -12,6 +12,7 @@ from holdfast_cli.tools.bench.zipf import Zipf, stride_of
 DRAWS = 40_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exponent", [0.5, 0.99, 1.0, 2.5])
 @pytest.mark.parametrize("n", [1, 2, 50])
 def test_frequencies_follow_the_law(n: int, exponent: float) -> None:
@@ -62,6 +63,7 @@ def test_the_hot_keys_are_the_same_for_every_seed() -> None:
     assert len({Counter(drawn(1000, 20_000, seed)).most_common(1)[0][0] for seed in range(4)}) == 1
 
 
+@pytest.mark.slow
 def test_the_hottest_keys_are_not_neighbours() -> None:
     """In a store with key ranges, neighbours would make one hot shard."""
     hottest = [place for place, _ in Counter(drawn(100_000, 100_000, 3)).most_common(10)]

@@ -248,6 +248,7 @@ GOOD = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @given(GOOD, st.data())
 def test_mutated_operations_raise_nothing_but_decode_error(data: bytes, draw: st.DataObject) -> None:
     mutable = bytearray(data)

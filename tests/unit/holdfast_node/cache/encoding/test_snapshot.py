@@ -32,6 +32,7 @@ def large() -> State:
     return state
 
 
+@pytest.mark.slow
 def test_a_restored_state_equals_the_original() -> None:
     """It has the same keys, deadlines, sessions, history and counts."""
     state = large()
@@ -91,6 +92,7 @@ def test_events_and_results_come_in_small_chunks() -> None:
     assert max(len(session.applied) for chunk in chunks for session in chunk.sessions.sessions) == 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_first_read_first", [True, False])
 def test_images_may_overlap(is_first_read_first: bool) -> None:
     """Each image shows its own moment, in whichever order images are read and released, and despite later
@@ -149,6 +151,7 @@ def test_a_snapshot_of_another_format_is_refused() -> None:
     refused([b"\xff"], "chunk refused")
 
 
+@pytest.mark.slow
 def test_a_snapshot_without_its_tail_is_refused() -> None:
     """A snapshot that ends early, continues after its tail or has two heads never becomes a state."""
     chunks = chunks_of(large())
@@ -175,6 +178,7 @@ def test_a_damaged_part_is_refused() -> None:
     refused([head, pb.Chunk(events=pb.Events(events=[event])).SerializeToString()], "no header")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [6, 7])
 def test_compressed_pages_are_stored_as_they_are_only_from_level_7(level: int) -> None:
     state = large()

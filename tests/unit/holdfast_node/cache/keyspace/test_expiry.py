@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast.types import EventKind
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.keyspace.pages import Pages
@@ -11,6 +12,7 @@ from holdfast_node.cache.state import State
 from tests.entries import STAMP, keys_of, put
 
 
+@pytest.mark.slow
 def test_the_index_stays_small_however_often_one_key_is_written() -> None:
     """Changing the deadline of one key a thousand times leaves no stale entries behind."""
     pages = Pages()

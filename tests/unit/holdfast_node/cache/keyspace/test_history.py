@@ -59,6 +59,7 @@ def test_a_history_of_zero_events_is_allowed() -> None:
     assert (state.oldest_revision, list(state.events_after(1))) == (1, [])
 
 
+@pytest.mark.slow
 def test_lowered_bounds_are_reached_over_several_entries() -> None:
     """Each entry drops a bounded number of events."""
     state = kept(10**6)

@@ -48,6 +48,7 @@ def check(pages, expected):
         assert len(page.data) <= pages_module.PAGE_BYTES_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_pages_behave_like_a_sorted_dict_and_never_change_for_those_who_share_them(
     seed, dictionaries, monkeypatch
@@ -132,6 +133,7 @@ def test_a_write_finds_its_key_although_the_page_has_changed_since_the_key_was_r
     check(pages, {key: RECORD + b"new"})
 
 
+@pytest.mark.slow
 def test_a_sample_of_many_pages_gives_the_middle_of_their_bytes_and_their_number_of_keys():
     pages, sizes = Pages(), [230] * 15_000 + [30] * 45_000
     pages.append([b"%06d" % n for n in range(len(sizes))], [pack_record(0, 1, 0, bytes(n)) for n in sizes])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 
+import pytest
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
@@ -149,6 +150,7 @@ def test_a_change_stays_old_until_it_is_confirmed():
     assert 1000 <= shard.figures().oldest_ms <= 4000
 
 
+@pytest.mark.slow
 def test_many_changes_leave_nothing_behind():
     """They fill several pages, and some have deadlines."""
     shard = Shard(DATABASE)

@@ -33,6 +33,7 @@ def worst(world):
     return max(abs(s.skew) for s in byte_shares(ProjectedCluster(world.state, world.loads, world.now_ms)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zones", [0, 3])
 def test_new_nodes_get_their_share(zones):
     """When three nodes become six, the bytes end within 10 % everywhere, without unnecessary copies."""

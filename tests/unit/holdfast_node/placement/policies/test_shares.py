@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_node.placement.policies.shares import divide
 from hypothesis import given
 from hypothesis import strategies as st
 
 
+@pytest.mark.slow
 @given(st.integers(0, 1000), st.dictionaries(st.integers(), st.integers(0, 500), min_size=1, max_size=8))
 def test_shares_add_up_to_the_limit_and_only_the_largest_fall_short(limit, demands):
     """Whoever gets less than its demand gets as much as any other, apart from rounding."""

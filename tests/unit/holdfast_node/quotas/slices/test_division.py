@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_node.quotas.slices.division import Claim, grants
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,6 +13,7 @@ CLAIMS = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.integers(1, 400), st.dictionaries(st.integers(2, 9), CLAIMS, min_size=1), st.booleans())
 def test_slices_grow_only_by_room_that_nobody_holds(limit, claims, evicts):
     """And keys are evicted only if the namespace does that, and has no room."""

@@ -11,8 +11,9 @@ from holdfast_node.quotas.slices.holder import FULL_FOR, IDLE_AFTER
 
 from tests.unit.holdfast_node.quotas.slices.limited import BUSY, FULL, OK, SIZE, Limited
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
 @pytest.mark.parametrize("letters", ["aaaaaaaa", "abcdefgh"])
 def test_a_bulk_load_fills_the_limit_exactly_and_is_refused_only_then(limit, letters):
@@ -30,7 +31,6 @@ def test_a_bulk_load_fills_the_limit_exactly_and_is_refused_only_then(limit, let
     assert f"holds {most} {unit} and its limit is {most} {unit}" in cluster.results[0].message
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
 @pytest.mark.parametrize("eviction", ["clock", "adaptive"])
 def test_nothing_is_evicted_before_the_namespace_is_full_and_then_it_stays_at_its_limit(limit, eviction):
@@ -49,7 +49,6 @@ def test_nothing_is_evicted_before_the_namespace_is_full_and_then_it_stays_at_it
     assert cluster.counts()[-1] >= 360
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"max_bytes": 3 * SIZE + 500}, {"max_keys": 3}])
 @pytest.mark.parametrize(("eviction", "accepted"), [("clock", 8), ("adaptive", 8), ("noevict", 3)])
 def test_a_limit_with_room_for_fewer_values_than_there_are_shards_is_used(limit, eviction, accepted):
@@ -86,7 +85,6 @@ def test_slices_outlast_every_process():
     assert cluster.load("bc", 20) == {OK: 10, FULL: 30}
 
 
-@pytest.mark.slow
 def test_without_the_placement_group_each_shard_keeps_its_slice():
     """A write beyond it is refused BUSY, as the namespace may have room. Only the first one waits."""
     cluster = Limited(eviction="noevict", max_keys=80)

@@ -15,6 +15,8 @@ from holdfast_node.quotas.slices.holder import WAIT_TIMEOUT
 from tests.unit.holdfast_node.quotas.slices.limited import BUSY, FULL, OK, Limited
 from tests.unit.holdfast_node.scripted import put
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 300
 
 
@@ -66,7 +68,6 @@ class Unreliable(Limited):
         shard.write(b"", 0, data, list(map(decode_operation, data)), shard.clock.monotonic() + 60, done)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2, 3, 28])
 def test_the_limit_holds_and_is_usable_whatever_happens_to_orders(seed, monkeypatch):
     """The slices never exceed it, no write is refused for good below it, and none waits without bound."""
@@ -89,7 +90,6 @@ def test_the_limit_holds_and_is_usable_whatever_happens_to_orders(seed, monkeypa
     assert sum(cluster.counts()) == LIMIT
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_new_leader", [False, True])
 def test_room_of_a_late_order_is_not_given_twice(has_new_leader, monkeypatch):
     """Neither by the placement leader that has sent it, nor by the next."""

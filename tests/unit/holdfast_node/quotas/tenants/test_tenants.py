@@ -177,6 +177,7 @@ async def test_the_sum_over_all_nodes_is_the_limit(case):
     assert [await cluster.rate(10), await cluster.rate(10)] == [pytest.approx(200, rel=0.1)] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", [PUT, GET])
 @simulated
 async def test_bytes_are_limited_whether_written_or_read(case):
@@ -189,6 +190,7 @@ async def test_bytes_are_limited_whether_written_or_read(case):
     assert "namespace a is at its limit of 1000000 bytes a second" in cluster.refusals[0].message
 
 
+@pytest.mark.slow
 @simulated
 async def test_slices_follow_the_tenant_and_stay_without_a_leader():
     """A node that has no slice then uses an equal part."""
@@ -206,6 +208,7 @@ async def test_slices_follow_the_tenant_and_stay_without_a_leader():
     assert await cluster.rate(2, node=2) == pytest.approx(100, rel=0.1)
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_slice_of_nothing_does_not_outlive_the_placement_leader():
     """The node was active without demand. Then the clients come, and no report is answered any more."""
@@ -234,6 +237,7 @@ async def test_renewals_pass_the_flood_of_a_tenant_without_limits():
     assert len(cluster.refusals) == 1
 
 
+@pytest.mark.slow
 @simulated
 async def test_deletes_that_pass_the_bytes_are_bounded():
     """Also without a limit on operations."""
@@ -345,6 +349,7 @@ def test_a_burst_of_stubs_gets_through_a_limit_within_five_attempts(limits, coun
     counted_time.run(burst())
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_burst_beyond_a_limit_uses_it_up_and_is_mostly_refused_in_time():
     """DEADLINE_EXCEEDED would hide both the cause and that the write was refused."""
@@ -427,6 +432,7 @@ async def test_pauses_after_refusals_accumulate():
     assert [queue.rest_until(0.001) for _ in range(10)][-1] == pytest.approx(0.01 * REST_FACTOR)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", [(1, True), (3, True), (1, False)])
 @simulated
 async def test_watches_that_open_at_once_keep_the_limit(case):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
+import pytest
 from holdfast.errors import Reason, error
 from holdfast_node.rpc.cache.key_order import Access, KeyOrder
 from hypothesis import given
@@ -24,6 +25,7 @@ def must_follow(earlier, later):
     return not may_share and (has_range or not set(earlier.keys).isdisjoint(later.keys))
 
 
+@pytest.mark.slow
 @given(st.lists(OPERATIONS | st.integers(0, 9), max_size=40))
 def test_an_operation_starts_once_and_after_the_earlier_ones_of_its_keys(steps):
     """A number ends an operation, even one that still waits. Afterwards the order holds nothing."""

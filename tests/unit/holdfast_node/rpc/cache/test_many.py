@@ -130,6 +130,7 @@ def test_a_thousand_large_values_are_neither_fetched_nor_kept() -> None:
     assert others.unsent_bytes == response.ByteSize()
 
 
+@pytest.mark.slow
 def test_the_largest_response_fits_the_default_limit_of_clients() -> None:
     """Values fill it, also as text, and all other rows have long errors."""
     value = pb.Result(revision=5, value=b"v" * (limits.MIB // 2 - 100))
@@ -294,6 +295,7 @@ def test_a_cancelled_call_starts_no_more_rows() -> None:
     assert len(others.sent) == many.WAVE_ITEMS_MIN
 
 
+@pytest.mark.slow
 def test_a_pass_of_the_loop_starts_only_the_rows_that_it_has_time_for(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

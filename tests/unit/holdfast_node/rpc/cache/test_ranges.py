@@ -97,6 +97,7 @@ def test_a_paged_delete_misses_nothing_if_shards_change_between_its_parts(tmp_pa
     run(tmp_path, check)
 
 
+@pytest.mark.slow
 def test_a_repeated_delete_says_if_it_cannot_count_the_keys_of_the_first_attempt(tmp_path):
     """The second shard is split in between, so its record fits neither half."""
     request = pb.DeleteRequest(delete={"paged": True, "range": {"prefix": b"k", "places": {}}})

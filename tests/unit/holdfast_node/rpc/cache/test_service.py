@@ -152,6 +152,7 @@ def test_an_error_is_complete(
     on_node(tmp_path, scenario, namespaces=[{"name": "default", "splits": ["m"]}])
 
 
+@pytest.mark.slow
 def test_any_node_answers_a_unary_call(tmp_path: Path) -> None:
     """A follower forwards a write to the leader. Every node can read it afterwards."""
 

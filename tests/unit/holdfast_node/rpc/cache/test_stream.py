@@ -224,6 +224,7 @@ def test_an_invalid_operation_does_not_affect_others(tmp_path: Path) -> None:
     on_stream(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", [b"\xff\xff", b"\x1a\xff", b"\x12\x02\xff\xff"])
 def test_a_frame_that_cannot_be_read_is_answered(tmp_path: Path, data: bytes) -> None:
     """Its error has sequence 0, and the stream stays open."""
@@ -330,6 +331,7 @@ def test_a_bad_token_refuses_only_the_reads_that_need_it(tmp_path: Path) -> None
     on_stream(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_large_values_are_split_over_responses(tmp_path: Path) -> None:
     """Each response fits into a message."""
 

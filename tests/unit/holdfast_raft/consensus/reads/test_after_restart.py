@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from holdfast_raft.consensus.applier import APPLY_ENTRIES_A_TURN
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.consensus.reads.after_restart import Recall
@@ -180,6 +181,7 @@ def test_a_second_restart_does_not_make_an_incomplete_state_readable() -> None:
         node.kill()
 
 
+@pytest.mark.slow
 def test_a_process_that_ends_while_it_catches_up_leaves_the_note_unchanged() -> None:
     """The log is applied in pieces. After a note of the first the next process would serve old values."""
     cluster = Cluster(seed=12)

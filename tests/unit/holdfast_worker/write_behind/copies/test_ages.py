@@ -20,6 +20,7 @@ def copied(key):
     return Change(EventKind.PUT, key, b"v", 2**50, copied=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parts_max", [3, 256])
 def test_a_side_that_is_called_current_is_never_the_older_one(parts_max, monkeypatch):
     """Pages have any bounds, and some are stored only in part. The keys are of any moment."""
