@@ -42,8 +42,9 @@ test-unit: setup .venv/.compiled ## run the product's quick unit tests, for feed
 test: setup .venv/.compiled ## run the quick tests, the recorded schedules, and devices on a real cluster (2 minutes, needs only Python)
 	$(PYTEST) $(QUICK) $(ARGS)
 test-all: setup .venv/.compiled ## run every test, and continue where an interrupted run has stopped; ARGS selects some tests instead
-	$(PYTEST) $(or $(ARGS),--resume)
+	$(PYTEST) $(or $(ARGS),--resume --skip-only=^never)
 	$(if $(ARGS),,$(MAKE) test-lowest test-campaigns)
+	$(if $(ARGS),,rm -r .cache/passed)
 test-slow: setup .venv/.compiled #: run the slow tests, and one part of the extended ones: PART=1 to 12, by default chosen by the commit
 	$(PYTEST) -m "slow or extended" --part=$(or $(PART),commit) $(ARGS)
 # As many nemeses as have time, in turn. How fast a shared machine recovers is not asserted here.

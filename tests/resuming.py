@@ -46,13 +46,17 @@ def digest_of_sources(root: Path) -> str:
     return digest.hexdigest()[:16]
 
 
+def _tests_in(file: Path) -> set[str]:
+    return set(file.read_text(encoding="utf-8").splitlines()) if file.exists() else set()
+
+
 class Record:
     """A file with the tests that have passed, which grows as they end."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self._unpassed: set[str] = set()
-        self.passed = set(file.read_text(encoding="utf-8").splitlines()) if file.exists() else set()
+        self.passed = _tests_in(file)
         """Those of earlier runs."""
         file.parent.mkdir(parents=True, exist_ok=True)
 
@@ -70,6 +74,9 @@ class Record:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if not report.passed:
             self._unpassed.add(report.nodeid)
+            if report.nodeid in self.passed:  # its earlier success no longer counts
+                others = _tests_in(self._file) - {report.nodeid}
+                self._file.write_text("".join(f"{test}\n" for test in others), encoding="utf-8")
         elif report.when == "teardown" and report.nodeid not in self._unpassed:
             with self._file.open("a", encoding="utf-8") as lines:
                 lines.write(f"{report.nodeid}\n")
@@ -77,6 +84,8 @@ class Record:
     def pytest_sessionfinish(self, session: pytest.Session, exitstatus: int) -> None:
         if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and self.passed:
             session.exitstatus = pytest.ExitCode.OK
+        if digest_of_sources(session.config.rootpath) != self._file.name:  # some tests ran with other sources
+            self._file.unlink(missing_ok=True)
 
 
 class Selection:

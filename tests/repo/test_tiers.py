@@ -151,6 +151,26 @@ def test_a_resumed_run_repeats_the_unfinished_files_until_the_sources_change(pro
 
 
 @pytest.mark.extended
+def test_a_file_whose_tests_fail_in_turn_never_counts_as_passed(project):
+    project.write("test_it.py", "def test_a(): open('a.tmp').close()\ndef test_b(): open('b.tmp').close()")
+    project.write("a.tmp", "")
+    assert project.run("--resume", status=1) == ["a"]
+    (project.folder / "a.tmp").rename(project.folder / "b.tmp")
+
+    assert project.run("--resume", status=1) == ["b"]
+    assert project.run("--resume", status=1) == ["b"]
+
+
+@pytest.mark.extended
+def test_nothing_counts_as_passed_if_the_sources_change_during_the_run(project):
+    project.write("test_it.py", "def test_it(): open('product.py', 'w').close()")
+    project.run("--resume")
+    (project.folder / "product.py").unlink()
+
+    assert project.run("--resume") == ["it"]
+
+
+@pytest.mark.extended
 def test_the_cpu_time_of_a_test_includes_its_processes(project):
     """The child computes until its own clock shows 0.3 s."""
     child = [sys.executable, "-c", "import time\nwhile time.process_time() < 0.3: ..."]
