@@ -84,3 +84,13 @@ def pytest_runtest_makereport(item: pytest.Item):
             report.outcome = "failed"
             report.longrepr = f"{reason}\nThis run allows only skips that match {allowed!r}."
     return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report():
+    """A file that is skipped while it is imported would escape the rules on skips."""
+    report = yield
+    if report.skipped:
+        report.outcome = "failed"
+        report.longrepr = f"{report.longrepr[2]}\nSkip tests with `skipif` or in a fixture, not a whole file."
+    return report

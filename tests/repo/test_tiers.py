@@ -183,3 +183,11 @@ def test_the_cpu_time_of_a_test_includes_its_processes(project):
         "test_it.py::test_child",
         "test_it.py",
     ]
+
+
+@pytest.mark.extended
+def test_a_file_that_skips_itself_fails_the_run(project):
+    project.write("test_it.py", "import pytest\npytest.importorskip('no_such_module')")
+
+    assert project.run("", status=2) == []
+    assert "not a whole file" in project.printed
