@@ -91,6 +91,7 @@ def pytest_make_collect_report():
     """A file that is skipped while it is imported would escape the rules on skips."""
     report = yield
     if report.skipped:
+        _, _, reason = report.longrepr
         report.outcome = "failed"
-        report.longrepr = f"{report.longrepr[2]}\nSkip tests with `skipif` or in a fixture, not a whole file."
+        report.longrepr = f"{reason}\nSkip tests with `skipif` or in a fixture, not a whole file."
     return report

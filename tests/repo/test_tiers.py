@@ -187,6 +187,7 @@ def test_the_cpu_time_of_a_test_includes_its_processes(project):
 
 @pytest.mark.extended
 def test_a_file_that_skips_itself_fails_the_run(project):
+    """The skip is in the project under test, not in this suite."""
     project.write("test_it.py", "import pytest\npytest.importorskip('no_such_module')")
 
     assert project.run("", status=2) == []
