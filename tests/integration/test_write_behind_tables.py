@@ -20,6 +20,7 @@ from holdfast._shared.documents import methods
 from holdfast._shared.documents.home import Home
 from holdfast._shared.revised import ending_with
 from holdfast.changes import Change
+from holdfast.devices._fake import carry_out
 from holdfast.patterns._values.codec import Codec
 from holdfast.v1.cache_pb2 import Operation, Result
 from holdfast.v1.device_record_pb2 import DeviceRecord
@@ -304,8 +305,10 @@ class Device:
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return (self.value, self.revision) if key == b"p/d" else (b"", 0)
 
-    async def schema(self) -> str:
-        return ""
+    known_schema = ""
+
+    async def write(self, request):
+        return await carry_out(methods.WRITE_OF[type(request)](request, self), self)
 
     async def ask(self, operation: Operation) -> Result:
         self.revision += 1
@@ -316,7 +319,7 @@ class Device:
         """Stores them as one change. Returns the refusal, or the row if there is one."""
         first, run = self.revision + 1, self.database.run
         for fields in updates:
-            run(methods.update(self, DevicesUpdateRequest(device="p/d", **fields)))
+            run(methods.write(self, DevicesUpdateRequest(device="p/d", **fields)))
         change = Change(EventKind.PUT, b"p/d", self.value, self.revision, changed_at=first)
         if refusals := run(self.worker.store([change])):
             return refusals[b"p/d"].reason

@@ -10,16 +10,18 @@ from pathlib import Path
 
 from tests.planted.planting import Bug, Edit, plant
 
-SECTION, STORE = "holdfast._shared.documents.section", "holdfast._shared.documents.store"
+SECTION = "holdfast._shared.documents.section"
 EDITS = {
     "no-deletions": Edit(SECTION, "patches.put(patch, gone, None)", "pass"),
     "one-too-many": Edit(SECTION, "(self._revisions, revision)", "(self._revisions, revision - 1)"),
     "last-change-only": Edit(SECTION, "first, self._tree", "len(self._revisions) - 1, self._tree"),
     "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
     "blind-write": Edit(
-        STORE,
-        "swap.revision, swap.ends_with_revision = document.key_revision,",
-        "swap.revision, swap.ends_with_revision = (await store.read(document.device.encode()))[1],",
+        "holdfast._shared.documents.writing",
+        "    return Draft(found, document, effect, operation)",
+        "    if effect is not Effect.REMOVE:\n"
+        "        operation.put.value = operation.compare_and_set.value\n"
+        "    return Draft(found, document, effect, operation)",
     ),
     "stale-read": Edit(
         "holdfast_node.devices.store",

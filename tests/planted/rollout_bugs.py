@@ -18,6 +18,7 @@ from tests.planted.planting import Bug, Edit
 _JOB, _STAGES = "holdfast_worker.rollout.job", "holdfast_worker.rollout.stages"
 _VERDICTS, _FLEET = "holdfast_node.rollouts.verdicts", "holdfast_node.rollouts.fleet"
 _LAYERS, _MARKS = "holdfast_node.rollouts.layers", "holdfast._shared.documents.marks"
+_STEPS = "holdfast_node.rollouts.steps"
 _DESIGN = "docs/internals/rollouts.md"
 
 _IN_ANY_RUN = (
@@ -64,7 +65,7 @@ _IN_ANY_RUN = (
         _DESIGN,
         "A worker or a node is killed during a step.",
         (
-            Edit(_FLEET, "mark.step >= step", "mark.step > step"),
+            Edit(_STEPS, "mark.step >= request.step", "mark.step > request.step"),
             Edit(_FLEET, "if has_it or not change.selects", "if False or not change.selects"),
         ),
     ),
@@ -83,8 +84,8 @@ _BY_SCHEDULE = (
         _DESIGN,
         "A write of the step meets a conflict after the undo, and is computed again.",
         (
-            Edit(_FLEET, "mark is not None and mark.step >= step", "mark is not None and mark.step == step"),
-            Edit(_FLEET, "await step.check()", "(lambda: step.check)()"),
+            Edit(_STEPS, "mark.step >= request.step", "mark.step == request.step"),
+            Edit(_STEPS, "inputs.fetched((self, revision), allow)", "pass"),
         ),
     ),
     Bug(

@@ -26,10 +26,12 @@ from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.job_keys import LEASES, STATES
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol import wire
+from holdfast.devices._fake import carry_out
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
 from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import Records
+from holdfast_node.rollouts.steps import DeviceStep
 from holdfast_worker.rollout.job import Rollout
 from holdfast_worker.run import Run
 
@@ -48,7 +50,7 @@ class Keys:
     searches_at_shards = has_tombstones = found_tombstone = False
     elapsed_ms = age_ms = 0
     is_full = False
-    home = Home(0)
+    home, known_schema = Home(0), None
 
     def __init__(self, written=None, store=None, delay=None):
         self.written, self.store, self.delay = written, store or FakeStore(), delay
@@ -72,6 +74,11 @@ class Keys:
         if is_swap:
             self.written(operation.key.decode(), operation.compare_and_set.value)
         return result
+
+    async def write(self, request):
+        is_step = isinstance(request, cache_pb2.DeviceStep)
+        write = DeviceStep(request, self.allow) if is_step else methods.WRITE_OF[type(request)](request, self)
+        return await carry_out(write, self)
 
     async def schema(self):
         return (await methods.get_schema(self)).schema
@@ -114,24 +121,24 @@ class World:
     async def update(self, device, replace=False, **sections):
         texts = {name: json.dumps(patch) for name, patch in sections.items()}
         request = devices_pb2.DevicesUpdateRequest(device=device, replace=replace, **texts)
-        return await methods.update(self.keys, request)
+        return await methods.write(self.keys, request)
 
     async def sync(self, device, reported=None):
         """Returns all its settings."""
         text = "" if reported is None else json.dumps(reported)
-        answer = await methods.sync(self.keys, devices_pb2.DevicesSyncRequest(device=device, reported=text))
+        answer = await methods.write(self.keys, devices_pb2.DevicesSyncRequest(device=device, reported=text))
         return json.loads(answer.patch)
 
     async def live(self, device, react=lambda settings: settings, every_s=2.0):
         """A device that is online. react: gives its report; None: it falls silent."""
         while True:
-            answer = await methods.sync(self.keys, devices_pb2.DevicesSyncRequest(device=device))
+            answer = await methods.write(self.keys, devices_pb2.DevicesSyncRequest(device=device))
             if (report := react(json.loads(answer.patch))) is None:
                 return
             request = devices_pb2.DevicesSyncRequest(
                 device=device, reported=json.dumps(report), since=answer.point
             )
-            await methods.sync(self.keys, request)
+            await methods.write(self.keys, request)
             await asyncio.sleep(every_s)
 
     async def call(self, method, name, **fields):
@@ -144,6 +151,7 @@ class World:
 
         keys = Keys(self._written, self.keys.store, self.delay)
         methods = Methods(keys, Records(self.jobs, "fleet"), prepare, lambda: 7)
+        keys.allow = methods.allow
         return await getattr(methods, method.lower())(request)
 
     async def start(self, name, desired, dry_run=False, **plan):
@@ -307,7 +315,7 @@ class Trial:
             await world.update(name, labels={"site": self.random.choice("aab")})
             return
         if how == "anew":
-            await methods.delete(world.keys, devices_pb2.DevicesDeleteRequest(device=name))
+            await methods.write(world.keys, devices_pb2.DevicesDeleteRequest(device=name))
         self.before[name] = patches.merged({} if how == "anew" else self.before[name], patch)
         await world.update(name, desired=patch)
 

@@ -9,6 +9,7 @@ from holdfast._shared.documents import methods
 from holdfast._shared.documents.home import home_of
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast._shared.revised import ending_with
+from holdfast.devices._fake import carry_out
 from holdfast.errors import InvalidError
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
@@ -20,6 +21,7 @@ class Place:
 
     now_ms, age_ms, elapsed_ms, has_queues = 1000, 0, 0, True
     has_tombstones = found_tombstone = False
+    known_schema = ""
 
     def __init__(self, name="fleet", drawn=0, incarnation=1, *, seals=True):
         self.home = home_of(name, drawn, incarnation, seals)
@@ -38,10 +40,8 @@ class Place:
     async def read(self, key):
         return self.keys.get(key, (b"", 0))
 
-    peek = read
-
-    async def schema(self):
-        return ""
+    async def write(self, request):
+        return await carry_out(methods.WRITE_OF[type(request)](request, self), self)
 
     async def ask(self, operation):
         if operation.HasField("put"):

@@ -7,8 +7,8 @@ import struct
 import unicodedata
 
 import pytest
-from holdfast._shared.documents.methods import NO_POINT
 from holdfast._shared.documents.patches import delta, fields
+from holdfast._shared.documents.syncing import NO_POINT
 from holdfast.testing import FakeClient
 from holdfast_chaos.checkers.services.fleet import merge
 

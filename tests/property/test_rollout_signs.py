@@ -32,7 +32,7 @@ def world(monkeypatch):
     found = World()
     for module in (fetches, presence):
         monkeypatch.setattr(module, "monotonic", lambda: asyncio.get_running_loop().time())
-    monkeypatch.setattr(presence, "call_devices", lambda _, request, _s: methods.update(found.keys, request))
+    monkeypatch.setattr(presence, "call_devices", lambda _, request, _s: methods.write(found.keys, request))
     return found
 
 

@@ -28,7 +28,7 @@ async def fetch(world, name="d"):
 
 async def send(world, name="d", **fields):
     fields = {key: json.dumps(it) if type(it) is dict else it for key, it in fields.items()}
-    return await methods.update(world.keys, devices_pb2.DevicesUpdateRequest(device=name, **fields))
+    return await methods.write(world.keys, devices_pb2.DevicesUpdateRequest(device=name, **fields))
 
 
 async def obey(world, name="d"):
@@ -203,7 +203,7 @@ async def test_the_undo_of_a_repair_that_never_arrived_names_the_device_that_sti
 
 
 async def sync(world, **fields):
-    return await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="d", **fields))
+    return await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="d", **fields))
 
 
 @in_world
@@ -336,7 +336,7 @@ async def test_devices_whose_documents_are_deleted_stay_in_the_count(world):
     await world.start("it", {"rate": 0}, **ALL)
     await world.work("it", 1)
     await fetch(world)
-    await methods.delete(world.keys, devices_pb2.DevicesDeleteRequest(device="d"))
+    await methods.write(world.keys, devices_pb2.DevicesDeleteRequest(device="d"))
 
     found = await world.work("it", 10 * DEADLINE_S)
 

@@ -31,7 +31,7 @@ async def test_a_device_that_echoes_the_setting_does_not_override_it(world):
     await world.start("it", {"level": "new"}, **ALL)
     await world.work("it", 1)
     text = '{"level":"new"}'
-    await methods.update(
+    await methods.write(
         world.keys, devices_pb2.DevicesUpdateRequest(device="d00", desired=text, reported=text)
     )
 
@@ -121,11 +121,11 @@ async def test_devices_that_already_report_the_value_are_not_chosen_as_canaries(
 async def test_a_value_that_is_desired_but_not_reported_is_sent_again_and_judged(world, report, state):
     """A second rollout of a value must not be done while the device lacks it."""
     await fleet(world, 1, online=())
-    point = (await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="d00"))).point
+    point = (await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="d00"))).point
     await world.start("it", {"level": 0})
     assert (await world.work("it", 5 * DEADLINE_S)).state == "running"
 
-    missed = await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="d00", since=point))
+    missed = await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="d00", since=point))
     await world.sync("d00", report)
 
     assert (missed.patch, (await world.work("it")).state) == ('{"level":0}', state)
@@ -219,8 +219,8 @@ async def test_a_device_that_never_reported_the_value_has_a_delta_once_it_is_tak
     assert await deltas() == dict.fromkeys(("reports", "syncs"), '{"net":{"mtu":1}}')
 
     await world.update("reports", reported={"net": {"mtu": 1}})
-    point = (await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="syncs"))).point
-    await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="syncs", since=point))
+    point = (await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="syncs"))).point
+    await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="syncs", since=point))
 
     assert await deltas() == {}
 
@@ -235,7 +235,7 @@ async def test_a_late_write_spares_a_device_that_was_created_anew_after_the_undo
     world.delay = lambda: 0
     await ended(world, "it", "undo")
 
-    await methods.delete(world.keys, devices_pb2.DevicesDeleteRequest(device="d00"))
+    await methods.write(world.keys, devices_pb2.DevicesDeleteRequest(device="d00"))
     await world.update("d00", desired={"level": 1})
     await asyncio.sleep(20)
 

@@ -18,12 +18,13 @@ Empty this when a release is recorded.
 """
 
 WITHOUT_LEVEL: Final = {
-    # The node that a client calls converts or obeys these. It neither stores nor forwards them.
+    # The node that a client calls converts or obeys these. It never stores them, and forwards a device's
+    # operation only to a node whose welcome has `writes_devices`.
     *(f"holdfast.v1.Operation.{name}_text" for name in ("key", "value", "prefix", "txn")),
     *(
         f"holdfast.v1.{kind}.{act}_device"
         for kind in ("Operation", "Result")
-        for act in ("get", "update", "delete")
+        for act in ("get", "update", "delete", "sync", "import", "step")
     ),
     "holdfast_node.v1.RawStreamRequest.forward",
     "holdfast_node.v1.RawStreamRequest.text",

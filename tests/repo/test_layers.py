@@ -22,7 +22,9 @@ PURE = (
     "holdfast.shardmap",
     "holdfast.token",
     "holdfast.errors",
-    "holdfast._shared.documents.*",
+    "holdfast._shared.documents.[!i]*",  # `inputs` waits for what the others lack
+    "holdfast._shared.documents.importing",
+    "holdfast._shared.documents.intents",
     "holdfast._shared.hosts",
     "holdfast._shared.retry",
     "holdfast._shared.link.liveness",

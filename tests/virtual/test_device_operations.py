@@ -98,8 +98,7 @@ async def test_an_invalid_operation_is_refused_alone_and_names_its_field(cluster
         (get("a", token=b"x"), "token"),
         (get("a") | {"key": b"a"}, "key"),
         (update("a", desired="[]"), "desired"),
-        (update("a", desired="{}") | {"not_after_ms": 5}, "not_after_ms"),
-        (update("a", desired="{}", with_documents=True), "with_documents"),
+        (update("a", desired="{}") | {"not_after_ms": 2**63}, "not_after_ms"),
         (update("a", desired="{}", if_version=3), "if_version"),
     ]
     for way in WAYS:

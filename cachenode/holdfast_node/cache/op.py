@@ -11,10 +11,9 @@ request path: that is quicker to create and to read than a named tuple or a data
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from holdfast.keys import KeyRange
-from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 from msgspec import Struct
 
 from holdfast_node import limits
@@ -31,6 +30,15 @@ READ_KINDS = frozenset((GET, SCAN, GET_MANY, TAKE))
 QUEUE_KINDS = frozenset((TAKE, CONFIRM))
 # The range of these kinds may extend beyond a shard. The shard in which it starts responds with a page.
 PAGED_KINDS = frozenset((SCAN, TAKE))
+
+DEVICE_METHODS = {
+    "get_device": "Get",
+    "update_device": "Update",
+    "delete_device": "Delete",
+    "sync_device": "Sync",
+    "import_device": "Import",
+}
+"""The method of Devices for each public field of Operation.kind."""
 
 # Op.presence: whether the key must exist.
 EITHER, ABSENT, PRESENT = 0, 1, 2
@@ -127,21 +135,19 @@ class MirrorStep(NamedTuple):
 
 
 class DeviceCall(Struct, frozen=True, gc=False):
-    """A device operation of a frame, with its bytes and the data needed to respond to it.
-
-    `namespace`, `device` and `view` are set for a get that is served from its key's value.
+    """A device operation, with its bytes and the data needed to respond to it.
 
     Attributes:
-        update: The request of an update that may be executed as a compare-and-set.
-        result: The encoded Result to send once that compare-and-set has succeeded.
+        namespace, device, view: Set for a get that can be answered from its key's value alone.
+        field, request: For any other, its field of holdfast.v1.Operation, and the request in that field.
     """
 
     data: bytes
     namespace: str = ""
     device: str = ""
     view: int = 0
-    update: DevicesUpdateRequest | None = None
-    result: bytes = b""
+    field: str = ""
+    request: Any = None
 
 
 class Columns(Struct, frozen=True):
@@ -163,8 +169,8 @@ class Op(Struct, frozen=True, gc=False):
 
     Attributes:
         sequence: The sequence number. It is at least 1, except that the steps of a Txn have 0.
-        kind: One of GET to DEVICE_CALL. No DEVICE_CALL reaches a shard, because Devices carries it out in
-            several steps.
+        kind: One of GET to DEVICE_CALL. No DEVICE_CALL reaches a log: the leader computes a
+            COMPARE_AND_SET or a DELETE from it.
         key: The key's place, or b'' for TXN, GET_MANY, PUT_MANY and all kinds with a `range`.
         not_after: The stamp, in ms, after which a write must not take effect.
         check: The CRC-32 of a write's bytes. It distinguishes a retry from a reused sequence number.
@@ -173,6 +179,7 @@ class Op(Struct, frozen=True, gc=False):
         if_revision: The revision that the key must have, 0 if it must be absent, or NO_REVISION.
             CompareAndSet uses this field too.
         presence: Whether the key must exist: EITHER, ABSENT or PRESENT.
+        return_previous: Whether a write returns the key's value or, for a DEVICE_CALL, parts of the document.
         level: The level of a read, which is never 0. `bound_ms` and `or_linearizable` qualify it.
         range: The range of a SCAN (starting at its `from`), a range delete, TAKE, CONFIRM or MIRROR_STEP.
         limit: The most items that a SCAN or TAKE returns.

@@ -68,7 +68,7 @@ def _apply_in_order(
         elif op.many is not None:
             result = _apply_columns(space, sessions, session, op.many)
         elif not stamp_ms <= op.not_after <= latest_ms:
-            result = _untimely(op, stamp_ms)
+            result = untimely(op, stamp_ms)
         else:
             check = idempotent_check(op, keyed[len(results)]) if is_keyed else op.check
             may_be_retry = op.sequence < session.mark or op.sequence in session.applied
@@ -114,7 +114,7 @@ def _apply_without_session(space: Content, op: Op | DecodeError) -> OpResult:
     if op.many is not None:
         return OpResult(int(Reason.INVALID), message="needs a session", field="put_many")
     if not space.stamp_ms <= op.not_after <= space.stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX:
-        return _untimely(op, space.stamp_ms)
+        return untimely(op, space.stamp_ms)
     return _write(space, op)
 
 
@@ -137,7 +137,8 @@ def _table_full(*, is_keyed: bool) -> OpResult:
     return OpResult(int(Reason.BUSY), message=message, retry_after_ms=BUSY_RETRY_MS)
 
 
-def _untimely(op: Op, stamp_ms: int) -> OpResult:
+def untimely(op: Op, stamp_ms: int) -> OpResult:
+    """Returns the refusal of a write whose not_after has passed, or is too far ahead."""
     if op.not_after < stamp_ms:
         late = stamp_ms - op.not_after
         return OpResult(int(Reason.TOO_LATE), message=f"the write arrived {late} ms after its not_after_ms")

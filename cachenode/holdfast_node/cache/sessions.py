@@ -223,6 +223,16 @@ class Sessions:
         """Returns whether the table is too full to accept new records."""
         return self.byte_count >= limits.REPEAT_TABLE_BYTES_MAX
 
+    def result_of(self, session_id: bytes, op: Op, stamp_ms: int) -> OpResult | None:
+        """Returns the result for a retried device call, or None if the call is new. It changes nothing.
+
+        The record has the check of the write that the leader has computed, not that of the call.
+        """
+        if (session := self.table.get(session_id)) is None:
+            return None
+        known = session.applied.get(op.sequence)
+        return session.retry_result(op, known[0] if known else 0, stamp_ms)
+
     def sampled_ends_ms(self, every: int) -> list[int]:
         """Returns the expiry time of one in `every` records, from each session for idempotency keys."""
         return [

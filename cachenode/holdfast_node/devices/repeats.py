@@ -17,7 +17,6 @@ from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.methods import Done
 from holdfast_node.rpc import errors
 
-METHODS: Final = frozenset(("Update", "Sync", "Delete", "Import"))
 ASSUMED_WAIT_MS: Final = 45_000
 """The assumed age of a retry's first attempt, which the retry does not state.
 

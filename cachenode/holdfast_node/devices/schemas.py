@@ -18,29 +18,14 @@ class Schemas:
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._known: dict[str, tuple[float, str]] = {}  # Each text has the time at which its read began.
-        self._renewing: set[str] = set()
-
-    def peek(self, namespace: str) -> str | None:
-        """Returns the cached schema, or None if it is missing or must be read again.
-
-        One caller gets None before the schema expires. Otherwise all calls would have to wait whenever it
-        expires.
-        """
-        if (known := self._known.get(namespace)) is None or (age_s := self._now() - known[0]) >= VALID_S:
-            return None
-        if age_s >= VALID_S / 2 and namespace not in self._renewing:
-            self._renewing.add(namespace)
-            return None
-        return known[1]
 
     def get(self, namespace: str) -> str | None:
         """Returns the cached schema, or None if the caller must read it and call `put`."""
-        return None if namespace in self._renewing else self.peek(namespace)
+        known = self._known.get(namespace)
+        return known[1] if known and self._now() - known[0] < VALID_S else None
 
     def put(self, namespace: str, text: str, read_at: float) -> None:
         self._known[namespace] = read_at, text
-        self._renewing.discard(namespace)
 
     def keep_only(self, namespaces: Collection[str]) -> None:
         self._known = {name: known for name, known in self._known.items() if name in namespaces}
-        self._renewing.intersection_update(namespaces)

@@ -1,14 +1,14 @@
 """The handlers of holdfast.v1.Devices.
 
-Any node can serve any device, and keeps no per-device state between calls.
+Any node accepts any call. It serves reads itself, and sends writes to the leader of their shard (writer.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections import defaultdict
-from collections.abc import Callable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
@@ -21,12 +21,14 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.devices import levels, repeats, schemas
+from holdfast_node.devices import levels, operations, repeats, schemas
 from holdfast_node.devices.fleet_watch import watch_fleet
+from holdfast_node.devices.forwarding import Routes, operation_of
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.permissions import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
-from holdfast_node.devices.store import UNKNOWN_AGE_MS, ClusterStore, Shared
+from holdfast_node.devices.store import ClusterStore, Shared
+from holdfast_node.devices.writer import DeviceWriter
 from holdfast_node.feature_levels import (
     DEVICE_CREDENTIALS_LEVEL,
     DEVICES_LEVEL,
@@ -43,6 +45,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
 from holdfast_node.requests.outbox import Outbox
+from holdfast_node.requests.request import RequestSpec
 from holdfast_node.rpc.permissions import recorded
 from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.origin import Origin
@@ -51,34 +54,28 @@ REOPEN_S: Final = 0.2
 """The average pause of a watch whose shard has moved."""
 PAUSE_S_MAX: Final = 3.0
 """The longest pause of an open watch while the queue is full."""
-BEHIND_LOCKS_MAX: Final = 512
-"""The most calls that may wait for another call to the same device. Further calls get BUSY."""
-_WITH_TOKENS: Final = frozenset(("Get", "Update", "Delete"))
+FOLLOWERS_MAX: Final = 512
+"""The most queued calls that may be under way beside another call of their device. Further ones get BUSY."""
 
 Finish = Callable[[Any, Origin | None], None]
 """A callback for the response or exception, and the origin of the latest result for the device's key."""
-
-
-class _DeviceLock(asyncio.Lock):
-    calls = 0
-    """The number of calls that hold the lock or wait for it.
-
-    `locked` cannot show this, because it is false while the lock passes to the next waiter.
-    """
 
 
 class DevicesService:
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
         self.schemas = schemas.Schemas(context.now)
-        self._shared = Shared(context, gateway, self.schemas, asyncio.Lock(), set(), {})
+        routes = Routes(context, gateway, forwarder, self._in_task)
+        self._shared = Shared(routes, self.schemas, asyncio.Lock(), set(), {})
+        self.writer = DeviceWriter(context, self)
+        context.start_device_calls = self.writer.start
         self._signals = Signals(context, forwarder)
         self._watch_prefix = WatchService(context, forwarder).watch_prefix
         # Three queues for each namespace, so that neither a returning fleet nor a search holds up others.
         self._queues: defaultdict[tuple[str, str], Queue] = defaultdict(partial(Queue, context.now))
-        self._behind_locks = 0
-        self._tasks: dict[Ticket, asyncio.Task[None]] = {}
-        self._locks: defaultdict[tuple[str, str], _DeviceLock] = defaultdict(_DeviceLock)
+        self._queued_writes: Counter[tuple[str, str]] = Counter()  # those under way, by namespace and device
+        self._followers = 0
+        self._tasks: set[asyncio.Task[None]] = set()
         core.metadata_listeners.add(self._forget_deleted_namespaces)
 
     def _forget_deleted_namespaces(self) -> None:
@@ -98,13 +95,13 @@ class DevicesService:
         """Returns the methods that both the main port and the device port serve."""
         queued = methods.UNARY.keys() - {"SetSchema"}
         quick: dict[str, QuickHandler] = {
-            name: partial(self._enter_write if name in repeats.METHODS else self._enter, name)
+            name: partial(self._enter_write if name in methods.WRITES else self._enter, name)
             for name in queued
         }
         others = {"SetSchema": self._set_schema, "Watch": self._watch, "WatchFleet": self._watch_fleet}
         return [
             method._replace(refusal=repeats.status_of)
-            if method.path.split("/")[-1] in repeats.METHODS
+            if method.path.split("/")[-1] in methods.WRITES
             else method
             for method in methods_of(pb, "Devices", others, quick)
         ]
@@ -125,9 +122,25 @@ class DevicesService:
 
     async def close(self) -> None:
         """Cancels the remaining calls, and waits for them to end."""
-        for task in self._tasks.values():
+        for task in self._tasks:
             task.cancel()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _in_task(self, work: Coroutine[Any, Any, Any], done: Callable[[Any], None]) -> None:
+        """Passes the result of `work`, or its error, to `done`."""
+
+        async def run() -> None:
+            try:
+                outcome = await work
+            except HoldfastError as exc:
+                outcome = exc
+            except Exception:  # noqa: BLE001 - `defect` logs it
+                outcome = operations.defect("a device call")
+            done(outcome)
+
+        self._tasks.add(task := asyncio.create_task(run()))
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: work.close())  # it may have been cancelled before it began
 
     def _check(self, caller: Caller, method: str, request: Any) -> bool:
         """Validates and authorizes a request, and returns whether the caller is admitted only as a device.
@@ -140,27 +153,23 @@ class DevicesService:
         is_device = context.authorizer.is_active and authorize(caller, namespace, method, request)
         if context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
-        self._check_namespace(
+        self.check_namespace(
             namespace, DEVICE_CREDENTIALS_LEVEL if is_device and caller.device else DEVICES_LEVEL
         )
         return is_device
 
-    def names_of(self, namespace: str, level: int = DEVICES_LEVEL) -> tuple[str, ...]:
+    def names_of(self, namespace: str) -> tuple[str, ...]:
         """Returns the names that a frame's operation may give as its namespace.
 
         The result is empty if the namespace cannot hold devices.
         """
         try:
-            self._check_namespace(namespace, level)
+            self.check_namespace(namespace)
         except HoldfastError:
             return ()
         return "", namespace
 
-    def is_writing(self, namespace: str, device: str) -> bool:
-        """Returns whether a call on this node is changing the device's document."""
-        return (namespace, device) in self._locks
-
-    def _check_namespace(self, namespace: str, level: int) -> None:
+    def check_namespace(self, namespace: str, level: int = DEVICES_LEVEL) -> None:
         """Raises INVALID if the namespace cannot hold devices, or the cluster is below the feature level."""
         if self._context.feature_level < level:
             raise messages.invalid(
@@ -203,14 +212,14 @@ class DevicesService:
         except HoldfastError as refusal:
             finish(refusal.with_traceback(None))
 
-    def _enter(self, method: str, request: Any, call: Call, done: Done) -> None:
-        self.enter(method, request, call, partial(_respond, done))
-
-    def enter(self, method: str, request: Any, call: Call, done: Finish) -> None:
-        """Checks a call and queues it. Raises HoldfastError if it is refused."""
-        is_device = self._check(call.caller, method, request)
-        if is_device or method == "Sync":
+    def _enter(self, method: str, request: Any, call: Call, respond: Done) -> None:
+        """Checks a unary call, and starts or queues it. Raises HoldfastError if it is refused."""
+        done = partial(_respond, respond)
+        if self._check(call.caller, method, request) or method == "Sync":
             queue = self._queue(request.namespace, "devices")
+        elif method in methods.WRITES:
+            self._write(method, RequestSpec(request.namespace, operation_of(request)), call, done)
+            return
         else:
             queue = self._queue(request.namespace, "searches" if method in methods.SEARCHES else "operators")
         ticket = Ticket(call, self._group_of(request), partial(self._start, queue, method, request, done))
@@ -237,43 +246,77 @@ class DevicesService:
             context.count_refusal(request.namespace, refusal)
             context.slow.add_wait(request.namespace, "device", reason, ticket.call.began, context.now())
             done(refusal, None)
-        else:
-            self._tasks[ticket] = asyncio.create_task(self._serve(queue, method, request, done, ticket))
+            return
 
-    async def _serve(self, queue: Queue, method: str, request: Any, done: Finish, ticket: Ticket) -> None:
-        """Runs a queued call and passes its outcome to `done`.
-
-        It ends by the call's deadline, even if the client has gone.
-        """
-        store, is_device = None, False
-        try:
-            # Check again, because a permission may have been revoked while the call waited.
-            call, namespace = ticket.call, request.namespace
-            is_device = self._authorize(call, method, request)
-            store = self.store(namespace, call)
-            if is_device and method == "Get":
-                request.fetch = True
-            if method in _WITH_TOKENS:
-                store.follow(request.device.encode())
-            if method in methods.WRITES:
-                response = await self._run_alone(queue, ticket, store, method, request)
-            elif method == "Get" and (request.level or request.bound_ms):
-                options = levels.options_of(request, self._context)
-                response = await levels.get(store, request, options, self.mirror_of(namespace))
-            else:
-                response = await _run(store, method, request)
-            if store.age_ms:
-                self._add_age(namespace, method, store.age_ms, response)
-            if method in _WITH_TOKENS and request.with_token:
-                response.token = store.token(is_narrow=is_device)
-            if is_device and method != "Sync":
-                _hide_from_device(response)
-            done(response, store.origin(is_narrow=is_device))
-        except Exception as exc:  # noqa: BLE001 - `done` logs defects
-            done(exc, store.origin(is_narrow=is_device) if store else None)
-        finally:
-            del self._tasks[ticket]
+        def finish(outcome: Any, origin: Origin | None) -> None:
             queue.leave(ticket)
+            done(outcome, origin)
+
+        try:
+            if method in methods.WRITES:
+                self._write_queued(queue, ticket, method, request, finish)
+            else:
+                self._read(method, request, ticket.call, finish)
+        except HoldfastError as exc:
+            finish(exc.with_traceback(None), None)
+
+    def _write_queued(self, queue: Queue, ticket: Ticket, method: str, request: Any, done: Finish) -> None:
+        """Starts a write from a queue, whose next batch must not wait for a device that sends many."""
+        under_way, name = self._queued_writes, (request.namespace, request.device)
+        if is_follower := name in under_way:
+            queue.leave(ticket)
+            if self._followers >= FOLLOWERS_MAX:
+                message = "too many calls are writing to this device"
+                raise error(Reason.BUSY, message, retry_after_ms=random.randint(200, 1000))
+
+        def finish(outcome: Any, origin: Origin | None) -> None:
+            self._followers -= is_follower
+            under_way[name] -= 1
+            if not under_way[name]:
+                del under_way[name]
+            done(outcome, origin)
+
+        self._write(method, RequestSpec(request.namespace, operation_of(request)), ticket.call, finish)
+        self._followers += is_follower
+        under_way[name] += 1
+
+    def start_write(self, method: str, spec: RequestSpec, call: Call, done: Finish) -> None:
+        """Checks and starts the write of a stream. Raises HoldfastError if it is refused."""
+        self._check(call.caller, method, _request_in(spec))
+        self._write(method, spec, call, done)
+
+    def _write(self, method: str, spec: RequestSpec, call: Call, done: Finish) -> None:
+        """Sends a write to its leader. `done` is called by the call's deadline, unless this raises."""
+        request = _request_in(spec)
+        is_device = self._authorize(call, method, request)  # a permission may have ended while it waited
+        store = self.store(spec.namespace, call)
+        store.follow(request.device.encode())
+        store.start_write(spec, partial(_finish, store, request, is_device, done))
+
+    def start_get(self, request: pb.DevicesGetRequest, call: Call, done: Finish) -> None:
+        """Checks and starts the get of a stream. Raises HoldfastError if it is refused."""
+        self._check(call.caller, "Get", request)
+        self._read("Get", request, call, done)
+
+    def _read(self, method: str, request: Any, call: Call, done: Finish) -> None:
+        """Starts a read. `done` is called by the call's deadline, unless this raises."""
+        is_device = self._authorize(call, method, request)  # a permission may have ended while it waited
+        store = self.store(request.namespace, call)
+        if method == "Get":
+            request.fetch |= is_device
+            store.follow(request.device.encode())
+        self._in_task(self._serve(store, method, request), partial(_finish, store, request, is_device, done))
+
+    async def _serve(self, store: ClusterStore, method: str, request: Any) -> Any:
+        mirror = self.mirror_of(request.namespace)
+        await store.make_way(request.ByteSize())
+        if method == "Get" and (request.level or request.bound_ms):
+            response = await levels.get(store, request, levels.options_of(request, self._context), mirror)
+        else:
+            response = await methods.UNARY[method](store, request)
+        if store.age_ms:
+            operations.add_age(response, store.age_ms, mirror)
+        return response
 
     def store(self, namespace: str, call: Call) -> ClusterStore:
         """Returns access to a namespace's keys, for a call whose permissions have been checked."""
@@ -297,19 +340,6 @@ class DevicesService:
         has_small_disk = memory.disk is not None and memory.disk.keys_bytes_max < 2 * memory.keys_bytes_max
         return self._core.metadata.splits_by_size and not has_small_disk
 
-    def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
-        """Adds the data's age to the response of a call that only read, and not from the primary.
-
-        Raises READ_ONLY if the call needs the primary: an update that changes nothing here may change
-        something there, and a device must not stay with a namespace that gets no more changes.
-        """
-        if method in ("Update", "Import", "Delete") or (
-            age_ms == UNKNOWN_AGE_MS and method in ("Sync", "Watch")
-        ):
-            raise error(Reason.READ_ONLY, self.mirror_of(namespace).refusal_text())
-        if method != "GetSchema":
-            response.age_ms = age_ms
-
     def mirror_of(self, namespace: str) -> Mirror:
         """Returns the namespace's mirror setting, as far as this node knows it."""
         space = self._core.namespaces.get(namespace)
@@ -318,36 +348,6 @@ class DevicesService:
     def _group_of(self, request: Any) -> int:
         entry = self._context.routing.map.locate(request.namespace, getattr(request, "device", "").encode())
         return entry.group if entry else 0
-
-    async def _run_alone(
-        self, queue: Queue, ticket: Ticket, store: ClusterStore, method: str, request: Any
-    ) -> Any:
-        """Runs a write while holding the device's lock on this node.
-
-        This only avoids conflicts between the node's own calls; correctness does not depend on it.
-        """
-        lock = self._locks[name := (request.namespace, request.device)]
-        if must_wait := lock.calls > 0:
-            queue.leave(ticket)  # one device must not hold up the next batch
-            if self._behind_locks >= BEHIND_LOCKS_MAX:
-                raise error(
-                    Reason.BUSY,
-                    "too many calls are writing to this device",
-                    retry_after_ms=random.randint(200, 1000),
-                )
-        lock.calls += 1
-        self._behind_locks += must_wait
-        try:
-            await (store.wait_for(lock) if must_wait else lock.acquire())
-            try:
-                return await _run(store, method, request)
-            finally:
-                lock.release()
-        finally:
-            self._behind_locks -= must_wait
-            lock.calls -= 1
-            if not lock.calls:
-                del self._locks[name]
 
     async def _watch_fleet(self, request: pb.DevicesWatchFleetRequest, call: Call) -> None:
         await self._context.formed()
@@ -412,7 +412,7 @@ class DevicesService:
         response = await methods.missed(store, request, for_device=not observes)
         response.token = store.token(is_narrow=is_device)
         if store.age_ms:
-            self._add_age(request.namespace, "Watch", store.age_ms, response)
+            operations.add_age(response, store.age_ms, self.mirror_of(request.namespace))
         return response
 
     async def _missed(self, watch: Call, request: Any, *, is_first: bool) -> pb.DevicesWatchResponse:
@@ -441,9 +441,18 @@ def _respond(done: Done, outcome: Any, _: Origin | None) -> None:
     done(outcome if isinstance(outcome, Exception) else outcome.SerializeToString())
 
 
-async def _run(store: ClusterStore, method: str, request: Any) -> Any:
-    await store.make_way(request.ByteSize())
-    return await methods.UNARY[method](store, request)
+def _request_in(spec: RequestSpec) -> Any:
+    return getattr(spec.operation, spec.operation.WhichOneof("kind") or "")
+
+
+def _finish(store: ClusterStore, request: Any, is_device: bool, done: Finish, outcome: Any) -> None:
+    """Passes a call's outcome on, with its session token, and without what a device may not see."""
+    if not isinstance(outcome, Exception):
+        if getattr(request, "with_token", False):
+            outcome.token = store.token(is_narrow=is_device)
+        if is_device:
+            _hide_from_device(outcome)
+    done(outcome, store.origin(is_narrow=is_device))
 
 
 def _hide_from_device(response: Any) -> None:

@@ -6,15 +6,14 @@ It implements `holdfast._shared.documents.store.Store`.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import random
-from typing import Final, NamedTuple
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import methods, schema
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.protocol import wire
-from holdfast.errors import ConditionFailedError, DeadlineError, HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import position
 from holdfast.token import Token
 from holdfast.types import Level
@@ -23,6 +22,7 @@ from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 from msgspec.structs import replace
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
+from holdfast_node.devices.forwarding import ForwardedWrite, Routes, operation_of
 from holdfast_node.devices.schemas import Schemas
 from holdfast_node.feature_levels import (
     CONNECTIONS_LEVEL,
@@ -33,9 +33,7 @@ from holdfast_node.feature_levels import (
     TRIALS_LEVEL,
 )
 from holdfast_node.requests.call import Call, Step
-from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.request import RequestSpec, for_gets
+from holdfast_node.requests.request import RequestSpec, Success, for_gets
 from holdfast_node.shard.origin import Origin
 
 RUN_VALID_S, RUN_TIMEOUT_S, RUN_RETRY_S = 0.5, 1.0, 5.0
@@ -43,7 +41,6 @@ RUN_VALID_S, RUN_TIMEOUT_S, RUN_RETRY_S = 0.5, 1.0, 5.0
 
 The bridge's key may be in another shard, whose failure must not hold up reads of documents.
 """
-CONFLICT_PAUSE_S: Final = 0.004
 LARGE_BYTES, LARGE_PAUSE_S = 4096, 0.001
 UNKNOWN_AGE_MS: Final = 2**32 - 1
 """The age that is reported when it is unknown, because another cluster may now be the primary."""
@@ -59,22 +56,27 @@ class Shared(NamedTuple):
         runs: The run of each namespace's bridge, with the time until which it is valid.
     """
 
-    context: NodeContext
-    gateway: Gateway
+    routes: Routes
     schemas: Schemas
     large: asyncio.Lock
     scanning: set[ClusterStore]
-    runs: dict[str, tuple[float, int]] = {}  # noqa: RUF012 - the service gives its own
+    runs: dict[str, tuple[float, int]]
 
 
 class ClusterStore:
     """Reads and writes keys through the gateway, for a call whose permissions have been checked."""
 
     def __init__(self, shared: Shared, namespace: str, call: Call, home: Home) -> None:
-        self._context, self._gateway, self._schemas, self._large, self._scanning, self._runs = shared
-        self._namespace, self._caller = namespace, call.caller.cleared(namespace, call.clearance)
-        self._call, self._answered_at = call, call.began
-        self._has_begun, self._is_large, self._rules = False, False, ""
+        self.routes, self._schemas, self._large, self._scanning, self._runs = shared
+        self._context, self._gateway, self.in_task = (
+            self.routes.context,
+            self.routes.gateway,
+            self.routes.in_task,
+        )
+        self.namespace, self.caller = namespace, call.caller.cleared(namespace, call.clearance)
+        self.call, self._answered_at = call, call.began
+        self._has_begun = self._is_large = False
+        self.known_schema = self._schemas.get(namespace)
         self._is_admitted, self.found_tombstone = call.is_admitted, False
         self.now_ms, self.home, self.age_ms = 0, home, 0
         self._followed = b""
@@ -106,16 +108,16 @@ class ClusterStore:
 
     @property
     def elapsed_ms(self) -> int:
-        return int(1000 * (self._answered_at - self._call.began))
+        return int(1000 * (self._answered_at - self.call.began))
 
     async def wait_for(self, lock: asyncio.Lock) -> None:
         """Acquires the lock, or raises DEADLINE if the call's deadline passes first."""
         try:
-            async with asyncio.timeout(self._call.deadline - self._context.now()):
+            async with asyncio.timeout(self.call.deadline - self._context.now()):
                 await lock.acquire()
         except TimeoutError:
             now = self._context.now()
-            self._context.slow.add_wait(self._namespace, "device", "DEADLINE", self._answered_at, now)
+            self._context.slow.add_wait(self.namespace, "device", "DEADLINE", self._answered_at, now)
             raise error(Reason.DEADLINE, "the deadline passed while the call waited behind others") from None
 
     async def make_way(self, size_bytes: int) -> None:
@@ -123,7 +125,7 @@ class ClusterStore:
 
         Several large calls in a row would otherwise cause elections.
         """
-        if self._is_large or size_bytes > LARGE_BYTES or (self._rules and schema.is_slow(self._rules)):
+        if self._is_large or size_bytes > LARGE_BYTES:
             self._is_large = True
             await self.take_turn()
 
@@ -134,14 +136,14 @@ class ClusterStore:
         finally:
             self._large.release()
 
-    def _step(self) -> Call:
+    def step(self) -> Call:
         """Returns a call for one operation. Ending that call releases the memory of its response."""
-        step = Step(self._call, self._caller, self._context.now())
+        step = Step(self.call, self.caller, self._context.now())
         step.is_admitted = self._is_admitted
         if not self._has_begun:  # the first operation accounts for the wait in the queue
-            self._has_begun, step.waits_since = True, self._call.began
-        if step.deadline <= step.began or self._call.is_over:
-            raise error(Reason.DEADLINE, "the deadline passed while other calls changed the document")
+            self._has_begun, step.waits_since = True, self.call.waits_since
+        if step.deadline <= step.began or self.call.is_over:
+            raise error(Reason.DEADLINE, "the deadline passed before the call had finished")
         return step
 
     def follow(self, key: bytes) -> None:
@@ -155,7 +157,7 @@ class ClusterStore:
         """
         if self._origin is None or not is_narrow:
             return self._origin
-        start = position(self._namespace, self.place_of(self._followed))
+        start = position(self.namespace, self.place_of(self._followed))
         return replace(self._origin, span=(start, start + b"\0"))
 
     def token(self, *, is_narrow: bool) -> bytes:
@@ -179,14 +181,14 @@ class ClusterStore:
             self.home = self.home._replace(is_mirror=self.age_ms > 0)
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
-        return await self.read_at(key, for_gets(self._namespace, _LINEARIZABLE), NO_MIRROR)
+        return await self.read_at(key, for_gets(self.namespace, _LINEARIZABLE), NO_MIRROR)
 
     async def read_at(self, key: bytes, options: RequestSpec, mirror: Mirror) -> tuple[bytes, int]:
         """Reads a key's value and revision at the requested level.
 
         `mirror` is the namespace's mirror setting, as far as this node knows it.
         """
-        step = self._step()
+        step = self.step()
         try:
             answer = await self._gateway.ask(options, step, key)
         finally:
@@ -211,36 +213,48 @@ class ClusterStore:
             self._scanning.remove(self)
 
     async def _ask(self, operation: pb.Operation) -> pb.Result:
-        # A batch first computes all its documents, then starts all its writes. Each pass of the loop is
-        # shorter, and the processor's caches make both parts faster.
-        await asyncio.sleep(0)
-        step = self._step()
+        step = self.step()
         try:
-            answer = await self._gateway.ask(RequestSpec(self._namespace, operation), step)
-        except ConditionFailedError:
-            await asyncio.sleep(CONFLICT_PAUSE_S * random.random())
-            raise
+            answer = await self._gateway.ask(RequestSpec(self.namespace, operation), step)
         finally:
             step.end()
-        origin, result = answer.origin, answer.result
-        self._record_origin(operation.key, origin, is_primary=origin.level <= Level.LINEARIZABLE)
+        self._record_origin(operation.key, answer.origin, is_primary=not age_of(answer.origin))
+        result = answer.result
         if operation.HasField("scan"):
             await self.make_way(result.ByteSize())
-        elif self._is_large:
-            with contextlib.suppress(DeadlineError):  # the write has taken effect
-                await self.make_way(0)
         return result
 
+    def start_write(self, spec: RequestSpec, done: Callable[[Any], None]) -> None:
+        """Sends a device's operation to its writer. `done` gets the response or a HoldfastError.
+
+        Raises HoldfastError if the operation is invalid.
+        """
+        step, field = self.step(), spec.operation.WhichOneof("kind") or ""
+        key = getattr(spec.operation, field).device.encode()
+
+        def finish(outcome: Success | HoldfastError) -> None:
+            step.end()
+            if isinstance(outcome, Success):
+                self._record_origin(key, outcome.origin, is_primary=True)  # a response states its own age
+            done(getattr(outcome.result, field) if isinstance(outcome, Success) else outcome)
+
+        ForwardedWrite(self.routes, spec, step, finish).start()
+
+    async def write(self, request: Any) -> Any:
+        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        spec = RequestSpec(self.namespace, operation_of(request))
+        self.start_write(spec, lambda outcome: None if future.done() else future.set_result(outcome))
+        if isinstance(outcome := await future, HoldfastError):
+            raise outcome
+        return outcome
+
     async def schema(self) -> str:
-        if (text := self._schemas.get(self._namespace)) is None:
+        if (text := self._schemas.get(self.namespace)) is None:
             now = self._context.now()
             text = (await methods.get_schema(self)).schema
             if text:
                 await schema.prepare(text, self.take_turn)
-            self._schemas.put(self._namespace, text, now)
-        if text:
-            self._rules = text
-            await self.make_way(0)
+            self._schemas.put(self.namespace, text, now)
         return text
 
     async def bridge_run(self) -> int:
@@ -248,7 +262,7 @@ class ClusterStore:
             self.age_ms
         ):  # a mirror knows no connections, and another shard's age must not count for a document
             return 0
-        now, (until, run) = self._context.now(), self._runs.get(self._namespace, (0.0, 0))
+        now, (until, run) = self._context.now(), self._runs.get(self.namespace, (0.0, 0))
         if now >= until:
             try:
                 async with asyncio.timeout(RUN_TIMEOUT_S):
@@ -257,12 +271,17 @@ class ClusterStore:
                 until, run = now + RUN_RETRY_S, 0
             except HoldfastError:
                 return 0
-            self._runs[self._namespace] = until, run
+            self._runs[self.namespace] = until, run
         return run
 
     def place_of(self, key: bytes) -> bytes:
-        units = self._context.routing.hashed_by(self._namespace)
+        units = self._context.routing.hashed_by(self.namespace)
         return key if units is None else units.placed(key)
+
+
+def age_of(origin: Origin) -> int:
+    """Returns how stale the data of a linearizable read may be, which is 0 at the primary."""
+    return 0 if origin.level <= Level.LINEARIZABLE else origin.age_ms or UNKNOWN_AGE_MS
 
 
 def is_from_primary(origin: Origin, requested_level: int, mirror: Mirror) -> bool:

@@ -511,12 +511,14 @@ class NodeParts:
         context.range_guards[JOBS_NAMESPACE] = check_range
         create_namespace = partial(jobs.create, admin["CreateNamespace"])
         self._cache.attach_devices(StreamOperations(context, devices))
+        rollouts = RolloutsService(context, self._core, devices.store, create_namespace)
+        rollouts.add_steps_to(devices.writer)
         for_devices = devices.methods()
         methods = [
             *for_devices,
             *devices.history_methods(self._cache.history),
             *ClusterService(context, gatherer, devices.store).methods(events),
-            *RolloutsService(context, self._core, devices.store, create_namespace).methods(),
+            *rollouts.methods(),
             *self._cache.methods(),
             *self._loading.methods(),
             *ChangesService(context, queues, self._queue_waits).methods(),

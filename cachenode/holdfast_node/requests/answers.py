@@ -267,8 +267,12 @@ class Answers(Generic[R]):
             response.chunks.append((reply, ops, results, origin))
             size, count, served = self._measure(reply, ops, results)
             response.size_bytes += size
-            context.traffic.writes += count
-            shard.traffic.writes.add(response.taken_at - reply.batch.began, served)
+            if reply.is_read:
+                context.traffic.reads += count
+            else:
+                context.traffic.writes += count
+            latencies = shard.traffic.reads if reply.is_read else shard.traffic.writes
+            latencies.add(response.taken_at - reply.batch.began, served)
         if reply.owed and reply.at == len(reply.ops):
             self.drop(reply)
 

@@ -17,9 +17,9 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.requests import messages
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.shard.reads import Read
+from holdfast_node.shard.reads import PrecedingWrites, Read
 from holdfast_node.shard.shard import Shard
-from holdfast_node.shard.writes import Outcomes, Write
+from holdfast_node.shard.writes import Outcomes
 from holdfast_node.tracing import slow
 from holdfast_node.tracing.spans import Span
 
@@ -68,7 +68,7 @@ class Batch:
         self.tag = tag
         self.units: Units | None = None
         self.access_table: object = None
-        self.earlier: dict[Shard, Write] | None = None
+        self.earlier: dict[Shard, PrecedingWrites] | None = None
         self.spans: dict[int, list[Span]] | None = None  # The spans of traced operations, by sequence.
         self._decoded_token: Token | HoldfastError | None = None
 
@@ -85,6 +85,10 @@ class Batch:
                 error.__traceback__ = error.__context__ = None
                 self._decoded_token = error
         return self._decoded_token
+
+    def is_given_up(self, sequence: int) -> bool:  # noqa: ARG002 - subclasses need it
+        """Returns whether an operation's caller has gone, or may have during a pause of the node."""
+        return False
 
     def refuse(self, ops: Sequence[Op], error: HoldfastError) -> None:
         """Replies with an error to operations that have reached no shard."""
@@ -104,6 +108,7 @@ class Settled(Struct, eq=False):
         owed: The bytes reserved for values in the results.
         at: How many of `ops` have had their results.
         times: The timings of the writes, or None if they were refused immediately.
+        is_read: Whether they are device calls that were answered without a write.
     """
 
     batch: Any  # An instance of its owner's subclass of Batch.
@@ -114,6 +119,7 @@ class Settled(Struct, eq=False):
     applied_index: int = 0
     owed: int = 0
     at: int = 0
+    is_read: bool = False
 
 
 Reply = Settled | Read

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from holdfast._shared.text import group_text
 from holdfast.errors import HoldfastError, Reason, error
@@ -30,6 +31,7 @@ from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.outbox import Outboxes
 from holdfast_node.requests.stages import Stages
 from holdfast_node.requests.unsent import Unsent
+from holdfast_node.shard.reads import PrecedingWrites
 from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing.slow import SlowOperations
 from holdfast_node.tracing.spans import Tracer
@@ -62,6 +64,8 @@ class NodeContext:
         stored: The namespace and prefix of each consumer that stores.
         range_guards: By namespace, a check that raises HoldfastError if a range of a shard must not be
             deleted.
+        start_device_calls: Passes a batch's device calls to their writer (devices/writer.py). It returns, for
+            each shard, what the batch's reads must wait for.
         authorizer: Decides who may do what.
         is_node_proof: Returns whether a member has sent this hash in its hello (see `Caller`).
         direct_address: The address at which clients reach the direct path, or '' if it is off.
@@ -90,6 +94,9 @@ class NodeContext:
     joined_at: str = ""
     stored: tuple[tuple[str, bytes], ...] = ()
     range_guards: dict[str, Callable[[Shard, KeyRange], None]] = field(default_factory=dict)
+    start_device_calls: Callable[[Any, dict[Shard, list[Op]]], dict[Shard, PrecedingWrites]] = field(
+        init=False
+    )
     authorizer: Authorizer = field(default_factory=lambda: Authorizer(AccessTable()))
     is_node_proof: Callable[[bytes], bool] = lambda _: False
     direct_address: str = ""

@@ -1,7 +1,8 @@
 """Runs a batch on this node: checks its permissions, sorts it by shard, and starts the work of each shard.
 
 The operations of a shard become one write, and one read for each level. So all work except decoding and
-encoding is done once for each batch and shard (docs/internals/decisions.md).
+encoding is done once for each batch and shard (docs/internals/decisions.md). Device calls first go to their
+writer, which computes a write from each and runs those here.
 
 Invariants:
 - Every operation is in exactly one reply, by the batch's deadline.
@@ -15,7 +16,8 @@ It runs in callbacks on the node's event loop, and awaits nothing. answers.py qu
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import cast
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -26,11 +28,11 @@ from msgspec import Struct, field
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.estimates import returns_values, too_large
-from holdfast_node.cache.op import DELETE, MIRROR_STEP, QUEUE_KINDS, Op
+from holdfast_node.cache.op import DELETE, DEVICE_CALL, MIRROR_STEP, QUEUE_KINDS, Op
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.batch import Batch, Settled, refusable
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.shard.reads import Read
+from holdfast_node.shard.reads import PrecedingWrites, Read
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes, Write, WriteDone
 
@@ -73,6 +75,20 @@ class _ShardWrites(Struct):
         )
 
 
+class _Both(Struct):
+    """Two groups of writes that may settle in either order. It implements `PrecedingWrites`."""
+
+    first: PrecedingWrites
+    second: PrecedingWrites
+
+    @property
+    def settled(self) -> bool:
+        return self.first.settled and self.second.settled
+
+    def when_settled(self, act: Callable[[], None]) -> None:
+        self.first.when_settled(partial(self.second.when_settled, act))
+
+
 class Executor:
     """Runs batches on the replicas of this node."""
 
@@ -90,7 +106,9 @@ class Executor:
             batch.refuse(refusable(data, decoded), refusal.with_traceback(None))
             return
         writes: dict[Shard, _ShardWrites] = {}
+        calls: dict[Shard, list[Op]] = {}
         reads: defaultdict[ReadGroup, list[Op]] = defaultdict(list)
+        devices: set[bytes] = set()
         shards = self._context.routing.locate_each(batch.namespace, ops)
         for encoded, op, shard in zip(data, ops, shards, strict=True):
             if op.range is not None and (range_error := self._range_refusal(batch, op, shard)):
@@ -98,14 +116,17 @@ class Executor:
             elif not isinstance(shard, Shard):
                 batch.refuse((op,), shard)
             elif op.level:  # Only reads have a level.
-                follows_write = shard in writes and writes[shard].affect(op)
+                follows_write = op.key in devices or (shard in writes and writes[shard].affect(op))
                 reads[shard, op.level, op.bound_ms, op.or_linearizable, follows_write].append(op)
+            elif op.kind == DEVICE_CALL:
+                calls.setdefault(shard, []).append(op)
+                devices.add(op.key)
             elif shard in writes:
                 writes[shard].data.append(encoded)
                 writes[shard].ops.append(op)
             else:
                 writes[shard] = _ShardWrites([encoded], [op])
-        self._start(batch, writes, reads)
+        self._start(batch, writes, calls, reads)
 
     def _accepted(
         self, batch: Batch, data: Sequence[bytes], ops: Sequence[Op | DecodeError]
@@ -155,6 +176,7 @@ class Executor:
         self,
         batch: Batch,
         writes: dict[Shard, _ShardWrites],
+        calls: dict[Shard, list[Op]],
         reads: dict[ReadGroup, list[Op]],
     ) -> None:
         """Starts the writes and then the reads of each shard.
@@ -164,10 +186,15 @@ class Executor:
         """
         earlier = batch.earlier or {}
         latest = earlier.copy()
+        started: list[tuple[Shard, PrecedingWrites | None]] = []
         for shard, of_shard in writes.items():
-            write = self._write(batch, shard, of_shard)
+            started.append((shard, self._write(batch, shard, of_shard)))
+        if calls:
+            started += self._context.start_device_calls(batch, calls).items()
+        for shard, write in started:
             if write is not None and not write.settled:
-                latest[shard] = write
+                before = latest.get(shard)
+                latest[shard] = write if before is None or before.settled else _Both(before, write)
         if batch.earlier is not None:
             batch.earlier = latest
         now = self._context.now()

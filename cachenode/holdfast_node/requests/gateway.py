@@ -8,7 +8,7 @@ retried because it has an identity (identities.py).
 Invariants:
 - A request ends once, by its own deadline. A shorter deadline in its batch does not affect it.
 - A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
-  unknown outcome, unless it has an idempotency key.
+  unknown outcome, unless it has an idempotency key or is a device call.
 - The writes of a run take effect in order (write_run.py). Other requests are unordered.
 - No request waits for an unreachable node (reachability.py), even if that node is the leader. If no majority
   of its shard is reachable, a request tries each of the other replicas once, and waits for no election.
@@ -73,6 +73,11 @@ A turn must answer more calls than it reads, or everybody waits behind a flood.
 """
 BEHIND_S: Final = 0.01
 """The interval at which writes check, after a pause of the node, whether their connections have been read."""
+OLDER_NODE: Final = "older_node"
+"""The `field` of the error that ends a device call on its way to a node without the writer.
+
+Its `leader` is the address of that node.
+"""
 _READS: Final = frozenset(("get", "scan", "get_many", "take"))
 
 
@@ -266,6 +271,11 @@ class Gateway:
         if context.unreachable:
             self._check_reach(request, shard)
         address = self._choice.next_address(request, shard, leaders)
+        if (prepare := request.spec.prepare) and prepare(
+            bool(request.attempts and request.attempts.in_doubt)
+        ):
+            request.spec.encoded = request.spec.encoded and request.spec.operation.SerializeToString()
+            request.decode(request.op.sequence, request.units)
         if request.is_write and self._may_stamp(request):
             left_ms = request.left_ms(context.now())
             not_after_ms = self._stamp_ms(request, shard, address) + left_ms
@@ -482,6 +492,15 @@ class Gateway:
                 lost = retry.connection_lost(f"{batch.address}: {why}", batch.is_started, request.is_write)
                 self._times.record_attempt(request, batch, None, lost.reason.name, self._context.now())
                 self._failed(request, batch, lost)
+
+    def on_older_node(self, batch: RequestBatch) -> None:
+        """Ends the requests, so that their owners can make the unary call that the node knows."""
+        message = f"the node at {batch.address} runs an earlier release: retry, and finish the upgrade"
+        older = error(Reason.STOPPED, message, field=OLDER_NODE, leader=batch.address)
+        for request in batch.requests.values():
+            if not request.is_over:
+                is_in_doubt = request.attempts and request.attempts.in_doubt
+                self._end(request, older.under(Outcome.UNKNOWN) if is_in_doubt else older)
 
     # ---- failures ----
 

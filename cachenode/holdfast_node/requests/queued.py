@@ -149,7 +149,7 @@ def _keys_of(op: Op) -> int:
 
 
 def returned_bytes(results: Iterable[pb.Result]) -> int:
-    """Returns the total size of the values, pages and transaction results."""
+    """Returns the total size of the values, pages and transaction results, and of stored documents."""
     size = 0
     for result in results:
         if result.HasField("many"):
@@ -159,7 +159,13 @@ def returned_bytes(results: Iterable[pb.Result]) -> int:
         elif result.HasField("changes"):
             size += result.changes.ByteSize()
         elif result.HasField("get_device"):
-            size += result.get_device.ByteSize()
+            size += result.get_device.ByteSize() + result.number
+        elif (
+            result.HasField("update_device")
+            or result.HasField("sync_device")
+            or result.HasField("import_device")
+        ):
+            size += result.ByteSize() + result.number
         elif result.HasField("txn"):
             size += returned_bytes(result.txn.results)
         else:

@@ -18,7 +18,7 @@ from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode, get_of
 from holdfast_node.cache.encoding.plain import get_template
-from holdfast_node.cache.op import GET, QUEUE_KINDS, Op
+from holdfast_node.cache.op import DEVICE_CALL, GET, QUEUE_KINDS, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.quotas.tenants.queue import Chunk
 from holdfast_node.quotas.tenants.tenants import Tenant
@@ -48,6 +48,8 @@ class RequestSpec(Struct, eq=False):
         encoded: The operation's bytes from a session's frame. They are sent unchanged, and so is the error.
         run: The writes of the same key with which this write must stay in order.
         template: The decoded options from `for_gets`, or the error in them.
+        prepare: Changes `operation` before an attempt, and returns whether it has. It is told whether an
+            earlier attempt may have taken effect.
     """
 
     namespace: str
@@ -59,6 +61,7 @@ class RequestSpec(Struct, eq=False):
     encoded: bytes = b""
     run: WriteRun[Request, RequestBatch] | None = None
     template: Op | DecodeError | None = None
+    prepare: Callable[[bool], bool] | None = None
 
 
 def for_gets(namespace: str, get: pb.Get, token: bytes = b"", *, is_item: bool = False) -> RequestSpec:
@@ -227,6 +230,9 @@ class Sender(Protocol):
     def on_lost(self, batch: RequestBatch, why: str) -> None:
         """Handles the loss of a batch, whose remaining operations will get no response."""
 
+    def on_older_node(self, batch: RequestBatch) -> None:
+        """Handles a batch of device calls that was not sent, because its node has no writer."""
+
 
 class RequestBatch(Batch):
     """Requests from one pass of the event loop that share their caller, session and target node.
@@ -241,8 +247,8 @@ class RequestBatch(Batch):
     """
 
     __slots__ = (
-        "address", "forwarded_for", "forwarded_with", "has_writes", "is_for_consumers", "is_open",
-        "is_started", "requests", "sender", "size_bytes",
+        "address", "forwarded_for", "forwarded_with", "has_writes", "is_for_consumers", "is_for_devices",
+        "is_open", "is_started", "requests", "sender", "size_bytes",
     )  # fmt: skip
 
     def __init__(
@@ -260,6 +266,7 @@ class RequestBatch(Batch):
         self.size_bytes = 0
         self.has_writes = first.is_write
         self.is_for_consumers = first.op.kind in QUEUE_KINDS
+        self.is_for_devices = first.op.kind == DEVICE_CALL
         self.is_open, self.is_started = True, False
 
     def has_capacity(self) -> bool:
@@ -277,6 +284,10 @@ class RequestBatch(Batch):
             self.requests = {request.op.sequence: request for request in live}
         self.deadline = max([request.call.deadline for request in live], default=0.0)
         return live
+
+    def is_given_up(self, sequence: int) -> bool:
+        request = self.requests.get(sequence)
+        return request is None or request.is_over or request.call.is_abandoned or request.call.is_behind
 
     def is_behind(self) -> bool:
         """Returns whether a write's connection has unread input from a pause, which may cancel it."""

@@ -15,7 +15,7 @@ from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
-from holdfast_node.cache.op import COMPARE_AND_SET, GET, PUT, TOUCH
+from holdfast_node.cache.op import COMPARE_AND_SET, DEVICE_CALL, GET, PUT, TOUCH
 from holdfast_node.cache.results import OpResult
 from holdfast_node.requests import messages
 from holdfast_node.requests.context import NodeContext
@@ -44,6 +44,8 @@ def result(sequence: int, kind: int, outcome: OpResult | HoldfastError, units: U
     if not isinstance(outcome, OpResult):
         return b"\x08" + varint(sequence) + _error_field(outcome)  # `sequence`
     if kind not in VALUE_KINDS or outcome.error or outcome.deleted:
+        if kind == DEVICE_CALL:  # its value is the rest of the Result
+            return b"\x08" + varint(sequence) + (outcome.value or b"")
         results = pb.Answers().results
         messages.add_result(results, sequence, outcome, units)
         return results[0].SerializeToString()
@@ -61,14 +63,9 @@ def device_result(sequence: int, response: bytes) -> bytes:
     return b"".join((b"\x08", varint(sequence), b"\x7a", varint(len(response)), response))
 
 
-def update_result(sequence: int, response: bytes) -> bytes:
-    """Encodes the Result of an `update_device`, given its encoded response."""
-    return b"".join((b"\x08", varint(sequence), b"\x82\x01", varint(len(response)), response))
-
-
 @lru_cache(1)  # one error often refuses a whole frame
 def _error_field(error: HoldfastError) -> bytes:
-    return pb.Result(error=messages.error_message(error)).SerializeToString()
+    return pb.Result(error=messages.error_message(error), revision=error.revision).SerializeToString()
 
 
 # ---- streams ----

@@ -120,6 +120,11 @@ class Unsent:
         self.set_aside += size_bytes
         return True
 
+    @property
+    def has_room_aside(self) -> bool:
+        """Whether a write may begin whose result is counted only once its size is known."""
+        return self.set_aside < limits.NODE_WRITES_ANSWER_BYTES_MAX
+
     def settle(self, size_bytes: int) -> None:
         """Releases a reservation made by `set_aside_for`, once the values are encoded or dropped."""
         self.set_aside -= size_bytes

@@ -1,16 +1,17 @@
-"""Scans a rollout's devices, determines the outcome for each, and applies steps to them."""
+"""Scans a rollout's devices, determines the outcome for each, and applies steps to their documents."""
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, Final
 
 from holdfast._shared.documents import marks, patches, schema
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.selection import DAMAGE
-from holdfast._shared.documents.store import Store, edited
+from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import RANK_MAX, Action, Outcome
 from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError
@@ -33,20 +34,6 @@ PATCH_CHARS: Final = 200
 The work on a document grows with the patch.
 """
 INDEX_BYTES: Final = 4
-
-
-class Step(NamedTuple):
-    """One step of a rollout.
-
-    Attributes:
-        check: Raises an error unless the rollout still allows the step.
-        checked_ms: A time after which `check` has passed.
-    """
-
-    number: int
-    action: Action
-    check: Callable[[], Awaitable[object]]
-    checked_ms: int
 
 
 def _scaled(count: int, plan: pb.RolloutPlan) -> int:
@@ -87,14 +74,22 @@ async def _listed(store: Store, device: str) -> Document | None:
 
 
 class Fleet:
-    """Judges and writes a rollout's devices during one call. Methods raise HoldfastError."""
+    """Judges and writes a rollout's devices during one call.
 
-    def __init__(self, store: Store, records: Records, record: Record, rules: str) -> None:
+    Methods raise HoldfastError. The synchronous ones also raise Lacking.
+    """
+
+    def __init__(self, inputs: Inputs, records: Records, record: Record, rules: str) -> None:
         """Prepares the rollout's change. `rules` is the namespace's schema."""
-        self._store, self._rules, self.began_ms = store, rules, record.job.created_ms
+        self._inputs, self._store, self._rules, self.began_ms = (
+            inputs,
+            inputs.store,
+            rules,
+            record.job.created_ms,
+        )
         self._is_active, self._is_undone = record.is_active, record.state == "undone"
         self.change = self._change_of(record)
-        self._neighbours = Neighbours(records, record, self._change_of)
+        self._neighbours = Neighbours(inputs, records, record, self._change_of)
 
     def _change_of(self, record: Record) -> Change:
         job = record.job
@@ -109,7 +104,7 @@ class Fleet:
         With `must_prove`, a device that already reports the values is UNCHANGED even before it is written.
         """
         try:
-            return await self._judgment(document, must_prove=must_prove)
+            return await self._inputs.supply(partial(self._judgment, document, must_prove=must_prove))
         except InvalidError as error:
             return Judgment(Outcome.REFUSED, error.message)
         except HoldfastError as error:
@@ -117,37 +112,40 @@ class Fleet:
                 raise
             return None
 
-    async def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
+    def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
         change = self.change
         mark = marks.find(document, change.id)
         if document.record.marks and self._is_outside_group(document):
             has_it = mark is not None and not mark.withdrawn
-            if has_it or await self._neighbours.replaced(document, mark):
+            if has_it or self._neighbours.replaced(document, mark):
                 return Judgment(Outcome.LEFT, "it has left the group, and is about to get its earlier values")
         if mark is not None and not mark.withdrawn:
             if self._is_undone:
-                await self._make_way()
+                self._make_way()
                 change.restored(document, mark, document.values("desired"))  # raises if the undo is invalid
-            return await self._judge(document, mark)
+            return self._judge(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
-            return await self._judge(document, mark)
+            return self._judge(document, mark)
         if not change.selects(document):  # it may have left a standing rollout
-            judgment = await self._judge(document, mark) if mark is not None and mark.restored else None
+            judgment = self._judge(document, mark) if mark is not None and mark.restored else None
             return judgment if judgment and judgment.outcome in (Outcome.REVERTING, Outcome.KEPT) else None
         if self._is_active and (must_prove or change.may_refuse(document)):
-            judgment = await self.prospect(document)
+            judgment = self._prospect(document)
             if must_prove or judgment.outcome is Outcome.OVERRIDDEN:
                 return judgment
         return Judgment(Outcome.WAITING)
 
     async def prospect(self, document: Document) -> Judgment:
         """Judges a selected device that does not have the change yet. Raises the same errors as `draft`."""
-        if not (draft := await self.draft(document)).fields:
+        return await self._inputs.supply(partial(self._prospect, document))
+
+    def _prospect(self, document: Document) -> Judgment:
+        if not (draft := self.draft(document)).fields:
             return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
         return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING)
 
-    async def _judge(self, document: Document, mark: marks.Mark) -> Judgment | None:
-        run = await self._store.bridge_run() if document.record.connection.run else 0
+    def _judge(self, document: Document, mark: marks.Mark) -> Judgment | None:
+        run = self._inputs.bridge_run() if document.record.connection.run else 0
         try:
             return Judge(self.change.plan, self.change.values, document, mark, run).judgment()
         except DAMAGE:
@@ -161,77 +159,70 @@ class Fleet:
         judgment = await self.judgment(document, must_prove=rank_max <= RANK_MAX)
         return judgment if judgment and judgment.outcome is Outcome.WAITING else None
 
-    async def draft(self, document: Document) -> Draft:
+    def draft(self, document: Document) -> Draft:
         """Returns what the change would do to a document.
 
         Raises INVALID if `Change.draft` does, or if an active rollout has a prior claim to a field.
         """
         for mark in document.record.marks:
             path = self.change.shared_path(marks.paths_of(mark))
-            if path and mark.id != self.change.id and await self._neighbours.is_active(mark):
+            if path and mark.id != self.change.id and self._neighbours.is_active(mark):
                 raise overlap_error(mark.name, path, document.device)
-        await self._make_way()
+        self._make_way()
         draft = self.change.draft(document)
         if self.change.plan.standing and draft.fields:
-            for older in await self._neighbours.older_groups():
+            for older in self._neighbours.older_groups():
                 if older.selects(document) and (path := older.shared_path(it.path for it in draft.fields)):
                     raise overlap_error(older.name, path, document.device)
         return draft
 
-    async def _make_way(self) -> None:
+    def _make_way(self) -> None:
         """Lets other work run if the schema is slow. Call this before validating against the schema."""
         if self._rules and schema.is_slow(self._rules):
-            await self._store.take_turn()
+            self._inputs.make_way()
 
-    async def step(self, step: Step, devices: list[str]) -> pb.RolloutsStepResponse:
-        """Applies one rollout step to the devices, and counts their outcomes.
+    async def step(self, request: pb.RolloutsStepRequest, devices: list[str]) -> pb.RolloutsStepResponse:
+        """Has each device's writer apply a step (steps.py), and counts their outcomes.
 
         Repeating the step changes nothing, and returns the same `given`.
         """
         response, written = pb.RolloutsStepResponse(), []
         for first in range(0, len(devices), size := _scaled(WRITES_AT_ONCE, self.change.plan)):
             part = devices[first : first + size]
-            written += await gather_all(self._write(device, step) for device in part)
+            written += await gather_all(self._write(device, request) for device in part)
         for document in written:
             if document is None:
                 response.given += 1  # an earlier attempt may have written it before it was deleted
             elif judgment := await self.judgment(document):
                 response.counts[judgment.outcome] += 1
                 mark = marks.find(document, self.change.id)
-                response.given += bool(mark and mark.step == step.number and not mark.withdrawn)
+                response.given += bool(mark and mark.step == request.step and not mark.withdrawn)
         return response
 
-    async def _write(self, device: str, step: Step) -> Document | None:
-        attempts = itertools.count()
-
-        async def edit(document: Document) -> bool:
-            mark = marks.find(document, self.change.id)
-            if not document.key_revision or (mark is not None and mark.step >= step.number):
-                return False
-            if next(attempts) or document.record.created_ms >= step.checked_ms:
-                await step.check()  # a document that was replaced has lost the mark of a later step
-            try:
-                return await self._act(document, mark, step.number, step.action)
-            except InvalidError:  # its verdict has the reason
-                return False
-
+    async def _write(self, device: str, request: pb.RolloutsStepRequest) -> Document | None:
+        store = self._store
         try:
-            document = await edited(self._store, device, edit)
+            item = await store.write(
+                cache.DeviceStep(device=device, name=request.name, id=request.id, step=request.step)
+            )
         except HoldfastError as error:
             if error.reason is not Reason.WRONG_TYPE:
                 raise
             return None
-        return document if document.key_revision else None
+        return (
+            Document(device, item.value, item.revision, store.now_ms, store.home) if item.revision else None
+        )
 
-    async def _act(self, document: Document, mark: marks.Mark | None, step: int, action: Action) -> bool:
+    def act(self, document: Document, mark: marks.Mark | None, step: int, action: Action) -> bool:
+        """Applies a step to a document that has this mark of the rollout. Returns whether it has changed."""
         change, has_it = self.change, mark is not None and not mark.withdrawn
         if action is Action.GIVE:
-            if has_it or not change.selects(document) or not (draft := await self.draft(document)).fields:
+            if has_it or not change.selects(document) or not (draft := self.draft(document)).fields:
                 return False
             change.give(document, draft, step)
             return True
         if action is Action.UNDO and self._is_outside_group(document):
-            return await self._leave_group(document, mark if has_it else None, step)
+            return self._leave_group(document, mark if has_it else None, step)
         is_unreceived = (
             mark is None or mark in marks.unfetched(document.record) or marks.may_have_missed(mark)
         )
@@ -240,12 +231,12 @@ class Fleet:
         change.take_back(document, step)
         return True
 
-    async def _leave_group(self, document: Document, own: marks.Mark | None, step: int) -> bool:
+    def _leave_group(self, document: Document, own: marks.Mark | None, step: int) -> bool:
         """Takes back a group's current and replaced defaults from a device that has left the group.
 
         Returns whether there were any.
         """
-        replaced = await self._neighbours.replaced(document, own)
+        replaced = self._neighbours.replaced(document, own)
         leaving = [mark for mark, _ in replaced] + ([] if own is None else [own])
         layers.merge_defaults(document, leaving)
         desired = document.values("desired")

@@ -9,18 +9,21 @@ from functools import partial
 from typing import Final
 
 from holdfast._shared.documents import marks
+from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import BATCH_MAX, VERDICTS, Action, Goal, Outcome, verdict_of
 from holdfast.errors import Reason, error
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import rollouts_pb2 as pb
+from holdfast.v1.cache_pb2 import DeviceStep
 
 from holdfast_node.rollouts import homes, plans
 from holdfast_node.rollouts.change import Change
-from holdfast_node.rollouts.fleet import Fleet, Step, documents
+from holdfast_node.rollouts.fleet import Fleet, documents
 from holdfast_node.rollouts.forecast import forecast
 from holdfast_node.rollouts.records import Record, Records, new_record
+from holdfast_node.rollouts.steps import Allowed
 
 PAGE_DEVICES, PAGE_KEYS, PAGE_MS = 1000, 2000, 1000
 REQUEST_ID_BYTES_MAX: Final = 64
@@ -51,8 +54,8 @@ class Methods:
             await self._records.set_home(record, home)
         return record
 
-    async def _fleet(self, record: Record) -> Fleet:
-        return Fleet(self._store, self._records, record, await self._store.schema())
+    async def _fleet(self, record: Record, inputs: Inputs | None = None) -> Fleet:
+        return Fleet(inputs or Inputs(self._store), self._records, record, await self._store.schema())
 
     async def _shown(self, record: Record) -> pb.Rollout:
         rollout = record.message()
@@ -161,12 +164,15 @@ class Methods:
         return response
 
     async def step(self, request: pb.RolloutsStepRequest) -> pb.RolloutsStepResponse:
-        check, checked_ms = partial(self._with_step, request), self._store.now_ms
-        record = await check()
-        step = Step(request.step, Action(record.saved["action"]), check, checked_ms)
-        return await (await self._fleet(record)).step(step, record.saved["batch"][:BATCH_MAX])
+        record = await self._with_step(request)
+        return await (await self._fleet(record)).step(request, record.saved["batch"][:BATCH_MAX])
 
-    async def _with_step(self, request: pb.RolloutsStepRequest) -> Record:
+    async def allow(self, request: DeviceStep, inputs: Inputs, checked_ms: int) -> Allowed:
+        """Reads a rollout for the writer of one of its devices. This is an `Allow`."""
+        record = await self._with_step(request)
+        return Allowed(await self._fleet(record, inputs), Action(record.saved["action"]), checked_ms)
+
+    async def _with_step(self, request: pb.RolloutsStepRequest | DeviceStep) -> Record:
         """Returns the rollout if it has saved this step and still allows it, or raises CONDITION_FAILED."""
         record = await self._own(request.name)
         if (record.job.id, record.saved.get("step")) != (request.id, request.step):

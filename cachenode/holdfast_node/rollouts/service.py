@@ -9,14 +9,16 @@ from typing import Any, Final
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS
 from holdfast._shared.protocol.arguments import check_name, checked_namespace
-from holdfast.errors import InvalidError, Reason, error
+from holdfast.errors import HoldfastError, InvalidError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
-from holdfast.v1 import placement_pb2
+from holdfast.v1 import cache_pb2, placement_pb2
 from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.policy import NO_MIRROR
+from holdfast_node.devices.forwarding import is_from_older_node
 from holdfast_node.devices.store import ClusterStore
+from holdfast_node.devices.writer import DeviceWriter
 from holdfast_node.feature_levels import ROLLOUTS_LEVEL
 from holdfast_node.jobs.listing import read_jobs
 from holdfast_node.node.node import NodeCore
@@ -27,6 +29,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import Records, listed
+from holdfast_node.rollouts.steps import DeviceStep
 
 NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
 POLL_S: Final = 0.05
@@ -74,11 +77,25 @@ class RolloutsService:
         await store.read(b"\xff")  # shows whether the namespace exists, and is the primary
         if method == "start":
             self._check_namespace(namespace, is_primary=not store.age_ms)
-        records = Records(self._store(JOBS_NAMESPACE, call), namespace)
-        methods = Methods(
-            store, records, partial(self._prepare, records, call), partial(self._home, namespace)
+        try:
+            return await getattr(self._methods(store), method)(request)
+        except HoldfastError as failure:
+            if not is_from_older_node(failure):
+                raise
+            return await store.routes.ask_older_node(failure.leader, request, store.step())  # it is a step
+
+    def _methods(self, store: ClusterStore) -> Methods:
+        records = Records(self._store(JOBS_NAMESPACE, store.call), store.namespace)
+        return Methods(
+            store, records, partial(self._prepare, records, store.call), partial(self._home, store.namespace)
         )
-        return await getattr(methods, method)(request)
+
+    def add_steps_to(self, writer: DeviceWriter) -> None:
+        """Lets the node's writer of documents apply the steps of rollouts."""
+        writer.write_of[cache_pb2.DeviceStep] = self._step_of
+
+    def _step_of(self, request: cache_pb2.DeviceStep, store: ClusterStore) -> DeviceStep:
+        return DeviceStep(request, lambda *given: self._methods(store).allow(*given))
 
     def _home(self, namespace: str) -> int:
         if (space := self._core.namespaces.get(namespace)) is None:

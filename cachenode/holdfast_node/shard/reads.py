@@ -87,7 +87,8 @@ def catch_up_deadline(now: float, deadline: float) -> float:
 class PrecedingWrites(Protocol):
     """Writes of the same frame that a read must see."""
 
-    settled: bool
+    @property
+    def settled(self) -> bool: ...
 
     def when_settled(self, act: Callable[[], None]) -> None: ...
 

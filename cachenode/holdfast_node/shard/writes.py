@@ -213,13 +213,10 @@ class Writes:
         now = self._clock.monotonic()
         write = Write(self, session, answered_below, op_bytes, ops, now, deadline, done, author)
         group = self._group
-        moved = self._shard.moved
         while self._queue and self._queue[0].settled:  # overdue: its waiting time must not count below
             self._pop_first()
-        if moved is not None:
-            self._settle(write, moved, group.applied_index)
-        elif group.stopped or not (group.is_leader or group.leader == self._shard.node):
-            self._settle(write, self._circuit.refusal(), group.applied_index)
+        if refusal := self.refusal():
+            self._settle(write, refusal, group.applied_index)
         elif self._shard.state.level < TOMBSTONES_LEVEL and self._shard.state.level < (
             level := write.level_needed()
         ):
@@ -247,6 +244,12 @@ class Writes:
         else:
             self._append(write)
         return write
+
+    def refusal(self) -> HoldfastError | None:
+        """Returns why this replica takes no writes at all, or None if it leads a shard that serves."""
+        group = self._group
+        is_leading = not group.stopped and (group.is_leader or group.leader == self._shard.node)
+        return self._shard.moved or (None if is_leading else self._circuit.refusal())
 
     def _has_reserve(self, write: Write) -> bool:
         """Returns whether the frame only deletes and renews keys, and fits in the queue's reserve.

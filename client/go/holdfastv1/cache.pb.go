@@ -219,7 +219,7 @@ func (x MirrorStep_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MirrorStep_Action.Descriptor instead.
 func (MirrorStep_Action) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82, 0}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83, 0}
 }
 
 // Identifies a key by its namespace and its name. Give the name either as bytes or as text.
@@ -3168,7 +3168,7 @@ type Result struct {
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// For a Get, the value. For a write with `return_previous`, the previous value. Absent if there is no such value.
 	Value []byte `protobuf:"bytes,4,opt,name=value,proto3,oneof" json:"value,omitempty"`
-	// For an Increment, the new value.
+	// For an Increment, the new value. For the write of a device under a bandwidth limit, the bytes that it has stored.
 	Number int64 `protobuf:"varint,5,opt,name=number,proto3" json:"number,omitempty"`
 	// For a Get, the remaining TTL in ms. 0 if the key never expires.
 	TtlMs uint64 `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
@@ -3190,9 +3190,13 @@ type Result struct {
 	// Internal: the result of a Take.
 	Changes *ChangePage `protobuf:"bytes,14,opt,name=changes,proto3" json:"changes,omitempty"`
 	// The results of the operations with these names.
-	GetDevice     *DevicesGetResponse    `protobuf:"bytes,15,opt,name=get_device,json=getDevice,proto3" json:"get_device,omitempty"`
-	UpdateDevice  *DevicesUpdateResponse `protobuf:"bytes,16,opt,name=update_device,json=updateDevice,proto3" json:"update_device,omitempty"`
-	DeleteDevice  *DevicesDeleteResponse `protobuf:"bytes,17,opt,name=delete_device,json=deleteDevice,proto3" json:"delete_device,omitempty"`
+	GetDevice    *DevicesGetResponse    `protobuf:"bytes,15,opt,name=get_device,json=getDevice,proto3" json:"get_device,omitempty"`
+	UpdateDevice *DevicesUpdateResponse `protobuf:"bytes,16,opt,name=update_device,json=updateDevice,proto3" json:"update_device,omitempty"`
+	DeleteDevice *DevicesDeleteResponse `protobuf:"bytes,17,opt,name=delete_device,json=deleteDevice,proto3" json:"delete_device,omitempty"`
+	SyncDevice   *DevicesSyncResponse   `protobuf:"bytes,18,opt,name=sync_device,json=syncDevice,proto3" json:"sync_device,omitempty"`
+	ImportDevice *DevicesImportResponse `protobuf:"bytes,19,opt,name=import_device,json=importDevice,proto3" json:"import_device,omitempty"`
+	// Internal: the device's key after a DeviceStep. Its revision is 0 if there is no document.
+	StepDevice    *KeyValue `protobuf:"bytes,20,opt,name=step_device,json=stepDevice,proto3" json:"step_device,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3342,6 +3346,27 @@ func (x *Result) GetUpdateDevice() *DevicesUpdateResponse {
 func (x *Result) GetDeleteDevice() *DevicesDeleteResponse {
 	if x != nil {
 		return x.DeleteDevice
+	}
+	return nil
+}
+
+func (x *Result) GetSyncDevice() *DevicesSyncResponse {
+	if x != nil {
+		return x.SyncDevice
+	}
+	return nil
+}
+
+func (x *Result) GetImportDevice() *DevicesImportResponse {
+	if x != nil {
+		return x.ImportDevice
+	}
+	return nil
+}
+
+func (x *Result) GetStepDevice() *KeyValue {
+	if x != nil {
+		return x.StepDevice
 	}
 	return nil
 }
@@ -5261,9 +5286,12 @@ type Operation struct {
 	//	*Operation_GetDevice
 	//	*Operation_UpdateDevice
 	//	*Operation_DeleteDevice
+	//	*Operation_SyncDevice
+	//	*Operation_ImportDevice
 	//	*Operation_Take
 	//	*Operation_Confirm
 	//	*Operation_MirrorStep
+	//	*Operation_StepDevice
 	Kind          isOperation_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5472,6 +5500,24 @@ func (x *Operation) GetDeleteDevice() *DevicesDeleteRequest {
 	return nil
 }
 
+func (x *Operation) GetSyncDevice() *DevicesSyncRequest {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_SyncDevice); ok {
+			return x.SyncDevice
+		}
+	}
+	return nil
+}
+
+func (x *Operation) GetImportDevice() *DevicesImportRequest {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_ImportDevice); ok {
+			return x.ImportDevice
+		}
+	}
+	return nil
+}
+
 func (x *Operation) GetTake() *Take {
 	if x != nil {
 		if x, ok := x.Kind.(*Operation_Take); ok {
@@ -5494,6 +5540,15 @@ func (x *Operation) GetMirrorStep() *MirrorStep {
 	if x != nil {
 		if x, ok := x.Kind.(*Operation_MirrorStep); ok {
 			return x.MirrorStep
+		}
+	}
+	return nil
+}
+
+func (x *Operation) GetStepDevice() *DeviceStep {
+	if x != nil {
+		if x, ok := x.Kind.(*Operation_StepDevice); ok {
+			return x.StepDevice
 		}
 	}
 	return nil
@@ -5545,10 +5600,9 @@ type Operation_PutMany struct {
 }
 
 type Operation_GetDevice struct {
-	// The calls Devices.Get, Update and Delete, with the same permissions. Leave out `key` and `not_after_ms`. The
-	// namespace and the session token are those of the frame, and `with_documents` is not possible. In a session, an
-	// update needs `request_id` and a delete `created_ms`: these make a retry count once, and its sequence and bytes
-	// may differ. See Welcome.takes_devices.
+	// The calls of Devices with these names, with the same permissions. Leave out `key`. The namespace and the session
+	// token are those of the frame. In a session, an update needs `request_id` and a delete `created_ms`: these make a
+	// retry count once, and its sequence and bytes may differ. See Welcome.takes_devices and writes_devices.
 	GetDevice *DevicesGetRequest `protobuf:"bytes,25,opt,name=get_device,json=getDevice,proto3,oneof"`
 }
 
@@ -5560,8 +5614,16 @@ type Operation_DeleteDevice struct {
 	DeleteDevice *DevicesDeleteRequest `protobuf:"bytes,27,opt,name=delete_device,json=deleteDevice,proto3,oneof"`
 }
 
+type Operation_SyncDevice struct {
+	SyncDevice *DevicesSyncRequest `protobuf:"bytes,28,opt,name=sync_device,json=syncDevice,proto3,oneof"`
+}
+
+type Operation_ImportDevice struct {
+	ImportDevice *DevicesImportRequest `protobuf:"bytes,29,opt,name=import_device,json=importDevice,proto3,oneof"`
+}
+
 type Operation_Take struct {
-	// Internal: only nodes send `take`, `confirm` and `mirror_step`.
+	// Internal: only nodes send `take`, `confirm`, `mirror_step` and `step_device`.
 	Take *Take `protobuf:"bytes,18,opt,name=take,proto3,oneof"`
 }
 
@@ -5571,6 +5633,10 @@ type Operation_Confirm struct {
 
 type Operation_MirrorStep struct {
 	MirrorStep *MirrorStep `protobuf:"bytes,24,opt,name=mirror_step,json=mirrorStep,proto3,oneof"`
+}
+
+type Operation_StepDevice struct {
+	StepDevice *DeviceStep `protobuf:"bytes,30,opt,name=step_device,json=stepDevice,proto3,oneof"`
 }
 
 func (*Operation_Get) isOperation_Kind() {}
@@ -5599,11 +5665,99 @@ func (*Operation_UpdateDevice) isOperation_Kind() {}
 
 func (*Operation_DeleteDevice) isOperation_Kind() {}
 
+func (*Operation_SyncDevice) isOperation_Kind() {}
+
+func (*Operation_ImportDevice) isOperation_Kind() {}
+
 func (*Operation_Take) isOperation_Kind() {}
 
 func (*Operation_Confirm) isOperation_Kind() {}
 
 func (*Operation_MirrorStep) isOperation_Kind() {}
+
+func (*Operation_StepDevice) isOperation_Kind() {}
+
+// Internal: applies a step of a rollout to one device. The leader of the device's shard reads the rollout.
+type DeviceStep struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Absent, or the namespace of the frame.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The device's name.
+	Device string `protobuf:"bytes,2,opt,name=device,proto3" json:"device,omitempty"`
+	// The rollout's name.
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// As in RolloutsStepRequest.
+	Id string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
+	// As in RolloutsStepRequest.
+	Step          uint64 `protobuf:"varint,5,opt,name=step,proto3" json:"step,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceStep) Reset() {
+	*x = DeviceStep{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceStep) ProtoMessage() {}
+
+func (x *DeviceStep) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceStep.ProtoReflect.Descriptor instead.
+func (*DeviceStep) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *DeviceStep) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *DeviceStep) GetDevice() string {
+	if x != nil {
+		return x.Device
+	}
+	return ""
+}
+
+func (x *DeviceStep) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DeviceStep) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *DeviceStep) GetStep() uint64 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
 
 // Reads many keys of one shard, at a fraction of the cost of one Get per key. Needs feature level 3.
 type GetMany struct {
@@ -5618,7 +5772,7 @@ type GetMany struct {
 
 func (x *GetMany) Reset() {
 	*x = GetMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5630,7 +5784,7 @@ func (x *GetMany) String() string {
 func (*GetMany) ProtoMessage() {}
 
 func (x *GetMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5643,7 +5797,7 @@ func (x *GetMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMany.ProtoReflect.Descriptor instead.
 func (*GetMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetMany) GetKeys() [][]byte {
@@ -5685,7 +5839,7 @@ type PutMany struct {
 
 func (x *PutMany) Reset() {
 	*x = PutMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5697,7 +5851,7 @@ func (x *PutMany) String() string {
 func (*PutMany) ProtoMessage() {}
 
 func (x *PutMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5710,7 +5864,7 @@ func (x *PutMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMany.ProtoReflect.Descriptor instead.
 func (*PutMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PutMany) GetKeys() [][]byte {
@@ -5764,7 +5918,7 @@ type OperationTrace struct {
 
 func (x *OperationTrace) Reset() {
 	*x = OperationTrace{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5776,7 +5930,7 @@ func (x *OperationTrace) String() string {
 func (*OperationTrace) ProtoMessage() {}
 
 func (x *OperationTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5789,7 +5943,7 @@ func (x *OperationTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationTrace.ProtoReflect.Descriptor instead.
 func (*OperationTrace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *OperationTrace) GetSequence() uint64 {
@@ -5839,7 +5993,7 @@ type StreamResponse struct {
 
 func (x *StreamResponse) Reset() {
 	*x = StreamResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5851,7 +6005,7 @@ func (x *StreamResponse) String() string {
 func (*StreamResponse) ProtoMessage() {}
 
 func (x *StreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5864,7 +6018,7 @@ func (x *StreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamResponse.ProtoReflect.Descriptor instead.
 func (*StreamResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StreamResponse) GetWelcome() *Welcome {
@@ -5950,14 +6104,16 @@ type Welcome struct {
 	// Whether the node supports StreamRequest.forward.
 	Forwards bool `protobuf:"varint,14,opt,name=forwards,proto3" json:"forwards,omitempty"`
 	// Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices.
-	TakesDevices  bool `protobuf:"varint,15,opt,name=takes_devices,json=takesDevices,proto3" json:"takes_devices,omitempty"`
+	TakesDevices bool `protobuf:"varint,15,opt,name=takes_devices,json=takesDevices,proto3" json:"takes_devices,omitempty"`
+	// Whether the node supports Operation.sync_device and import_device, and `not_after_ms` in the write of a device.
+	WritesDevices bool `protobuf:"varint,16,opt,name=writes_devices,json=writesDevices,proto3" json:"writes_devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5969,7 +6125,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5982,7 +6138,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Welcome) GetClusterId() string {
@@ -6090,6 +6246,13 @@ func (x *Welcome) GetTakesDevices() bool {
 	return false
 }
 
+func (x *Welcome) GetWritesDevices() bool {
+	if x != nil {
+		return x.WritesDevices
+	}
+	return false
+}
+
 // The clock of one shard.
 type GroupStamp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6103,7 +6266,7 @@ type GroupStamp struct {
 
 func (x *GroupStamp) Reset() {
 	*x = GroupStamp{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6115,7 +6278,7 @@ func (x *GroupStamp) String() string {
 func (*GroupStamp) ProtoMessage() {}
 
 func (x *GroupStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6128,7 +6291,7 @@ func (x *GroupStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStamp.ProtoReflect.Descriptor instead.
 func (*GroupStamp) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GroupStamp) GetGroup() uint64 {
@@ -6159,7 +6322,7 @@ type StoredPrefixes struct {
 
 func (x *StoredPrefixes) Reset() {
 	*x = StoredPrefixes{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6171,7 +6334,7 @@ func (x *StoredPrefixes) String() string {
 func (*StoredPrefixes) ProtoMessage() {}
 
 func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6184,7 +6347,7 @@ func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefixes.ProtoReflect.Descriptor instead.
 func (*StoredPrefixes) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *StoredPrefixes) GetEpoch() uint64 {
@@ -6212,7 +6375,7 @@ type StoredPrefix struct {
 
 func (x *StoredPrefix) Reset() {
 	*x = StoredPrefix{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6224,7 +6387,7 @@ func (x *StoredPrefix) String() string {
 func (*StoredPrefix) ProtoMessage() {}
 
 func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6237,7 +6400,7 @@ func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefix.ProtoReflect.Descriptor instead.
 func (*StoredPrefix) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *StoredPrefix) GetNamespace() string {
@@ -6288,7 +6451,7 @@ type Answers struct {
 
 func (x *Answers) Reset() {
 	*x = Answers{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6300,7 +6463,7 @@ func (x *Answers) String() string {
 func (*Answers) ProtoMessage() {}
 
 func (x *Answers) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6313,7 +6476,7 @@ func (x *Answers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answers.ProtoReflect.Descriptor instead.
 func (*Answers) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Answers) GetResults() []*Result {
@@ -6411,7 +6574,7 @@ type ManyResults struct {
 
 func (x *ManyResults) Reset() {
 	*x = ManyResults{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6423,7 +6586,7 @@ func (x *ManyResults) String() string {
 func (*ManyResults) ProtoMessage() {}
 
 func (x *ManyResults) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6436,7 +6599,7 @@ func (x *ManyResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManyResults.ProtoReflect.Descriptor instead.
 func (*ManyResults) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ManyResults) GetRevisions() []uint64 {
@@ -6518,7 +6681,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6530,7 +6693,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6543,7 +6706,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Change) GetKind() Event_Kind {
@@ -6673,7 +6836,7 @@ type RefusedKey struct {
 
 func (x *RefusedKey) Reset() {
 	*x = RefusedKey{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6685,7 +6848,7 @@ func (x *RefusedKey) String() string {
 func (*RefusedKey) ProtoMessage() {}
 
 func (x *RefusedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6698,7 +6861,7 @@ func (x *RefusedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedKey.ProtoReflect.Descriptor instead.
 func (*RefusedKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RefusedKey) GetKey() []byte {
@@ -6748,7 +6911,7 @@ type MirrorRange struct {
 
 func (x *MirrorRange) Reset() {
 	*x = MirrorRange{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6760,7 +6923,7 @@ func (x *MirrorRange) String() string {
 func (*MirrorRange) ProtoMessage() {}
 
 func (x *MirrorRange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6773,7 +6936,7 @@ func (x *MirrorRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorRange.ProtoReflect.Descriptor instead.
 func (*MirrorRange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *MirrorRange) GetPlaces() *Places {
@@ -6843,7 +7006,7 @@ type RangeRevision struct {
 
 func (x *RangeRevision) Reset() {
 	*x = RangeRevision{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6855,7 +7018,7 @@ func (x *RangeRevision) String() string {
 func (*RangeRevision) ProtoMessage() {}
 
 func (x *RangeRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6868,7 +7031,7 @@ func (x *RangeRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRevision.ProtoReflect.Descriptor instead.
 func (*RangeRevision) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RangeRevision) GetPlaces() *Places {
@@ -6898,7 +7061,7 @@ type ShardMap struct {
 
 func (x *ShardMap) Reset() {
 	*x = ShardMap{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6910,7 +7073,7 @@ func (x *ShardMap) String() string {
 func (*ShardMap) ProtoMessage() {}
 
 func (x *ShardMap) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6923,7 +7086,7 @@ func (x *ShardMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMap.ProtoReflect.Descriptor instead.
 func (*ShardMap) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ShardMap) GetEpoch() uint64 {
@@ -6959,7 +7122,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6971,7 +7134,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6984,7 +7147,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WatchRequest) GetWatch() uint64 {
@@ -7094,7 +7257,7 @@ type WatchStart struct {
 
 func (x *WatchStart) Reset() {
 	*x = WatchStart{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7106,7 +7269,7 @@ func (x *WatchStart) String() string {
 func (*WatchStart) ProtoMessage() {}
 
 func (x *WatchStart) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7119,7 +7282,7 @@ func (x *WatchStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchStart.ProtoReflect.Descriptor instead.
 func (*WatchStart) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WatchStart) GetNamespace() string {
@@ -7224,7 +7387,7 @@ type WatchPoint struct {
 
 func (x *WatchPoint) Reset() {
 	*x = WatchPoint{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7236,7 +7399,7 @@ func (x *WatchPoint) String() string {
 func (*WatchPoint) ProtoMessage() {}
 
 func (x *WatchPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7249,7 +7412,7 @@ func (x *WatchPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPoint.ProtoReflect.Descriptor instead.
 func (*WatchPoint) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *WatchPoint) GetGroup() uint64 {
@@ -7288,7 +7451,7 @@ type WatchCancel struct {
 
 func (x *WatchCancel) Reset() {
 	*x = WatchCancel{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7300,7 +7463,7 @@ func (x *WatchCancel) String() string {
 func (*WatchCancel) ProtoMessage() {}
 
 func (x *WatchCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7313,7 +7476,7 @@ func (x *WatchCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCancel.ProtoReflect.Descriptor instead.
 func (*WatchCancel) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
 }
 
 // Asks how fresh the watches on this stream are. Each watch whose freshness the node can prove gets a response with
@@ -7328,7 +7491,7 @@ type WatchProbe struct {
 
 func (x *WatchProbe) Reset() {
 	*x = WatchProbe{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7340,7 +7503,7 @@ func (x *WatchProbe) String() string {
 func (*WatchProbe) ProtoMessage() {}
 
 func (x *WatchProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7353,7 +7516,7 @@ func (x *WatchProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbe.ProtoReflect.Descriptor instead.
 func (*WatchProbe) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WatchProbe) GetId() uint64 {
@@ -7399,7 +7562,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7411,7 +7574,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7424,7 +7587,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WatchResponse) GetWatch() uint64 {
@@ -7537,7 +7700,7 @@ type Take struct {
 
 func (x *Take) Reset() {
 	*x = Take{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7549,7 +7712,7 @@ func (x *Take) String() string {
 func (*Take) ProtoMessage() {}
 
 func (x *Take) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7562,7 +7725,7 @@ func (x *Take) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Take.ProtoReflect.Descriptor instead.
 func (*Take) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Take) GetConsumer() uint64 {
@@ -7643,7 +7806,7 @@ type ChangePage struct {
 
 func (x *ChangePage) Reset() {
 	*x = ChangePage{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7655,7 +7818,7 @@ func (x *ChangePage) String() string {
 func (*ChangePage) ProtoMessage() {}
 
 func (x *ChangePage) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7668,7 +7831,7 @@ func (x *ChangePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage.ProtoReflect.Descriptor instead.
 func (*ChangePage) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{80}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ChangePage) GetChanges() []*Change {
@@ -7731,7 +7894,7 @@ type Confirm struct {
 
 func (x *Confirm) Reset() {
 	*x = Confirm{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7743,7 +7906,7 @@ func (x *Confirm) String() string {
 func (*Confirm) ProtoMessage() {}
 
 func (x *Confirm) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7756,7 +7919,7 @@ func (x *Confirm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirm.ProtoReflect.Descriptor instead.
 func (*Confirm) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{81}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Confirm) GetConsumer() uint64 {
@@ -7835,7 +7998,7 @@ type MirrorStep struct {
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7847,7 +8010,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7860,7 +8023,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *MirrorStep) GetAction() MirrorStep_Action {
@@ -7938,7 +8101,7 @@ type MirrorStepResult struct {
 
 func (x *MirrorStepResult) Reset() {
 	*x = MirrorStepResult{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7950,7 +8113,7 @@ func (x *MirrorStepResult) String() string {
 func (*MirrorStepResult) ProtoMessage() {}
 
 func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7963,7 +8126,7 @@ func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStepResult.ProtoReflect.Descriptor instead.
 func (*MirrorStepResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *MirrorStepResult) GetNext() []byte {
@@ -8277,7 +8440,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x0fPutManyResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12-\n" +
 	"\aresults\x18\x02 \x03(\v2\x13.holdfast.v1.ResultR\aresults\x12\x16\n" +
-	"\x06failed\x18\x03 \x01(\rR\x06failed\"\xbb\x05\n" +
+	"\x06failed\x18\x03 \x01(\rR\x06failed\"\xff\x06\n" +
 	"\x06Result\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12(\n" +
 	"\x05error\x18\x02 \x01(\v2\x12.holdfast.v1.ErrorR\x05error\x12\x1a\n" +
@@ -8298,7 +8461,12 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\n" +
 	"get_device\x18\x0f \x01(\v2\x1f.holdfast.v1.DevicesGetResponseR\tgetDevice\x12G\n" +
 	"\rupdate_device\x18\x10 \x01(\v2\".holdfast.v1.DevicesUpdateResponseR\fupdateDevice\x12G\n" +
-	"\rdelete_device\x18\x11 \x01(\v2\".holdfast.v1.DevicesDeleteResponseR\fdeleteDeviceB\b\n" +
+	"\rdelete_device\x18\x11 \x01(\v2\".holdfast.v1.DevicesDeleteResponseR\fdeleteDevice\x12A\n" +
+	"\vsync_device\x18\x12 \x01(\v2 .holdfast.v1.DevicesSyncResponseR\n" +
+	"syncDevice\x12G\n" +
+	"\rimport_device\x18\x13 \x01(\v2\".holdfast.v1.DevicesImportResponseR\fimportDevice\x126\n" +
+	"\vstep_device\x18\x14 \x01(\v2\x15.holdfast.v1.KeyValueR\n" +
+	"stepDeviceB\b\n" +
 	"\x06_valueB\r\n" +
 	"\v_value_text\"\xca\x01\n" +
 	"\n" +
@@ -8456,7 +8624,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"sent_at_ms\x18\x10 \x01(\x04R\bsentAtMs\"9\n" +
 	"\x05Hello\x12\x18\n" +
 	"\asession\x18\x01 \x01(\fR\asession\x12\x16\n" +
-	"\x06client\x18\x02 \x01(\tR\x06client\"\xf0\b\n" +
+	"\x06client\x18\x02 \x01(\tR\x06client\"\xba\n" +
+	"\n" +
 	"\tOperation\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12 \n" +
@@ -8482,15 +8651,27 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\n" +
 	"get_device\x18\x19 \x01(\v2\x1e.holdfast.v1.DevicesGetRequestH\x00R\tgetDevice\x12H\n" +
 	"\rupdate_device\x18\x1a \x01(\v2!.holdfast.v1.DevicesUpdateRequestH\x00R\fupdateDevice\x12H\n" +
-	"\rdelete_device\x18\x1b \x01(\v2!.holdfast.v1.DevicesDeleteRequestH\x00R\fdeleteDevice\x12'\n" +
+	"\rdelete_device\x18\x1b \x01(\v2!.holdfast.v1.DevicesDeleteRequestH\x00R\fdeleteDevice\x12B\n" +
+	"\vsync_device\x18\x1c \x01(\v2\x1f.holdfast.v1.DevicesSyncRequestH\x00R\n" +
+	"syncDevice\x12H\n" +
+	"\rimport_device\x18\x1d \x01(\v2!.holdfast.v1.DevicesImportRequestH\x00R\fimportDevice\x12'\n" +
 	"\x04take\x18\x12 \x01(\v2\x11.holdfast.v1.TakeH\x00R\x04take\x120\n" +
 	"\aconfirm\x18\x13 \x01(\v2\x14.holdfast.v1.ConfirmH\x00R\aconfirm\x12:\n" +
 	"\vmirror_step\x18\x18 \x01(\v2\x17.holdfast.v1.MirrorStepH\x00R\n" +
-	"mirrorStepB\x06\n" +
+	"mirrorStep\x12:\n" +
+	"\vstep_device\x18\x1e \x01(\v2\x17.holdfast.v1.DeviceStepH\x00R\n" +
+	"stepDeviceB\x06\n" +
 	"\x04kindB\v\n" +
 	"\t_key_textB\r\n" +
 	"\v_value_textB\x0e\n" +
-	"\f_prefix_text\"A\n" +
+	"\f_prefix_text\"z\n" +
+	"\n" +
+	"DeviceStep\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
+	"\x06device\x18\x02 \x01(\tR\x06device\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\x12\x12\n" +
+	"\x04step\x18\x05 \x01(\x04R\x04step\"A\n" +
 	"\aGetMany\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\"\n" +
 	"\x03get\x18\b \x01(\v2\x10.holdfast.v1.GetR\x03get\"\x8c\x01\n" +
@@ -8514,7 +8695,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x04pong\x18\x04 \x01(\bR\x04pong\x123\n" +
 	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12\x19\n" +
 	"\bclock_ms\x18\x06 \x01(\x04R\aclockMs\x12\x1c\n" +
-	"\tthrottled\x18\a \x01(\bR\tthrottled\"\xb2\x04\n" +
+	"\tthrottled\x18\a \x01(\bR\tthrottled\"\xd9\x04\n" +
 	"\aWelcome\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -8535,7 +8716,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06stored\x18\f \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12!\n" +
 	"\ftakes_traces\x18\r \x01(\bR\vtakesTraces\x12\x1a\n" +
 	"\bforwards\x18\x0e \x01(\bR\bforwards\x12#\n" +
-	"\rtakes_devices\x18\x0f \x01(\bR\ftakesDevices\"=\n" +
+	"\rtakes_devices\x18\x0f \x01(\bR\ftakesDevices\x12%\n" +
+	"\x0ewrites_devices\x18\x10 \x01(\bR\rwritesDevices\"=\n" +
 	"\n" +
 	"GroupStamp\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x19\n" +
@@ -8756,7 +8938,7 @@ func file_holdfast_v1_cache_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cache_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_holdfast_v1_cache_proto_goTypes = []any{
 	(LoadResponse_State)(0),       // 0: holdfast.v1.LoadResponse.State
 	(Event_Kind)(0),               // 1: holdfast.v1.Event.Kind
@@ -8819,50 +9001,55 @@ var file_holdfast_v1_cache_proto_goTypes = []any{
 	(*StreamRequest)(nil),         // 58: holdfast.v1.StreamRequest
 	(*Hello)(nil),                 // 59: holdfast.v1.Hello
 	(*Operation)(nil),             // 60: holdfast.v1.Operation
-	(*GetMany)(nil),               // 61: holdfast.v1.GetMany
-	(*PutMany)(nil),               // 62: holdfast.v1.PutMany
-	(*OperationTrace)(nil),        // 63: holdfast.v1.OperationTrace
-	(*StreamResponse)(nil),        // 64: holdfast.v1.StreamResponse
-	(*Welcome)(nil),               // 65: holdfast.v1.Welcome
-	(*GroupStamp)(nil),            // 66: holdfast.v1.GroupStamp
-	(*StoredPrefixes)(nil),        // 67: holdfast.v1.StoredPrefixes
-	(*StoredPrefix)(nil),          // 68: holdfast.v1.StoredPrefix
-	(*Answers)(nil),               // 69: holdfast.v1.Answers
-	(*ManyResults)(nil),           // 70: holdfast.v1.ManyResults
-	(*Change)(nil),                // 71: holdfast.v1.Change
-	(*RefusedKey)(nil),            // 72: holdfast.v1.RefusedKey
-	(*MirrorRange)(nil),           // 73: holdfast.v1.MirrorRange
-	(*RangeRevision)(nil),         // 74: holdfast.v1.RangeRevision
-	(*ShardMap)(nil),              // 75: holdfast.v1.ShardMap
-	(*WatchRequest)(nil),          // 76: holdfast.v1.WatchRequest
-	(*WatchStart)(nil),            // 77: holdfast.v1.WatchStart
-	(*WatchPoint)(nil),            // 78: holdfast.v1.WatchPoint
-	(*WatchCancel)(nil),           // 79: holdfast.v1.WatchCancel
-	(*WatchProbe)(nil),            // 80: holdfast.v1.WatchProbe
-	(*WatchResponse)(nil),         // 81: holdfast.v1.WatchResponse
-	(*Take)(nil),                  // 82: holdfast.v1.Take
-	(*ChangePage)(nil),            // 83: holdfast.v1.ChangePage
-	(*Confirm)(nil),               // 84: holdfast.v1.Confirm
-	(*MirrorStep)(nil),            // 85: holdfast.v1.MirrorStep
-	(*MirrorStepResult)(nil),      // 86: holdfast.v1.MirrorStepResult
-	(*Token)(nil),                 // 87: holdfast.v1.Token
-	(Level)(0),                    // 88: holdfast.v1.Level
-	(*Error)(nil),                 // 89: holdfast.v1.Error
-	(*DevicesGetResponse)(nil),    // 90: holdfast.v1.DevicesGetResponse
-	(*DevicesUpdateResponse)(nil), // 91: holdfast.v1.DevicesUpdateResponse
-	(*DevicesDeleteResponse)(nil), // 92: holdfast.v1.DevicesDeleteResponse
-	(*DevicesGetRequest)(nil),     // 93: holdfast.v1.DevicesGetRequest
-	(*DevicesUpdateRequest)(nil),  // 94: holdfast.v1.DevicesUpdateRequest
-	(*DevicesDeleteRequest)(nil),  // 95: holdfast.v1.DevicesDeleteRequest
-	(*TokenEntry)(nil),            // 96: holdfast.v1.TokenEntry
-	(*Shard)(nil),                 // 97: holdfast.v1.Shard
-	(*Mirror)(nil),                // 98: holdfast.v1.Mirror
+	(*DeviceStep)(nil),            // 61: holdfast.v1.DeviceStep
+	(*GetMany)(nil),               // 62: holdfast.v1.GetMany
+	(*PutMany)(nil),               // 63: holdfast.v1.PutMany
+	(*OperationTrace)(nil),        // 64: holdfast.v1.OperationTrace
+	(*StreamResponse)(nil),        // 65: holdfast.v1.StreamResponse
+	(*Welcome)(nil),               // 66: holdfast.v1.Welcome
+	(*GroupStamp)(nil),            // 67: holdfast.v1.GroupStamp
+	(*StoredPrefixes)(nil),        // 68: holdfast.v1.StoredPrefixes
+	(*StoredPrefix)(nil),          // 69: holdfast.v1.StoredPrefix
+	(*Answers)(nil),               // 70: holdfast.v1.Answers
+	(*ManyResults)(nil),           // 71: holdfast.v1.ManyResults
+	(*Change)(nil),                // 72: holdfast.v1.Change
+	(*RefusedKey)(nil),            // 73: holdfast.v1.RefusedKey
+	(*MirrorRange)(nil),           // 74: holdfast.v1.MirrorRange
+	(*RangeRevision)(nil),         // 75: holdfast.v1.RangeRevision
+	(*ShardMap)(nil),              // 76: holdfast.v1.ShardMap
+	(*WatchRequest)(nil),          // 77: holdfast.v1.WatchRequest
+	(*WatchStart)(nil),            // 78: holdfast.v1.WatchStart
+	(*WatchPoint)(nil),            // 79: holdfast.v1.WatchPoint
+	(*WatchCancel)(nil),           // 80: holdfast.v1.WatchCancel
+	(*WatchProbe)(nil),            // 81: holdfast.v1.WatchProbe
+	(*WatchResponse)(nil),         // 82: holdfast.v1.WatchResponse
+	(*Take)(nil),                  // 83: holdfast.v1.Take
+	(*ChangePage)(nil),            // 84: holdfast.v1.ChangePage
+	(*Confirm)(nil),               // 85: holdfast.v1.Confirm
+	(*MirrorStep)(nil),            // 86: holdfast.v1.MirrorStep
+	(*MirrorStepResult)(nil),      // 87: holdfast.v1.MirrorStepResult
+	(*Token)(nil),                 // 88: holdfast.v1.Token
+	(Level)(0),                    // 89: holdfast.v1.Level
+	(*Error)(nil),                 // 90: holdfast.v1.Error
+	(*DevicesGetResponse)(nil),    // 91: holdfast.v1.DevicesGetResponse
+	(*DevicesUpdateResponse)(nil), // 92: holdfast.v1.DevicesUpdateResponse
+	(*DevicesDeleteResponse)(nil), // 93: holdfast.v1.DevicesDeleteResponse
+	(*DevicesSyncResponse)(nil),   // 94: holdfast.v1.DevicesSyncResponse
+	(*DevicesImportResponse)(nil), // 95: holdfast.v1.DevicesImportResponse
+	(*DevicesGetRequest)(nil),     // 96: holdfast.v1.DevicesGetRequest
+	(*DevicesUpdateRequest)(nil),  // 97: holdfast.v1.DevicesUpdateRequest
+	(*DevicesDeleteRequest)(nil),  // 98: holdfast.v1.DevicesDeleteRequest
+	(*DevicesSyncRequest)(nil),    // 99: holdfast.v1.DevicesSyncRequest
+	(*DevicesImportRequest)(nil),  // 100: holdfast.v1.DevicesImportRequest
+	(*TokenEntry)(nil),            // 101: holdfast.v1.TokenEntry
+	(*Shard)(nil),                 // 102: holdfast.v1.Shard
+	(*Mirror)(nil),                // 103: holdfast.v1.Mirror
 }
 var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	3,   // 0: holdfast.v1.GetRequest.key:type_name -> holdfast.v1.Key
 	5,   // 1: holdfast.v1.GetRequest.get:type_name -> holdfast.v1.Get
-	87,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
-	88,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
+	88,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
+	89,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
 	23,  // 4: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
 	22,  // 5: holdfast.v1.GetResponse.item:type_name -> holdfast.v1.KeyValue
 	3,   // 6: holdfast.v1.PutRequest.key:type_name -> holdfast.v1.Key
@@ -8886,23 +9073,23 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	20,  // 24: holdfast.v1.TouchRequest.touch:type_name -> holdfast.v1.Touch
 	55,  // 25: holdfast.v1.TouchRequest.request_id:type_name -> holdfast.v1.RequestId
 	23,  // 26: holdfast.v1.TouchResponse.header:type_name -> holdfast.v1.Header
-	88,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
-	87,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
+	89,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
+	88,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
 	3,   // 29: holdfast.v1.LoadRequest.key:type_name -> holdfast.v1.Key
 	23,  // 30: holdfast.v1.LoadResponse.header:type_name -> holdfast.v1.Header
 	0,   // 31: holdfast.v1.LoadResponse.state:type_name -> holdfast.v1.LoadResponse.State
 	3,   // 32: holdfast.v1.FillRequest.key:type_name -> holdfast.v1.Key
 	23,  // 33: holdfast.v1.FillResponse.header:type_name -> holdfast.v1.Header
 	29,  // 34: holdfast.v1.ScanRequest.scan:type_name -> holdfast.v1.Scan
-	87,  // 35: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
+	88,  // 35: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
 	30,  // 36: holdfast.v1.Scan.range:type_name -> holdfast.v1.KeyRange
-	88,  // 37: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
+	89,  // 37: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
 	33,  // 38: holdfast.v1.KeyRange.places:type_name -> holdfast.v1.Places
 	23,  // 39: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
 	32,  // 40: holdfast.v1.ScanResponse.page:type_name -> holdfast.v1.ScanPage
 	22,  // 41: holdfast.v1.ScanPage.items:type_name -> holdfast.v1.KeyValue
 	5,   // 42: holdfast.v1.GetManyRequest.get:type_name -> holdfast.v1.Get
-	87,  // 43: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
+	88,  // 43: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
 	23,  // 44: holdfast.v1.GetManyResponse.header:type_name -> holdfast.v1.Header
 	39,  // 45: holdfast.v1.GetManyResponse.results:type_name -> holdfast.v1.Result
 	37,  // 46: holdfast.v1.PutManyRequest.rows:type_name -> holdfast.v1.PutRow
@@ -8910,142 +9097,148 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	8,   // 48: holdfast.v1.PutRow.put:type_name -> holdfast.v1.Put
 	23,  // 49: holdfast.v1.PutManyResponse.header:type_name -> holdfast.v1.Header
 	39,  // 50: holdfast.v1.PutManyResponse.results:type_name -> holdfast.v1.Result
-	89,  // 51: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
+	90,  // 51: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
 	32,  // 52: holdfast.v1.Result.page:type_name -> holdfast.v1.ScanPage
 	48,  // 53: holdfast.v1.Result.txn:type_name -> holdfast.v1.TxnResult
-	70,  // 54: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
-	83,  // 55: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
-	90,  // 56: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
-	91,  // 57: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
-	92,  // 58: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
-	41,  // 59: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
-	44,  // 60: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
-	55,  // 61: holdfast.v1.TxnRequest.request_id:type_name -> holdfast.v1.RequestId
-	42,  // 62: holdfast.v1.Txn.compares:type_name -> holdfast.v1.Compare
-	43,  // 63: holdfast.v1.Txn.then:type_name -> holdfast.v1.TxnOperation
-	43,  // 64: holdfast.v1.Txn.otherwise:type_name -> holdfast.v1.TxnOperation
-	5,   // 65: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.Get
-	8,   // 66: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.Put
-	11,  // 67: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.Delete
-	17,  // 68: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.Increment
-	20,  // 69: holdfast.v1.TxnOperation.touch:type_name -> holdfast.v1.Touch
-	45,  // 70: holdfast.v1.TxnText.compares:type_name -> holdfast.v1.CompareText
-	46,  // 71: holdfast.v1.TxnText.then:type_name -> holdfast.v1.TxnOperationText
-	46,  // 72: holdfast.v1.TxnText.otherwise:type_name -> holdfast.v1.TxnOperationText
-	5,   // 73: holdfast.v1.TxnOperationText.get:type_name -> holdfast.v1.Get
-	8,   // 74: holdfast.v1.TxnOperationText.put:type_name -> holdfast.v1.Put
-	11,  // 75: holdfast.v1.TxnOperationText.delete:type_name -> holdfast.v1.Delete
-	17,  // 76: holdfast.v1.TxnOperationText.increment:type_name -> holdfast.v1.Increment
-	20,  // 77: holdfast.v1.TxnOperationText.touch:type_name -> holdfast.v1.Touch
-	23,  // 78: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
-	48,  // 79: holdfast.v1.TxnResponse.result:type_name -> holdfast.v1.TxnResult
-	39,  // 80: holdfast.v1.TxnResult.results:type_name -> holdfast.v1.Result
-	51,  // 81: holdfast.v1.WatchPrefixResponse.events:type_name -> holdfast.v1.Event
-	33,  // 82: holdfast.v1.WatchPrefixResponse.forget:type_name -> holdfast.v1.Places
-	87,  // 83: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
-	1,   // 84: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
-	3,   // 85: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
-	54,  // 86: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
-	51,  // 87: holdfast.v1.KeyChange.event:type_name -> holdfast.v1.Event
-	3,   // 88: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
-	59,  // 89: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
-	60,  // 90: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
-	87,  // 91: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
-	63,  // 92: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
-	44,  // 93: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
-	5,   // 94: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
-	8,   // 95: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
-	11,  // 96: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
-	14,  // 97: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
-	17,  // 98: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
-	20,  // 99: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
-	29,  // 100: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
-	41,  // 101: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
-	61,  // 102: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
-	62,  // 103: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
-	93,  // 104: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
-	94,  // 105: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
-	95,  // 106: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
-	82,  // 107: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
-	84,  // 108: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
-	85,  // 109: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
-	5,   // 110: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
-	65,  // 111: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
-	69,  // 112: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
-	67,  // 113: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
-	75,  // 114: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
-	66,  // 115: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
-	67,  // 116: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
-	68,  // 117: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
-	39,  // 118: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
-	96,  // 119: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
-	88,  // 120: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
-	89,  // 121: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
-	1,   // 122: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
-	33,  // 123: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
-	74,  // 124: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
-	33,  // 125: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
-	97,  // 126: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
-	77,  // 127: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
-	79,  // 128: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	80,  // 129: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
-	30,  // 130: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
-	78,  // 131: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
-	51,  // 132: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
-	78,  // 133: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
-	89,  // 134: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
-	81,  // 135: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
-	96,  // 136: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
-	33,  // 137: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
-	71,  // 138: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
-	33,  // 139: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
-	33,  // 140: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
-	72,  // 141: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
-	2,   // 142: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
-	33,  // 143: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
-	98,  // 144: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
-	71,  // 145: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
-	71,  // 146: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
-	73,  // 147: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
-	4,   // 148: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
-	7,   // 149: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
-	10,  // 150: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
-	13,  // 151: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
-	16,  // 152: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
-	19,  // 153: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
-	28,  // 154: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
-	40,  // 155: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
-	34,  // 156: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
-	36,  // 157: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
-	24,  // 158: holdfast.v1.Cache.Load:input_type -> holdfast.v1.LoadRequest
-	26,  // 159: holdfast.v1.Cache.Fill:input_type -> holdfast.v1.FillRequest
-	52,  // 160: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
-	56,  // 161: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
-	58,  // 162: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
-	49,  // 163: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
-	76,  // 164: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
-	6,   // 165: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
-	9,   // 166: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
-	12,  // 167: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
-	15,  // 168: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
-	18,  // 169: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
-	21,  // 170: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
-	31,  // 171: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
-	47,  // 172: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
-	35,  // 173: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
-	38,  // 174: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
-	25,  // 175: holdfast.v1.Cache.Load:output_type -> holdfast.v1.LoadResponse
-	27,  // 176: holdfast.v1.Cache.Fill:output_type -> holdfast.v1.FillResponse
-	53,  // 177: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
-	57,  // 178: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
-	64,  // 179: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
-	50,  // 180: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
-	81,  // 181: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
-	165, // [165:182] is the sub-list for method output_type
-	148, // [148:165] is the sub-list for method input_type
-	148, // [148:148] is the sub-list for extension type_name
-	148, // [148:148] is the sub-list for extension extendee
-	0,   // [0:148] is the sub-list for field type_name
+	71,  // 54: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
+	84,  // 55: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
+	91,  // 56: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
+	92,  // 57: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
+	93,  // 58: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
+	94,  // 59: holdfast.v1.Result.sync_device:type_name -> holdfast.v1.DevicesSyncResponse
+	95,  // 60: holdfast.v1.Result.import_device:type_name -> holdfast.v1.DevicesImportResponse
+	22,  // 61: holdfast.v1.Result.step_device:type_name -> holdfast.v1.KeyValue
+	41,  // 62: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
+	44,  // 63: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
+	55,  // 64: holdfast.v1.TxnRequest.request_id:type_name -> holdfast.v1.RequestId
+	42,  // 65: holdfast.v1.Txn.compares:type_name -> holdfast.v1.Compare
+	43,  // 66: holdfast.v1.Txn.then:type_name -> holdfast.v1.TxnOperation
+	43,  // 67: holdfast.v1.Txn.otherwise:type_name -> holdfast.v1.TxnOperation
+	5,   // 68: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.Get
+	8,   // 69: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.Put
+	11,  // 70: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.Delete
+	17,  // 71: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.Increment
+	20,  // 72: holdfast.v1.TxnOperation.touch:type_name -> holdfast.v1.Touch
+	45,  // 73: holdfast.v1.TxnText.compares:type_name -> holdfast.v1.CompareText
+	46,  // 74: holdfast.v1.TxnText.then:type_name -> holdfast.v1.TxnOperationText
+	46,  // 75: holdfast.v1.TxnText.otherwise:type_name -> holdfast.v1.TxnOperationText
+	5,   // 76: holdfast.v1.TxnOperationText.get:type_name -> holdfast.v1.Get
+	8,   // 77: holdfast.v1.TxnOperationText.put:type_name -> holdfast.v1.Put
+	11,  // 78: holdfast.v1.TxnOperationText.delete:type_name -> holdfast.v1.Delete
+	17,  // 79: holdfast.v1.TxnOperationText.increment:type_name -> holdfast.v1.Increment
+	20,  // 80: holdfast.v1.TxnOperationText.touch:type_name -> holdfast.v1.Touch
+	23,  // 81: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
+	48,  // 82: holdfast.v1.TxnResponse.result:type_name -> holdfast.v1.TxnResult
+	39,  // 83: holdfast.v1.TxnResult.results:type_name -> holdfast.v1.Result
+	51,  // 84: holdfast.v1.WatchPrefixResponse.events:type_name -> holdfast.v1.Event
+	33,  // 85: holdfast.v1.WatchPrefixResponse.forget:type_name -> holdfast.v1.Places
+	88,  // 86: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
+	1,   // 87: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
+	3,   // 88: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
+	54,  // 89: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
+	51,  // 90: holdfast.v1.KeyChange.event:type_name -> holdfast.v1.Event
+	3,   // 91: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
+	59,  // 92: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
+	60,  // 93: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
+	88,  // 94: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
+	64,  // 95: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
+	44,  // 96: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
+	5,   // 97: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
+	8,   // 98: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
+	11,  // 99: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
+	14,  // 100: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
+	17,  // 101: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
+	20,  // 102: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
+	29,  // 103: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
+	41,  // 104: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
+	62,  // 105: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
+	63,  // 106: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
+	96,  // 107: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
+	97,  // 108: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
+	98,  // 109: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
+	99,  // 110: holdfast.v1.Operation.sync_device:type_name -> holdfast.v1.DevicesSyncRequest
+	100, // 111: holdfast.v1.Operation.import_device:type_name -> holdfast.v1.DevicesImportRequest
+	83,  // 112: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
+	85,  // 113: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
+	86,  // 114: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
+	61,  // 115: holdfast.v1.Operation.step_device:type_name -> holdfast.v1.DeviceStep
+	5,   // 116: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
+	66,  // 117: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
+	70,  // 118: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
+	68,  // 119: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
+	76,  // 120: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
+	67,  // 121: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
+	68,  // 122: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
+	69,  // 123: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
+	39,  // 124: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
+	101, // 125: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
+	89,  // 126: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
+	90,  // 127: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
+	1,   // 128: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
+	33,  // 129: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
+	75,  // 130: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
+	33,  // 131: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
+	102, // 132: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
+	78,  // 133: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
+	80,  // 134: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	81,  // 135: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
+	30,  // 136: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
+	79,  // 137: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
+	51,  // 138: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
+	79,  // 139: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
+	90,  // 140: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
+	82,  // 141: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
+	101, // 142: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
+	33,  // 143: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
+	72,  // 144: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
+	33,  // 145: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
+	33,  // 146: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
+	73,  // 147: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
+	2,   // 148: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
+	33,  // 149: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
+	103, // 150: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
+	72,  // 151: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
+	72,  // 152: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
+	74,  // 153: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
+	4,   // 154: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
+	7,   // 155: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
+	10,  // 156: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
+	13,  // 157: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
+	16,  // 158: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
+	19,  // 159: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
+	28,  // 160: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
+	40,  // 161: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
+	34,  // 162: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
+	36,  // 163: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
+	24,  // 164: holdfast.v1.Cache.Load:input_type -> holdfast.v1.LoadRequest
+	26,  // 165: holdfast.v1.Cache.Fill:input_type -> holdfast.v1.FillRequest
+	52,  // 166: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
+	56,  // 167: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
+	58,  // 168: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
+	49,  // 169: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
+	77,  // 170: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
+	6,   // 171: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
+	9,   // 172: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
+	12,  // 173: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
+	15,  // 174: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
+	18,  // 175: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
+	21,  // 176: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
+	31,  // 177: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
+	47,  // 178: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
+	35,  // 179: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
+	38,  // 180: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
+	25,  // 181: holdfast.v1.Cache.Load:output_type -> holdfast.v1.LoadResponse
+	27,  // 182: holdfast.v1.Cache.Fill:output_type -> holdfast.v1.FillResponse
+	53,  // 183: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
+	57,  // 184: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
+	65,  // 185: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
+	50,  // 186: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
+	82,  // 187: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
+	171, // [171:188] is the sub-list for method output_type
+	154, // [154:171] is the sub-list for method input_type
+	154, // [154:154] is the sub-list for extension type_name
+	154, // [154:154] is the sub-list for extension extendee
+	0,   // [0:154] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cache_proto_init() }
@@ -9126,26 +9319,29 @@ func file_holdfast_v1_cache_proto_init() {
 		(*Operation_GetDevice)(nil),
 		(*Operation_UpdateDevice)(nil),
 		(*Operation_DeleteDevice)(nil),
+		(*Operation_SyncDevice)(nil),
+		(*Operation_ImportDevice)(nil),
 		(*Operation_Take)(nil),
 		(*Operation_Confirm)(nil),
 		(*Operation_MirrorStep)(nil),
+		(*Operation_StepDevice)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[66].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[68].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[73].OneofWrappers = []any{
+	file_holdfast_v1_cache_proto_msgTypes[67].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[69].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[74].OneofWrappers = []any{
 		(*WatchRequest_Start)(nil),
 		(*WatchRequest_Cancel)(nil),
 		(*WatchRequest_Probe)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[74].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[81].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[75].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[82].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cache_proto_rawDesc), len(file_holdfast_v1_cache_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   84,
+			NumMessages:   85,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -363,8 +363,8 @@ type DevicesUpdateRequest struct {
 	// `heard_ms`, and does not count as the device's answer to a rollout.
 	Unheard bool `protobuf:"varint,17,opt,name=unheard,proto3" json:"unheard,omitempty"`
 	// Records what an MQTT bridge has seen of the device's connection. Send it without any patches or options. It never
-	// creates a document, and changes no version, revision or `heard_ms`. The response has only `version`, which is 0 if
-	// there is no document. Needs feature level 5.
+	// creates a document, and changes no section. The response has only `version`, which is 0 if there is no document.
+	// Needs feature level 5.
 	Connection *DeviceConnectionNote `protobuf:"bytes,18,opt,name=connection,proto3" json:"connection,omitempty"`
 	// If true, the response includes a session token for read-your-writes.
 	WithToken bool `protobuf:"varint,19,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
@@ -620,7 +620,14 @@ type DeviceConnectionNote struct {
 	AcceptedSince bool `protobuf:"varint,7,opt,name=accepted_since,json=acceptedSince,proto3" json:"accepted_since,omitempty"`
 	// Connection events, oldest first, which rollouts use to judge the device. At most 8 are used, and none below feature
 	// level 6.
-	Events        []*DeviceConnectionEvent `protobuf:"bytes,8,rep,name=events,proto3" json:"events,omitempty"`
+	Events []*DeviceConnectionEvent `protobuf:"bytes,8,rep,name=events,proto3" json:"events,omitempty"`
+	// Records a sign of life at this time, in ms since 1970, or now if it is 0. It is ignored if a later contact or fetch
+	// is stored. Nodes of 0.6.0 and earlier ignore this field and the next two.
+	HeardMs *uint64 `protobuf:"varint,9,opt,name=heard_ms,json=heardMs,proto3,oneof" json:"heard_ms,omitempty"`
+	// With `heard_ms`: true unless the device is known to be disconnected.
+	IsBack bool `protobuf:"varint,10,opt,name=is_back,json=isBack,proto3" json:"is_back,omitempty"`
+	// The last version of a lost document of this device. The present one's version is raised above it.
+	LostVersion   uint32 `protobuf:"varint,11,opt,name=lost_version,json=lostVersion,proto3" json:"lost_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -709,6 +716,27 @@ func (x *DeviceConnectionNote) GetEvents() []*DeviceConnectionEvent {
 		return x.Events
 	}
 	return nil
+}
+
+func (x *DeviceConnectionNote) GetHeardMs() uint64 {
+	if x != nil && x.HeardMs != nil {
+		return *x.HeardMs
+	}
+	return 0
+}
+
+func (x *DeviceConnectionNote) GetIsBack() bool {
+	if x != nil {
+		return x.IsBack
+	}
+	return false
+}
+
+func (x *DeviceConnectionNote) GetLostVersion() uint32 {
+	if x != nil {
+		return x.LostVersion
+	}
+	return 0
 }
 
 // A device has connected or disconnected.
@@ -3680,7 +3708,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\aversion\x18\x01 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x18\n" +
 	"\adesired\x18\x02 \x01(\tR\adesiredB\n" +
 	"\n" +
-	"\b_version\"\xbe\x02\n" +
+	"\b_version\"\xa7\x03\n" +
 	"\x14DeviceConnectionNote\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x06R\x03run\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12!\n" +
@@ -3690,9 +3718,14 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\trejection\x18\x05 \x01(\tR\trejection\x12(\n" +
 	"\x10rejection_ago_ms\x18\x06 \x01(\x04R\x0erejectionAgoMs\x12%\n" +
 	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSince\x12:\n" +
-	"\x06events\x18\b \x03(\v2\".holdfast.v1.DeviceConnectionEventR\x06eventsB\f\n" +
+	"\x06events\x18\b \x03(\v2\".holdfast.v1.DeviceConnectionEventR\x06events\x12\x1e\n" +
+	"\bheard_ms\x18\t \x01(\x04H\x01R\aheardMs\x88\x01\x01\x12\x17\n" +
+	"\ais_back\x18\n" +
+	" \x01(\bR\x06isBack\x12!\n" +
+	"\flost_version\x18\v \x01(\rR\vlostVersionB\f\n" +
 	"\n" +
-	"_connected\"\x85\x02\n" +
+	"_connectedB\v\n" +
+	"\t_heard_ms\"\x85\x02\n" +
 	"\x15DeviceConnectionEvent\x12;\n" +
 	"\x04kind\x18\x01 \x01(\x0e2'.holdfast.v1.DeviceConnectionEvent.KindR\x04kind\x12\x15\n" +
 	"\x06ago_ms\x18\x02 \x01(\x04R\x05agoMs\x12!\n" +

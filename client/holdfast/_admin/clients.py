@@ -21,7 +21,7 @@ from holdfast.client import Client
 from holdfast.errors import Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.types import Level
-from holdfast.v1.cache_pb2 import CompareAndSet, Get, Increment, Operation
+from holdfast.v1.cache_pb2 import Get, Increment, Operation
 
 MAP_POLL_S: Final = 0.1
 
@@ -139,14 +139,6 @@ def client_of(
 async def put_items(client: Client, items: Sequence[tuple[bytes, tuple[bytes, int]]]) -> None:
     """Writes validated `(key, (value, ttl_ms))` items like `put_many`, but each with its own TTL."""
     await put_all(client._backend, client.namespace, items, client.timeout_s)
-
-
-def compare_and_set(client: Client, key: str, swap: CompareAndSet) -> Awaitable[wire.Result]:
-    """Sends a raw `CompareAndSet` message, so that any of its fields can be set.
-
-    Raises ConditionFailedError if the comparison fails.
-    """
-    return client._write(key, wire._kind(wire.TAG_CAS, swap.SerializeToString()), None)
 
 
 def increment(client: Client, key: bytes, summand: Increment) -> Awaitable[wire.Result]:

@@ -4,22 +4,44 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
+from functools import partial
 from typing import Any
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.fleet_changes import change_of
 from holdfast._shared.documents.home import Home
-from holdfast._shared.documents.store import read_bridge_run
+from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.store import Store, find, read_bridge_run
+from holdfast._shared.documents.writing import Attempt, Write, decide
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast.errors import Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import EventKind
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.devices_pb2 import DevicesWatchFleetResponse
 
 _NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", "Import": "update"}
+
+
+async def carry_out(write: Write, store: Store) -> Any:
+    """Does what the leader of a shard does for a write, with a store whose `ask` takes documents too."""
+    inputs, may_write = Inputs(store), True
+    while True:
+        found = await find(store, write.request.device)
+        attempt = Attempt(inputs, store.now_ms, may_write and not found.age_ms)
+        draft = await inputs.supply(partial(decide, write, found, attempt))
+        try:
+            if draft.operation is not None:
+                draft.document.key_revision = (await store.ask(draft.operation)).revision
+        except HoldfastError as refusal:
+            if draft.can_do_without(refusal):
+                may_write = False
+            elif refusal.reason is not Reason.CONDITION_FAILED:
+                raise
+        else:
+            return write.response(draft)
 
 
 class FakeDevices:
@@ -32,6 +54,7 @@ class FakeDevices:
     searches_at_shards = found_tombstone = False
     elapsed_ms = age_ms = 0
     home = Home(0)
+    known_schema: str | None = None
 
     def __init__(self, backend: Any) -> None:
         self._backend = backend
@@ -108,6 +131,9 @@ class FakeDevices:
             self._backend.tombstones.add(operation.key)
         self.now_ms = max(1, self._backend.now_ms, created_ms.get(operation.key, 0) + (not result.revision))
         return result
+
+    async def write(self, request: Any) -> Any:
+        return await carry_out(methods.WRITE_OF[type(request)](request, self), self)
 
     async def schema(self) -> str:
         return (await methods.get_schema(self)).schema

@@ -210,7 +210,7 @@ class RemoteDevices:
             request.SerializeToString(),
             timeout_s,
             node=self._leader(request),
-            repeated=repeated if rpc.name in WRITES and not once else None,
+            repeated=repeated if rpc.name in WRITES else None,
             once=once,
             follows=not once,
             doubt_began=doubt_began,

@@ -1612,6 +1612,9 @@ class Result(_message.Message):
     GET_DEVICE_FIELD_NUMBER: _builtins.int
     UPDATE_DEVICE_FIELD_NUMBER: _builtins.int
     DELETE_DEVICE_FIELD_NUMBER: _builtins.int
+    SYNC_DEVICE_FIELD_NUMBER: _builtins.int
+    IMPORT_DEVICE_FIELD_NUMBER: _builtins.int
+    STEP_DEVICE_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """The sequence number of the operation. On a stream, 0 means that the operation or its whole frame could not be
     decoded, and `error` explains why.
@@ -1623,7 +1626,7 @@ class Result(_message.Message):
     value: _builtins.bytes
     """For a Get, the value. For a write with `return_previous`, the previous value. Absent if there is no such value."""
     number: _builtins.int
-    """For an Increment, the new value."""
+    """For an Increment, the new value. For the write of a device under a bandwidth limit, the bytes that it has stored."""
     ttl_ms: _builtins.int
     """For a Get, the remaining TTL in ms. 0 if the key never expires."""
     deleted: _builtins.int
@@ -1664,6 +1667,14 @@ class Result(_message.Message):
     def update_device(self) -> _devices_pb2.DevicesUpdateResponse: ...
     @_builtins.property
     def delete_device(self) -> _devices_pb2.DevicesDeleteResponse: ...
+    @_builtins.property
+    def sync_device(self) -> _devices_pb2.DevicesSyncResponse: ...
+    @_builtins.property
+    def import_device(self) -> _devices_pb2.DevicesImportResponse: ...
+    @_builtins.property
+    def step_device(self) -> Global___KeyValue:
+        """Internal: the device's key after a DeviceStep. Its revision is 0 if there is no document."""
+
     def __init__(
         self,
         *,
@@ -1684,10 +1695,13 @@ class Result(_message.Message):
         get_device: _devices_pb2.DevicesGetResponse | None = ...,
         update_device: _devices_pb2.DevicesUpdateResponse | None = ...,
         delete_device: _devices_pb2.DevicesDeleteResponse | None = ...,
+        sync_device: _devices_pb2.DevicesSyncResponse | None = ...,
+        import_device: _devices_pb2.DevicesImportResponse | None = ...,
+        step_device: Global___KeyValue | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "delete_device", b"delete_device", "error", b"error", "get_device", b"get_device", "many", b"many", "page", b"page", "txn", b"txn", "update_device", b"update_device", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "delete_device", b"delete_device", "error", b"error", "get_device", b"get_device", "import_device", b"import_device", "many", b"many", "page", b"page", "step_device", b"step_device", "sync_device", b"sync_device", "txn", b"txn", "update_device", b"update_device", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "delete_device", b"delete_device", "deleted", b"deleted", "error", b"error", "get_device", b"get_device", "many", b"many", "more", b"more", "next", b"next", "number", b"number", "page", b"page", "revision", b"revision", "sequence", b"sequence", "ttl_ms", b"ttl_ms", "txn", b"txn", "update_device", b"update_device", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "delete_device", b"delete_device", "deleted", b"deleted", "error", b"error", "get_device", b"get_device", "import_device", b"import_device", "many", b"many", "more", b"more", "next", b"next", "number", b"number", "page", b"page", "revision", b"revision", "sequence", b"sequence", "step_device", b"step_device", "sync_device", b"sync_device", "ttl_ms", b"ttl_ms", "txn", b"txn", "update_device", b"update_device", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
     _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015
@@ -2674,9 +2688,12 @@ class Operation(_message.Message):
     GET_DEVICE_FIELD_NUMBER: _builtins.int
     UPDATE_DEVICE_FIELD_NUMBER: _builtins.int
     DELETE_DEVICE_FIELD_NUMBER: _builtins.int
+    SYNC_DEVICE_FIELD_NUMBER: _builtins.int
+    IMPORT_DEVICE_FIELD_NUMBER: _builtins.int
     TAKE_FIELD_NUMBER: _builtins.int
     CONFIRM_FIELD_NUMBER: _builtins.int
     MIRROR_STEP_FIELD_NUMBER: _builtins.int
+    STEP_DEVICE_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Matches the operation to its result, which carries the same number. In a session it is required, and must be unique
     and at least 1. Without a session it can be any number, and defaults to the operation's position in the stream,
@@ -2726,10 +2743,9 @@ class Operation(_message.Message):
     def put_many(self) -> Global___PutMany: ...
     @_builtins.property
     def get_device(self) -> _devices_pb2.DevicesGetRequest:
-        """The calls Devices.Get, Update and Delete, with the same permissions. Leave out `key` and `not_after_ms`. The
-        namespace and the session token are those of the frame, and `with_documents` is not possible. In a session, an
-        update needs `request_id` and a delete `created_ms`: these make a retry count once, and its sequence and bytes
-        may differ. See Welcome.takes_devices.
+        """The calls of Devices with these names, with the same permissions. Leave out `key`. The namespace and the session
+        token are those of the frame. In a session, an update needs `request_id` and a delete `created_ms`: these make a
+        retry count once, and its sequence and bytes may differ. See Welcome.takes_devices and writes_devices.
         """
 
     @_builtins.property
@@ -2737,13 +2753,19 @@ class Operation(_message.Message):
     @_builtins.property
     def delete_device(self) -> _devices_pb2.DevicesDeleteRequest: ...
     @_builtins.property
+    def sync_device(self) -> _devices_pb2.DevicesSyncRequest: ...
+    @_builtins.property
+    def import_device(self) -> _devices_pb2.DevicesImportRequest: ...
+    @_builtins.property
     def take(self) -> Global___Take:
-        """Internal: only nodes send `take`, `confirm` and `mirror_step`."""
+        """Internal: only nodes send `take`, `confirm`, `mirror_step` and `step_device`."""
 
     @_builtins.property
     def confirm(self) -> Global___Confirm: ...
     @_builtins.property
     def mirror_step(self) -> Global___MirrorStep: ...
+    @_builtins.property
+    def step_device(self) -> Global___DeviceStep: ...
     def __init__(
         self,
         *,
@@ -2767,13 +2789,16 @@ class Operation(_message.Message):
         get_device: _devices_pb2.DevicesGetRequest | None = ...,
         update_device: _devices_pb2.DevicesUpdateRequest | None = ...,
         delete_device: _devices_pb2.DevicesDeleteRequest | None = ...,
+        sync_device: _devices_pb2.DevicesSyncRequest | None = ...,
+        import_device: _devices_pb2.DevicesImportRequest | None = ...,
         take: Global___Take | None = ...,
         confirm: Global___Confirm | None = ...,
         mirror_step: Global___MirrorStep | None = ...,
+        step_device: Global___DeviceStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "increment", b"increment", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "import_device", b"import_device", "increment", b"increment", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "step_device", b"step_device", "sync_device", b"sync_device", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "increment", b"increment", "key", b"key", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "import_device", b"import_device", "increment", b"increment", "key", b"key", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "step_device", b"step_device", "sync_device", b"sync_device", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
     _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
@@ -2781,7 +2806,7 @@ class Operation(_message.Message):
     _WhichOneofArgType__prefix_text: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text"]  # noqa: Y015
     _WhichOneofReturnType__value_text: _TypeAlias = _typing.Literal["value_text"]  # noqa: Y015
     _WhichOneofArgType__value_text: _TypeAlias = _typing.Literal["_value_text", b"_value_text"]  # noqa: Y015
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "get_device", "update_device", "delete_device", "take", "confirm", "mirror_step"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "get_device", "update_device", "delete_device", "sync_device", "import_device", "take", "confirm", "mirror_step", "step_device"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key_text) -> _WhichOneofReturnType__key_text | None: ...
@@ -2793,6 +2818,44 @@ class Operation(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___Operation: _TypeAlias = Operation  # noqa: Y015
+
+@_typing.final
+class DeviceStep(_message.Message):
+    """Internal: applies a step of a rollout to one device. The leader of the device's shard reads the rollout."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    DEVICE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """Absent, or the namespace of the frame."""
+    device: _builtins.str
+    """The device's name."""
+    name: _builtins.str
+    """The rollout's name."""
+    id: _builtins.str
+    """As in RolloutsStepRequest."""
+    step: _builtins.int
+    """As in RolloutsStepRequest."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        device: _builtins.str = ...,
+        name: _builtins.str = ...,
+        id: _builtins.str = ...,
+        step: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "id", b"id", "name", b"name", "namespace", b"namespace", "step", b"step"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceStep: _TypeAlias = DeviceStep  # noqa: Y015
 
 @_typing.final
 class GetMany(_message.Message):
@@ -2987,6 +3050,7 @@ class Welcome(_message.Message):
     TAKES_TRACES_FIELD_NUMBER: _builtins.int
     FORWARDS_FIELD_NUMBER: _builtins.int
     TAKES_DEVICES_FIELD_NUMBER: _builtins.int
+    WRITES_DEVICES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """The name of the cluster."""
     node: _builtins.int
@@ -3015,6 +3079,8 @@ class Welcome(_message.Message):
     """Whether the node supports StreamRequest.forward."""
     takes_devices: _builtins.bool
     """Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices."""
+    writes_devices: _builtins.bool
+    """Whether the node supports Operation.sync_device and import_device, and `not_after_ms` in the write of a device."""
     @_builtins.property
     def map(self) -> Global___ShardMap:
         """The shard map as this node knows it."""
@@ -3045,10 +3111,11 @@ class Welcome(_message.Message):
         takes_traces: _builtins.bool = ...,
         forwards: _builtins.bool = ...,
         takes_devices: _builtins.bool = ...,
+        writes_devices: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "stored", b"stored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_devices", b"takes_devices", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_devices", b"takes_devices", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces", "writes_devices", b"writes_devices"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

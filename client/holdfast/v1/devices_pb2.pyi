@@ -113,8 +113,8 @@ class DevicesUpdateRequest(_message.Message):
     @_builtins.property
     def connection(self) -> Global___DeviceConnectionNote:
         """Records what an MQTT bridge has seen of the device's connection. Send it without any patches or options. It never
-        creates a document, and changes no version, revision or `heard_ms`. The response has only `version`, which is 0 if
-        there is no document. Needs feature level 5.
+        creates a document, and changes no section. The response has only `version`, which is 0 if there is no document.
+        Needs feature level 5.
         """
 
     @_builtins.property
@@ -204,6 +204,9 @@ class DeviceConnectionNote(_message.Message):
     REJECTION_AGO_MS_FIELD_NUMBER: _builtins.int
     ACCEPTED_SINCE_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
+    HEARD_MS_FIELD_NUMBER: _builtins.int
+    IS_BACK_FIELD_NUMBER: _builtins.int
+    LOST_VERSION_FIELD_NUMBER: _builtins.int
     run: _builtins.int
     """A random id that the bridge chooses each time it starts."""
     number: _builtins.int
@@ -220,6 +223,14 @@ class DeviceConnectionNote(_message.Message):
     """How long ago that request was rejected, in ms."""
     accepted_since: _builtins.bool
     """True if a request was accepted after the rejection."""
+    heard_ms: _builtins.int
+    """Records a sign of life at this time, in ms since 1970, or now if it is 0. It is ignored if a later contact or fetch
+    is stored. Nodes of 0.6.0 and earlier ignore this field and the next two.
+    """
+    is_back: _builtins.bool
+    """With `heard_ms`: true unless the device is known to be disconnected."""
+    lost_version: _builtins.int
+    """The last version of a lost document of this device. The present one's version is raised above it."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceConnectionEvent]:
         """Connection events, oldest first, which rollouts use to judge the device. At most 8 are used, and none below feature
@@ -237,14 +248,22 @@ class DeviceConnectionNote(_message.Message):
         rejection_ago_ms: _builtins.int = ...,
         accepted_since: _builtins.bool = ...,
         events: _abc.Iterable[Global___DeviceConnectionEvent] | None = ...,
+        heard_ms: _builtins.int | None = ...,
+        is_back: _builtins.bool = ...,
+        lost_version: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "connected", b"connected"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "_heard_ms", b"_heard_ms", "connected", b"connected", "heard_ms", b"heard_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "accepted_since", b"accepted_since", "connected", b"connected", "events", b"events", "number", b"number", "rejection", b"rejection", "rejection_ago_ms", b"rejection_ago_ms", "run", b"run", "since_ago_ms", b"since_ago_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "_heard_ms", b"_heard_ms", "accepted_since", b"accepted_since", "connected", b"connected", "events", b"events", "heard_ms", b"heard_ms", "is_back", b"is_back", "lost_version", b"lost_version", "number", b"number", "rejection", b"rejection", "rejection_ago_ms", b"rejection_ago_ms", "run", b"run", "since_ago_ms", b"since_ago_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__connected: _TypeAlias = _typing.Literal["connected"]  # noqa: Y015
     _WhichOneofArgType__connected: _TypeAlias = _typing.Literal["_connected", b"_connected"]  # noqa: Y015
+    _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
+    _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__connected) -> _WhichOneofReturnType__connected | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__heard_ms) -> _WhichOneofReturnType__heard_ms | None: ...
 
 Global___DeviceConnectionNote: _TypeAlias = DeviceConnectionNote  # noqa: Y015
 

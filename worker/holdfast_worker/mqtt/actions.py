@@ -13,20 +13,19 @@ import secrets
 from dataclasses import dataclass
 from typing import Any, Final
 
-from holdfast._admin.clients import call_devices
+from holdfast import Level
+from holdfast._admin.clients import call_devices, home_and_time
 from holdfast._shared import retry
 from holdfast._shared.documents import checks, patches
-from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
+from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.patches import Json
-from holdfast._shared.jobs.records import now_ms
 from holdfast.errors import ConditionFailedError, HoldfastError, MethodNotSupportedError, Reason
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_worker.mqtt import records, shadows
+from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.contacts import Contacts, may_be_will
-from holdfast_worker.mqtt.notices import Change, Notices
-from holdfast_worker.mqtt.records import Records
-from holdfast_worker.mqtt.shadows import Rejected, Request, View
+from holdfast_worker.mqtt.notices import Notices, is_unfetched
+from holdfast_worker.mqtt.shadows import Rejected, Request
 from holdfast_worker.mqtt.topics import Address, Settings
 from holdfast_worker.run import RetryError, Run
 
@@ -43,8 +42,6 @@ REMINDER_S: Final = 1.0
 
 Otherwise firmware that answers each delta with the same report would loop without pause.
 """
-KEPT_BYTES_MAX: Final = 2048
-"""The size of the largest stored document whose notices are kept ready for the watch."""
 _FATAL_REASONS: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED, Reason.UNKNOWN_NAMESPACE)
 
 log = logging.getLogger(__name__)
@@ -52,28 +49,26 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _Stored:
-    """The document after an update.
+    """An update that has been stored.
 
     Attributes:
         state: The patches to echo in the `accepted` message.
+        before: The document to which it was applied.
+        version: The version after it, as the device sees it.
         published: The future from `Notices.expect`, or None if nothing has changed.
     """
 
     state: Json
-    view: View
-    differing: Json
-    is_unfetched: bool
-    published: asyncio.Future[None] | None = None
+    before: Document
+    version: int
+    published: asyncio.Future[bool] | None = None
 
 
 class Actions:
     """Turns the requests of devices into reads and writes of their documents."""
 
-    def __init__(
-        self, run: Run, settings: Settings, notices: Notices, store: Records, contacts: Contacts
-    ) -> None:
-        self._run, self._settings, self._notices = run, settings, notices
-        self._records, self._contacts = store, contacts
+    def __init__(self, run: Run, settings: Settings, notices: Notices, contacts: Contacts) -> None:
+        self._run, self._settings, self._notices, self._contacts = run, settings, notices, contacts
         self._now, self._call_slots = asyncio.get_running_loop().time, asyncio.Semaphore(CALLS_AT_ONCE)
         self._reminded: set[tuple[str, int]] = set()
         self._reminded_at = -math.inf
@@ -114,28 +109,33 @@ class Actions:
     # ---- the actions ----
 
     async def _get(self, address: Address, _request: Request) -> str:
-        await self._contacts.record(
-            address.thing, address.device
-        )  # before the fetch, so that this contact does not count as a response to it
+        # Before the fetch, so that this contact does not count as a response to it.
+        await self._contacts.record(address.thing, address.device)
         document = await self._existing(address, fetch=True)
-        # An old contact time means that the document was a copy, which `record` skips.
-        if document.heard_ms < now_ms() - 2 * HEARD_EVERY_MS:
-            await self._contacts.record(address.thing, address.device)
         return shadows.snapshot(shadows.view_of_message(document), patches.loads(document.delta))
 
     async def _update(self, address: Address, request: Request) -> str:
-        stored, device = await self._store(address, request), address.device
-        # Some of AWS's SDKs drop a delta that arrives after a response with the same version.
-        if stored.published is not None and stored.differing and not stored.is_unfetched:
-            if (
-                not stored.published.done()
-                and not (await asyncio.wait([stored.published], timeout=NOTICE_S))[0]
-            ):
-                self._notices.send_delta(stored.view, stored.differing, request.token)
-        elif stored.is_unfetched or (stored.differing and self._may_remind(device, stored.view.version)):
+        stored = await self._store(address, request)
+        if await self._lacks_delta(stored):
             async with self._call_slots:
-                await self._notices.resend(device, request.token, was_requested=True)
-        return shadows.accepted(stored.state, stored.view.version)
+                await self._notices.resend(address.device, request.token, was_requested=True)
+        return shadows.accepted(stored.state, stored.version)
+
+    async def _lacks_delta(self, stored: _Stored) -> bool:
+        """Waits until the watch has sent the update's delta. Returns whether the request must send it.
+
+        Some of AWS's SDKs drop a delta that arrives after a response with the same version.
+        """
+        before, published = stored.before, stored.published
+        if published is None:
+            return is_unfetched(before) or bool(
+                before.delta() and self._may_remind(before.device, stored.version)
+            )
+        if not published.done():
+            if not _may_differ(before, stored.state):
+                return False
+            await asyncio.wait([published], timeout=NOTICE_S)
+        return not (published.done() and published.result())
 
     async def _delete(self, address: Address, _request: Request) -> str:
         self._require("delete")
@@ -164,87 +164,47 @@ class Actions:
         if "desired" in request.state:
             await self._notices.until_offered(device)
         while True:
-            document = await self._records.read(device)
-            if not records.is_sealed(document):  # only a node knows the version of a copy
-                current = await self._read(device) if document.key_revision else None
-                document.version = current.version if current else 0
+            document = await self._read_record(device)
+            version = shadows.visible(document.version, document.record.hidden_versions)
             state, shown = self._permitted(request, document)
             if document.has_receipt(request.identity):
                 if request.may_be_stored:
                     self._replayed.add(device)  # it may have been stored again, after its successors
-                    return _result(shown, document)
+                    return _Stored(shown, document, version)
                 request.identity = secrets.token_urlsafe(9)  # the broker has reused that packet id
-            version = shadows.visible(document.version, document.record.hidden_versions)
             if request.version not in (None, version):
                 raise Rejected(409, "Version conflict", f"the version is {version}")
             is_doubted = (
                 bool(document.record.marks)
+                and "reported" in state
                 and address.action == "update"
                 and request.version is None
-                and may_be_will(document, state.get("reported") or {})
+                and may_be_will(document, state["reported"] or {})
             )
             request.may_be_stored = True
-            is_report = (
-                records.is_sealed(document) and "desired" not in state and state["reported"] is not None
-            )
-            write = self._write_report if is_report else self._write_update
-            if stored := await write(document, request, state, is_doubted):
-                if is_doubted:
-                    self._contacts.doubt(address.thing, document)
-                if request.is_replay and stored.published is not None:
-                    self._replayed.add(device)
-                stored.state = shown
-                return stored
+            published = self._notices.expect(device, request.identity, request.token)
+            update = _update_of(device, request, state, is_doubted=is_doubted)
+            if response := await self._write(update, document.version):
+                break
+        if "reported" in state:
+            await self._contacts.follow_report(address.thing, document, is_doubted=is_doubted)
+        if response.version == document.version:
+            return _Stored(shown, document, version)
+        if request.is_replay:
+            self._replayed.add(device)
+        version = shadows.visible(response.version, document.record.hidden_versions)
+        return _Stored(shown, document, version, published)
 
-    async def _write_report(
-        self, document: Document, request: Request, state: Json, is_doubted: bool
-    ) -> _Stored | None:
-        """Applies a report as a node would, and writes the record.
-
-        Returns None if another write came first.
-        """
-        text, previous = patches.dumps(state["reported"]), shadows.view_of(document)
-        was_unfetched = records.is_unfetched(document)
-        has_changed = document.patch("reported", patches.patch_of(text, "reported"), replace=False)
-        is_due = not is_doubted and self._contacts.hear(
-            self._settings.thing_of(document.device), document, text
-        )
-        stored = _result(state, document, previous)
-        if has_changed:
-            document.record.receipts.append(document.receipt(request.identity, text))
-        elif not is_due:
-            return stored
-        value = document.encoded()
-        if has_changed and len(value) <= KEPT_BYTES_MAX and not was_unfetched:
-            change = Change(previous, stored.view, stored.differing)
-            stored.published = self._notices.expect_value(value, request.token, change)
-        elif has_changed:
-            stored.published = self._notices.expect(document.device, request.identity, request.token)
-        self._run.check_held()
-        return stored if await self._records.write(document, value, is_optional=not has_changed) else None
-
-    async def _write_update(
-        self, document: Document, request: Request, state: Json, is_doubted: bool
-    ) -> _Stored | None:
-        """Sends a shadow update to a node, and returns None if another write came first."""
-        update = pb.DevicesUpdateRequest(
-            device=document.device,
-            desired=patches.dumps(state["desired"] or {}) if "desired" in state else "",
-            reported=patches.dumps(state["reported"] or {}) if "reported" in state else "",
-            replace_paths=[name for name, patch in state.items() if patch is None],
-            request_id=request.identity,
-            first_attempt="desired" not in state,  # a report may be applied again, so it needs no receipt
-            with_documents=True,
-            from_device=True,
-            unheard=is_doubted,
-        )
-        published = self._notices.expect(document.device, request.identity, request.token)
-        if not (response := await self._write(update, document.version)):
-            return None
-        after = response.current
-        stored = _Stored(state, shadows.view_of_message(after), patches.loads(after.delta), after.unfetched)
-        stored.published = published if response.version != document.version else None
-        return stored
+    async def _read_record(self, device: str) -> Document:
+        """Reads a document as it is stored, with its receipts and marks. A missing one has version 0."""
+        client, key = self._run.client, device.encode()
+        entry = await client.get(key, level=Level.LINEARIZABLE)
+        home, now_ms = home_and_time(client, self._run.job.home or 0, key)
+        document = Document(device, entry.value or b"", entry.revision, now_ms, home)
+        if document.has_leapt or not entry.revision:  # only a node knows the version of a copy
+            current = await self._read(device) if entry.revision else None
+            document.version = current.version if current else 0
+        return document
 
     def _permitted(self, request: Request, document: Document) -> tuple[Json, Json]:
         """Checks permissions, and returns the patches to store and the patches to echo in `accepted`.
@@ -298,9 +258,26 @@ class Actions:
         return is_first
 
 
-def _result(state: Json, document: Document, before_report: View | None = None) -> _Stored:
-    return _Stored(
-        state, shadows.view_of(document, before_report), document.delta(), records.is_unfetched(document)
+def _update_of(device: str, request: Request, state: Json, *, is_doubted: bool) -> pb.DevicesUpdateRequest:
+    return pb.DevicesUpdateRequest(
+        device=device,
+        desired=patches.dumps(state["desired"] or {}) if "desired" in state else "",
+        reported=patches.dumps(state["reported"] or {}) if "reported" in state else "",
+        replace_paths=[name for name, patch in state.items() if patch is None],
+        request_id=request.identity,
+        first_attempt="desired" not in state,  # a report may be applied again, so it needs no receipt
+        from_device=True,
+        unheard=is_doubted,
+    )
+
+
+def _may_differ(before: Document, state: Json) -> bool:
+    """Returns False if a document surely has no delta after an update with these patches."""
+    if before.record.marks or "desired" in state or state.get("reported") is None:
+        return True
+    desired = before.values("desired")
+    return bool(
+        desired and patches.delta(desired, patches.merged(before.values("reported"), state["reported"]))
     )
 
 

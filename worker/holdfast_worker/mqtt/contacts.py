@@ -13,30 +13,33 @@ import asyncio
 from collections import OrderedDict
 from contextlib import suppress
 
-from holdfast._shared.documents import crash_signals, marks, patches
+from holdfast import Client
+from holdfast._admin.clients import call_devices
+from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.patches import Json
 from holdfast.errors import HoldfastError
+from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_worker.mqtt import records
 from holdfast_worker.mqtt.fetches import LOG_S, Fetches, keep
-from holdfast_worker.mqtt.records import Records
 
 
 def may_be_will(document: Document, report: Json) -> bool:
     """Returns whether a report may be a last will that would mislead a rollout.
 
-    This is the case if a rollout is waiting to hear from the device, and the report contains none of the
-    fields that a rollout or an undo is waiting for.
+    This is the case if a rollout is waiting to hear from the device, or may be by the time of the write, and
+    the report contains none of the fields that a rollout or an undo is waiting for.
     """
-    awaited_paths, is_listening = [], False
+    awaited_paths, is_listening, unfetched = [], False, marks.unfetched(document.record)
     for mark in document.record.marks[:]:
         if mark.trial.away:
             is_listening = True
             awaited_paths += marks.sent_paths(mark)
         elif mark.withdrawn:
             awaited_paths += marks.paths_of(mark, marks.Holder.UNCONFIRMED)
-        elif mark.HasField("fetched_ms") and (not mark.answered or _awaits_contact(document, mark)):
+        elif mark in unfetched or (
+            mark.HasField("fetched_ms") and (not mark.answered or _awaits_contact(document, mark))
+        ):
             is_listening = True
             awaited_paths += marks.paths_of(mark)
     return is_listening and not any(
@@ -60,23 +63,18 @@ def _awaits_contact(document: Document, mark: marks.Mark) -> bool:
 class Contacts:
     """Records devices' signs of life, and remembers the reports that may be last wills."""
 
-    def __init__(self, store: Records, fetches: Fetches, tasks: asyncio.TaskGroup) -> None:
-        self._records, self._fetches, self._tasks = store, fetches, tasks
+    def __init__(self, client: Client, fetches: Fetches, tasks: asyncio.TaskGroup) -> None:
+        self._client, self._fetches, self._tasks = client, fetches, tasks
         self._doubted: OrderedDict[str, tuple[str, int]] = OrderedDict()  # by thing: device and time
 
-    def hear(self, thing: str, document: Document, report: str = "", *, is_present: bool = True) -> bool:
-        """Records a contact from the device in its document, and returns whether that requires a write.
+    async def follow_report(self, thing: str, document: Document, *, is_doubted: bool) -> None:
+        """Does what remains after a report was stored. `document` is from before the report."""
+        if is_doubted:
+            self._doubt(thing, document)
+        elif any(mark.trial.away for mark in document.record.marks):
+            await self.record(thing, document.device)
 
-        `is_present` is False if the contact lies in the past.
-        """
-        is_due = document.record_contact()
-        if document.record.marks:
-            is_due |= marks.record_contact(document, is_sync=False, reported=report)
-            if is_present and self._fetches.is_connected(thing) is not False:
-                is_due |= crash_signals.record_return(document.record, document.now_ms)
-        return is_due
-
-    def doubt(self, thing: str, document: Document) -> None:
+    def _doubt(self, thing: str, document: Document) -> None:
         """Remembers a device report that may be an MQTT last will, until it proves not to be one.
 
         Such a report was stored without counting as a contact from the device.
@@ -108,11 +106,7 @@ class Contacts:
 
         A contact that cannot be stored is dropped.
         """
+        is_back = not at_ms and self._fetches.is_connected(thing) is not False
+        note = pb.DeviceConnectionNote(heard_ms=at_ms, is_back=is_back)
         with suppress(HoldfastError):
-            while records.is_sealed(document := await self._records.read(device, at_ms=at_ms)):
-                age_ms = document.now_ms - document.record.created_ms
-                if age_ms < max((document.record.heard_ms, *(it.fetched_ms for it in document.record.marks))):
-                    return  # a later fetch or contact is already stored
-                is_due = self.hear(thing, document, is_present=not at_ms)
-                if not is_due or await self._records.write(document, document.encoded()):
-                    return
+            await call_devices(self._client, pb.DevicesUpdateRequest(device=device, connection=note))

@@ -16,11 +16,12 @@ from functools import partial
 from typing import Final
 
 from holdfast import Client, Level
-from holdfast._admin.clients import cluster_of, has_tombstone
+from holdfast._admin.clients import call_devices, cluster_of, has_tombstone
 from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.documents.document import Document
 from holdfast.errors import HoldfastError
+from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_worker.mqtt.records import Records, is_sealed
 from holdfast_worker.mqtt.shadows import visible
 
 TOMBSTONES_LEVEL: Final = 7
@@ -37,8 +38,8 @@ class Deletions:
     Many checks run at once, so that emptying a namespace does not hold up the watch.
     """
 
-    def __init__(self, client: Client, home: int) -> None:
-        self._client, self._records = client, Records(client, home)
+    def __init__(self, client: Client) -> None:
+        self._client = client
         self._lost_versions: dict[str, int] = {}
         self._checks: dict[str, asyncio.Task[None]] = {}
 
@@ -48,12 +49,15 @@ class Deletions:
             self._lost_versions[device] = max(version, self._lost_versions.get(device, 0))
         await self._start(device, partial(self._check, device, version, announce))
 
-    async def continue_version(self, device: str, resend: Callable[[str], Awaitable[object]]) -> None:
+    async def continue_version(self, document: Document, resend: Callable[[str], Awaitable[object]]) -> None:
         """Raises a recreated document's version above that of the lost one, and then calls `resend`.
 
         The work runs in the background. Nothing happens if the device has not lost a document.
         """
-        if device in self._lost_versions:
+        device = document.device
+        if visible(document.version, document.record.hidden_versions) > self._lost_versions.get(device, -1):
+            self._lost_versions.pop(device, None)
+        else:
             await self._start(device, partial(self._raise_version, device, resend))
 
     async def until_checked(self, device: str) -> None:
@@ -99,12 +103,8 @@ class Deletions:
 
         After a failure, the device's next change tries again.
         """
-        last = self._lost_versions[device]
-        while is_sealed(document := await self._records.read(device)):
-            if visible(document.version, document.record.hidden_versions) <= last:
-                document.count_from(max(last, document.version) + 1)
-                if not await self._records.write(document, document.encoded(), is_optional=True):
-                    continue
-                await resend(device)
+        note = pb.DeviceConnectionNote(lost_version=self._lost_versions[device])
+        response = await call_devices(self._client, pb.DevicesUpdateRequest(device=device, connection=note))
+        if response.version > note.lost_version:
             del self._lost_versions[device]
-            return
+            await resend(device)

@@ -18,7 +18,6 @@ from holdfast_worker.mqtt.contacts import Contacts
 from holdfast_worker.mqtt.fetches import LOG_TOPIC, Fetches
 from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.presence import Presence
-from holdfast_worker.mqtt.records import Records
 from holdfast_worker.mqtt.requests import Requests
 from holdfast_worker.mqtt.revocations import Revocations
 from holdfast_worker.mqtt.topics import NOBODY, Settings
@@ -89,11 +88,11 @@ class _Bridge:
         self._revocations, self._presence = Revocations(run), Presence(run)
         self._fetches = Fetches(self._settings, self._presence)
         self._notices = Notices(
-            run.client, self._settings, self._connection, self._fetches, self._revocations, run.job.home or 0
+            run.client, self._settings, self._connection, self._fetches, self._revocations
         )
-        records = Records(run.client, run.job.home or 0)
-        contacts = Contacts(records, self._fetches, self._tasks)
-        actions = Actions(run, self._settings, self._notices, records, contacts)
+        actions = Actions(
+            run, self._settings, self._notices, Contacts(run.client, self._fetches, self._tasks)
+        )
         self._requests = Requests(
             run,
             self._settings,

@@ -24,10 +24,10 @@ from typing import Final, NamedTuple
 from holdfast import Client, Event, EventKind, Watch
 from holdfast._admin.clients import call_devices
 from holdfast._shared import retry
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document, receipt_id
 from holdfast._shared.documents.patches import Json, Path
-from holdfast._shared.revised import REVISION_BYTES, ending_with
+from holdfast._shared.revised import ending_with
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb
 
@@ -35,7 +35,6 @@ from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.connection import Connection
 from holdfast_worker.mqtt.deletions import Deletions
 from holdfast_worker.mqtt.fetches import Fetches
-from holdfast_worker.mqtt.records import is_unfetched
 from holdfast_worker.mqtt.revocations import Revocations
 from holdfast_worker.mqtt.shadows import View
 from holdfast_worker.mqtt.topics import Settings
@@ -49,23 +48,18 @@ POLL_S: Final = 0.02
 log = logging.getLogger(__name__)
 
 
-class Change(NamedTuple):
-    """A document change as it is published to devices. `differing` is the delta."""
-
-    previous: View | None
-    current: View
-    differing: Json
-
-
 class _Request(NamedTuple):
     """A device's request whose change the watch has yet to deliver.
 
-    `published` completes when the change is published.
+    `published` completes when the change has arrived. It is False if a rollout holds the change back.
     """
 
     token: str | None
-    published: asyncio.Future[None]
-    change: Change | None
+    published: asyncio.Future[bool]
+
+
+def is_unfetched(document: Document) -> bool:
+    return bool(document.record.marks and marks.unfetched(document.record))
 
 
 def _sent_again(before: Document, after: Document) -> set[Path]:
@@ -101,14 +95,13 @@ class Notices:
         connection: Connection,
         fetches: Fetches,
         revocations: Revocations,
-        home: int = 0,
     ) -> None:
-        """Opens a watch on the namespace's device documents. `home` is the job's `Job.home`."""
+        """Opens a watch on the namespace's device documents."""
         self._client, self._settings, self._connection, self._fetches = client, settings, connection, fetches
-        self._revocations, self._deletions = revocations, Deletions(client, home)
+        self._revocations, self._deletions = revocations, Deletions(client)
         self._watch = self._open()
         self._has_gap = asyncio.Event()
-        self._requests: OrderedDict[tuple[str, int | bytes], _Request] = OrderedDict()
+        self._requests: OrderedDict[tuple[str, int], _Request] = OrderedDict()
         self._being_read: dict[str, object] = {}  # the latest read of each device, until an event follows it
         self._unpublished: dict[
             str, tuple[View | None, int]
@@ -131,11 +124,10 @@ class Notices:
 
     # ---- changes ----
 
-    def expect(self, device: str, request_id: str, token: str | None) -> asyncio.Future[None]:
+    def expect(self, device: str, request_id: str, token: str | None) -> asyncio.Future[bool]:
         """Registers a device's request, so that the notices of its change carry its token.
 
-        The caller sends the `accepted` message itself. The returned future completes when the change has been
-        published.
+        The caller sends the `accepted` message itself. The returned future is `_Request.published`.
         """
         return self._remember((device, receipt_id(request_id)), token)
 
@@ -143,17 +135,8 @@ class Notices:
         """Registers a device's own deletion of this document version, so that it is not announced twice."""
         self._remember((device, -version), None)
 
-    def expect_value(self, value: bytes, token: str | None, change: Change) -> asyncio.Future[None]:
-        """Registers a device's write, so that its watch event can be recognized by the value.
-
-        It works like `expect`, but the event need not be decoded.
-        """
-        return self._remember((change.current.device, value[:-REVISION_BYTES]), token, change)
-
-    def _remember(
-        self, key: tuple[str, int | bytes], token: str | None, change: Change | None = None
-    ) -> asyncio.Future[None]:
-        self._requests[key] = request = _Request(token, asyncio.get_running_loop().create_future(), change)
+    def _remember(self, key: tuple[str, int], token: str | None) -> asyncio.Future[bool]:
+        self._requests[key] = request = _Request(token, asyncio.get_running_loop().create_future())
         self._requests.move_to_end(key)
         if len(self._requests) > REQUESTS_KEPT:
             self._requests.popitem(last=False)
@@ -187,14 +170,6 @@ class Notices:
         except UnicodeDecodeError:
             return None
         await self._deletions.until_checked(device)
-        request = self._requests.pop((device, (event.value or b"")[:-REVISION_BYTES]), None)
-        if request is None or request.change is None:
-            return await self._decode_and_publish(device, event)
-        self._being_read.pop(device, None)
-        request.published.set_result(None)
-        return self._send(*request.change, request.token)
-
-    async def _decode_and_publish(self, device: str, event: Event) -> asyncio.Future[bool] | None:
         before = None
         if event.previous is not None:
             # The event lacks the previous value's revision. Any revision before the event's own will do.
@@ -202,7 +177,7 @@ class Notices:
         if event.kind is EventKind.PUT:
             after = Document(device, value := event.value or b"", event.revision, 0)
             if value == ending_with(value, event.revision):
-                await self._deletions.continue_version(device, self.resend)
+                await self._deletions.continue_version(after, self.resend)
                 return self._publish_update(before, after)
             return await self.resend(device)  # it is a copy, whose version only a node can tell
         if event.kind is EventKind.TOUCHED:
@@ -237,10 +212,12 @@ class Notices:
         if is_unfetched(after):
             if again and not is_told and len(self._again) < REQUESTS_KEPT:
                 self._again.setdefault(device, set()).update(again)
-            if request is None:  # otherwise the request sends it
-                if len(self._unpublished) < REQUESTS_KEPT:
-                    self._unpublished[device] = previous, current.version
-                self._fetches.offer(device)
+            if request is not None:  # the request sends it
+                request.published.set_result(False)
+                return None
+            if len(self._unpublished) < REQUESTS_KEPT:
+                self._unpublished[device] = previous, current.version
+            self._fetches.offer(device)
             return None
         self._being_read.pop(device, None)
         differing = after.delta()
@@ -249,21 +226,14 @@ class Notices:
         last = self._send(previous, current, differing, request.token if request else None)
         if request is None:
             return self._send_change(shadows.view_of(before) if before else None, current)
-        request.published.set_result(None)
+        request.published.set_result(True)
         return last
-
-    def send_delta(self, view: View, differing: Json, token: str | None) -> None:
-        """Publishes a delta.
-
-        The document must not hold a rollout's change that the device has yet to fetch.
-        """
-        self._publish(view.device, "update/delta", shadows.delta(view, differing), token)
 
     def _send(
         self, previous: View | None, current: View, differing: Json, token: str | None
     ) -> asyncio.Future[bool]:
         if differing:  # first: some firmware drops it if another message has had its version
-            self.send_delta(current, differing, token)
+            self._publish(current.device, "update/delta", shadows.delta(current, differing), token)
         return self._publish(current.device, "update/documents", shadows.documents(previous, current), token)
 
     def _send_change(self, previous: View | None, current: View) -> asyncio.Future[bool]:
@@ -322,8 +292,8 @@ class Notices:
         if document.delta in ("", "{}"):
             return False
         entry = await self._client.get(document.device)
-        marks = Document(document.device, entry.value or b"", entry.revision, 0).record.marks
-        return any(mark.restored or (mark.trial.unasked and not mark.answered) for mark in marks)
+        record = Document(document.device, entry.value or b"", entry.revision, 0).record
+        return any(mark.restored or (mark.trial.unasked and not mark.answered) for mark in record.marks)
 
     async def _read(self, device: str, *, fetch: bool) -> pb.DeviceDocument | None:
         """Reads a document. Returns None if it does not exist, or if a later read or event supersedes it."""

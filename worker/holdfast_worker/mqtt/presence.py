@@ -22,7 +22,7 @@ from typing import Final
 from holdfast import Level
 from holdfast._admin.clients import call_devices
 from holdfast._shared.documents.connections import REJECTION_CHARS_MAX, RUN
-from holdfast._shared.documents.methods import EVENTS_MAX
+from holdfast._shared.documents.notes import EVENTS_MAX
 from holdfast._shared.documents.store import BRIDGE_KEY
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb

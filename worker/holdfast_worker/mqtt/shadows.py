@@ -163,17 +163,12 @@ def view_of_message(document: DeviceDocument) -> View:
     return View(document.device, visible(document.version, document.hidden_versions), sections)
 
 
-def view_of(document: Document, before_report: View | None = None) -> View:
-    """Returns the device's view of a document.
-
-    If only `reported` has changed, pass the earlier view as `before_report` to reuse its desired section.
-    """
+def view_of(document: Document) -> View:
+    """Returns the device's view of a document."""
     record, sections = document.record, dict[str, tuple[str, tuple[int, ...]]]()
     created_ms = record.created_ms
     for name in SECTIONS:
-        if before_report and name == "desired" and name in before_report.sections:
-            sections[name] = before_report.sections[name]
-        elif (text := (stored := getattr(record, name)).json) not in _EMPTY:
+        if (text := (stored := getattr(record, name)).json) not in _EMPTY:
             times = [(created_ms + each) // 1000 for each in stored.times_ms[:]]
             sections[name] = text, tuple(map(times.__getitem__, stored.stamps[:]))
     return View(document.device, visible(document.version, record.hidden_versions), sections)

@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterable
 from typing import Literal
 
 from google.protobuf.message import DecodeError as WireError
-from google.protobuf.message import Message
 from holdfast._shared.consumers import LEASE_MS_MAX, READER_BYTES_MAX
 from holdfast._shared.revised import REVISION_BYTES
 from holdfast._shared.varints import varint
@@ -43,7 +42,7 @@ from holdfast_node.cache.bounds import (
     key_error,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
-from holdfast_node.cache.encoding.plain import decode_plain, device_get_template, get_template
+from holdfast_node.cache.encoding.plain import VIEWS, decode_plain, device_get_template, get_template
 from holdfast_node.cache.mirror.steps import decode_step
 from holdfast_node.cache.op import (
     ABSENT,
@@ -52,6 +51,7 @@ from holdfast_node.cache.op import (
     CONFIRM,
     DELETE,
     DEVICE_CALL,
+    DEVICE_METHODS,
     EITHER,
     GET,
     INCREMENT,
@@ -446,39 +446,21 @@ def _decode_mirror_step(sequence: int, message: pb.Operation, data: bytes, units
     return Op(sequence, MIRROR_STEP, b"", _not_after(message), zlib.crc32(data), range=span, feature=step)
 
 
-def check_device_operation(kind: str, message: pb.Operation, request: Message) -> None:
-    """Validates the fields around a device request, and raises DecodeError if one is invalid.
-
-    The Devices service validates the request itself.
-    """
-    if message.key or message.not_after_ms:
-        raise DecodeError("key" if message.key else "not_after_ms", f"must be absent with {kind}")
-    check_known(kind, request)
-
-
 def _decode_device_call(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
-    request = getattr(message, message.WhichOneof("kind") or "")
+    """Validates the fields around a device's request. The Devices service validates the request itself."""
+    field = message.WhichOneof("kind") or ""
+    request = getattr(message, field)
+    _no_key(field, message)
+    check_known(field, request)
     key = _place("device", request.device.encode(), units)
-    return Op(sequence, DEVICE_CALL, key, feature=DeviceCall(data))
-
-
-def _decode_update_device(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
-    request = message.update_device
-    check_device_operation("update_device", message, request)
-    key = _place("device", request.device.encode(), units)
-    return Op(sequence, DEVICE_CALL, key, feature=DeviceCall(data, update=request))
-
-
-def _decode_get_device(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
-    """Decodes the get of a device. If it only needs the document, it becomes a GET of the device's key."""
-    request = message.get_device
-    check_device_operation("get_device", message, request)
-    if (template := device_get_template(request)) is None:
-        return _decode_device_call(sequence, message, data, units)
-    call = DeviceCall(data, request.namespace, request.device, request.view)
-    return replace(
-        template, sequence=sequence, key=_place("device", call.device.encode(), units), feature=call
-    )
+    call = DeviceCall(data, field=field, request=request)
+    if field == "get_device" and not (request.fetch or message.not_after_ms):
+        if not (request.with_token or request.token) and request.view in VIEWS:
+            call = DeviceCall(data, request.namespace, request.device, request.view)
+        return replace(device_get_template(request), sequence=sequence, key=key, feature=call)
+    reads = field in ("get_device", "sync_device") or (field == "update_device" and request.with_documents)
+    not_after = message.not_after_ms and _not_after(message)
+    return Op(sequence, DEVICE_CALL, key, not_after, return_previous=reads, feature=call)
 
 
 def _place(field: str, key: bytes, units: Units | None) -> bytes:
@@ -540,7 +522,5 @@ _DECODERS: dict[str, Callable[[int, pb.Operation, bytes, Units | None], Op]] = {
     "take": _decode_take,
     "confirm": _decode_confirm,
     "mirror_step": _decode_mirror_step,
-    "get_device": _decode_get_device,
-    "update_device": _decode_update_device,
-    "delete_device": _decode_device_call,
+    **dict.fromkeys((*DEVICE_METHODS, "step_device"), _decode_device_call),
 }

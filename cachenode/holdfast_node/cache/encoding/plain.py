@@ -17,7 +17,6 @@ from zlib import crc32
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.revised import REVISION_BYTES
-from holdfast._shared.varints import varint
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.devices_pb2 import DevicesGetRequest
@@ -43,7 +42,7 @@ _ENDS_WITH_REVISION: Final = b"\x20\x01"
 # Operation.sequence, and the sizes of Operation.get_device and its device
 _match_before_device = re.compile(rb"\x08" + _NUMBER + rb"\xca\x01" + _SIZE + rb"\x12" + _SIZE).match
 
-_VIEWS: Final = frozenset(DevicesGetRequest.View.values())
+VIEWS: Final = frozenset(DevicesGetRequest.View.values())
 _FREQUENT_MAX: Final = 2048
 _GET_TAG: Final = 0x42  # The tag of Operation.get.
 _GET_BYTES_MAX: Final = 16
@@ -140,24 +139,6 @@ def _decode_document_write(sequence: int, key: bytes, data: bytes, key_end: int)
     )  # fmt: skip
 
 
-def document_write(op: Op, name: bytes, revision: int, value: bytes, not_after: int) -> tuple[bytes, Op]:
-    """Returns the compare-and-set for a device's operation, encoded and decoded. All parts must be valid."""
-    write = b"\x08%b\x12%b%b%b" % (varint(revision), varint(len(value)), value, _ENDS_WITH_REVISION)
-    head = b"\x08%b\x12%b%b\x18%b" % (varint(op.sequence), varint(len(name)), name, varint(not_after))
-    data = b"%b\x5a%b%b" % (head, varint(len(write)), write)
-    return data, Op(
-        op.sequence,
-        COMPARE_AND_SET,
-        op.key,
-        not_after,
-        crc32(data),
-        value,
-        0,
-        revision,
-        ends_with_revision=True,
-    )
-
-
 def _decode_device_get(data: bytes, units: Units | None) -> Op | None:
     """Decodes the get of a device whose only options are a level and a view, or returns None."""
     if (head := _match_before_device(data)) is None:
@@ -181,10 +162,8 @@ def _decode_device_get(data: bytes, units: Units | None) -> Op | None:
     )
 
 
-def device_get_template(request: DevicesGetRequest) -> Op | None:
-    """Returns a get template with the request's options, or None if a plain get cannot serve it."""
-    if request.fetch or request.with_token or request.token or request.view not in _VIEWS:
-        return None
+def device_get_template(request: DevicesGetRequest) -> Op:
+    """Returns a get template with the request's read level. Raises DecodeError."""
     level, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
     return Op(0, GET, b"", level=level, bound_ms=bound_ms)
 
@@ -195,7 +174,7 @@ def _decode_device_options(encoded: bytes) -> tuple[Op, int] | None:
     try:
         given = DevicesGetRequest.FromString(encoded)
         known = DevicesGetRequest(level=given.level, bound_ms=given.bound_ms, view=given.view)
-        template = device_get_template(known) if known.SerializeToString() == encoded else None
+        is_plain = known.SerializeToString() == encoded and known.view in VIEWS
+        return (device_get_template(known), known.view) if is_plain else None
     except (WireError, DecodeError):
         return None
-    return None if template is None else (template, known.view)

@@ -23,29 +23,34 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode, decode_each
-from holdfast_node.cache.op import PUT_MANY, Op, operation_count
+from holdfast_node.cache.op import DEVICE_CALL, PUT_MANY, DeviceCall, Op, operation_count
 from holdfast_node.quotas.tenants.queue import Chunk, Queue
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import messages
 from holdfast_node.requests.batch import Batch, Reply, refusable, timed
-from holdfast_node.requests.call import too_old
+from holdfast_node.requests.call import Call, too_old
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.executor import Executor
 from holdfast_node.requests.queued import QueuedBatch
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.cache.device_router import DeviceRouter, Stream
 from holdfast_node.rpc.cache.key_order import KeyOrder
 from holdfast_node.v1 import frame_pb2 as private
 
 COLUMNS_CHUNKS_MAX: Final = 4
 """A GetMany or PutMany is divided if it is this many times larger than a rate-limited chunk."""
+_ALL_KEYS: Final = (b"",), (b"",)
 
 
-class Owner(Stream, Protocol):
+class Owner(Protocol):
     """The interface that a frame needs from the stream on which it arrived."""
 
+    context: NodeContext
+    executor: Executor
+    call: Call
     caller: Caller
     session: bytes
+    is_over: bool
 
     def add_reply(self, reply: Reply) -> None: ...
     def relay(self, frame: Frame, operations: Sequence[bytes]) -> None: ...
@@ -66,18 +71,17 @@ class Frame(Batch):
         order: The key order of the operations that were passed to the relay.
         has_passed_queue: Whether relayed operations have already been admitted for the tenant, which is the
             case unless the frame is forwarded.
-        has_prepared_updates: Whether the frame has written documents that the relay knows nothing about.
+        is_relayed: For each device that the frame writes, whether its operations go to the relay.
     """
 
     __slots__ = (
         "_chunks",
-        "_devices",
         "_failed",
         "_item_count",
         "_owner",
         "has_columns",
         "has_passed_queue",
-        "has_prepared_updates",
+        "is_relayed",
         "left",
         "order",
         "pays_for_bytes",
@@ -108,11 +112,11 @@ class Frame(Batch):
         self.tenant = tenant
         self.position = position
         self.size_bytes = self.left = self.working = 0
-        self.pays_for_bytes = self.has_columns = self.has_prepared_updates = False
+        self.pays_for_bytes = self.has_columns = False
         self.waiting: QueuedBatch[bytes] | None = None
         self.order: KeyOrder[Any] | None = None
         self.has_passed_queue = not raw.forward
-        self._devices: DeviceRouter | None = None
+        self.is_relayed: dict[bytes, bool] = {}
         self._owner = owner
         self._item_count = 0  # items in the operations that have started
         self._chunks: list[tuple[Chunk, int]] = []  # each with the number of operations after it
@@ -146,30 +150,49 @@ class Frame(Batch):
         self.working += item_count
         context.hold(self.tenant, item_count, 0)
         if has_features:
-            self._devices = self._devices or DeviceRouter(self._owner, self, self)
-            self._devices.route(data, ops)
-        elif ops:
-            self.execute(data, ops)
+            data, ops = self._relay_devices(data, ops)
+        if ops:
+            self._owner.executor.run(self, data, ops)
 
-    def execute(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
-        """Passes operations to the executor. `run` must already have counted them as in flight."""
-        self._owner.executor.run(self, data, ops)
+    def _relay_devices(
+        self, data: list[bytes], ops: list[Op | DecodeError]
+    ) -> tuple[list[bytes], list[Op | DecodeError]]:
+        """Passes the device operations that must be forwarded to the relay, and returns all other operations.
 
-    def relay(self, operations: Sequence[bytes]) -> None:
-        """Passes operations to the relay, which then counts them as in flight instead of the frame."""
-        self.working -= len(operations)
-        self._owner.context.hold(self.tenant, -len(operations), 0)
-        self._owner.relay(self, operations)
-
-    def record_updates(self, writes: Sequence[Op]) -> None:
-        """Records that the frame writes device documents, and charges their bytes to the rate limit.
-
-        The tenant's queue could not know their size.
+        Without the permissions for the key, only Devices can decide whether the caller is the device itself.
+        And a client that sends a write without not_after_ms expects any node to serve it. The first write of
+        a device decides for its later operations, so that they keep their order.
         """
-        self.has_prepared_updates = True
-        if self.pays_for_bytes:
-            size_bytes = sum(len(op.key) + len(op.value) for op in writes)
-            self.queue.rates.charge(0, size_bytes, 0, self._owner.context.now())
+        context, namespace = self._owner.context, self.namespace
+        readable, writable = self.caller.usable(namespace) if context.authorizer.is_active else _ALL_KEYS
+        skip = context.key_offset(namespace)
+        kept_data, kept_ops, relayed = [], [], []
+        for encoded, op in zip(data, ops, strict=True):
+            if type(op) is Op and type(op.feature) is DeviceCall:
+                if (is_relayed := self.is_relayed.get(op.key)) is None:
+                    is_relayed = not op.key.startswith(readable, skip)
+                    if op.kind == DEVICE_CALL:
+                        is_relayed |= not (
+                            op.key.startswith(writable, skip) and (op.not_after or self._leads(op))
+                        )
+                        self.is_relayed[op.key] = is_relayed
+                if is_relayed:
+                    relayed.append(encoded)
+                    continue
+            kept_data.append(encoded)
+            kept_ops.append(op)
+        if relayed:  # the relay counts them as in flight instead of the frame
+            self.working -= len(relayed)
+            context.hold(self.tenant, -len(relayed), 0)
+            self._owner.relay(self, relayed)
+        return kept_data, kept_ops
+
+    def _leads(self, op: Op) -> bool:
+        shard = self._owner.context.routing.locate(self.namespace, op.key)
+        return not isinstance(shard, HoldfastError) and shard.is_leader and shard.moved is None
+
+    def is_given_up(self, _: int) -> bool:
+        return self._owner.is_over or self._owner.call.is_abandoned or self._owner.call.is_behind
 
     def _split_mixed_puts(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         """Splits each PutMany that spans shards or is not fully permitted into single items.
@@ -206,8 +229,6 @@ class Frame(Batch):
     def mark_sent(self, operations: int) -> None:
         """Records that this many results have been sent, and ends the chunks that are now answered."""
         self.left -= operations
-        if not self.left:
-            self._devices = None  # it refers to this frame
         while self._chunks and self.left <= self._chunks[0][1]:
             self.queue.end(self._chunks.pop(0)[0])
 

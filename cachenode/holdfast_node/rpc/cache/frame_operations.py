@@ -16,10 +16,11 @@ from msgspec import Struct
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError, check_known
-from holdfast_node.cache.encoding.operations import TEXT_FIELDS, check_device_operation
+from holdfast_node.cache.encoding.operations import TEXT_FIELDS
+from holdfast_node.cache.op import DEVICE_METHODS
 from holdfast_node.requests import messages
 from holdfast_node.requests.field_count import parse
-from holdfast_node.rpc.cache import device_operations, unary
+from holdfast_node.rpc.cache import unary
 from holdfast_node.rpc.cache.key_order import Access
 
 _OF_ONE_KEY: Final = frozenset(("get", "put", "delete", "compare_and_set", "increment", "touch"))
@@ -69,7 +70,7 @@ def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Pa
     if is_changed := any(map(operation.HasField, TEXT_FIELDS)):
         _convert_text(operation)
     kind = operation.WhichOneof("kind")
-    if kind in device_operations.KINDS:
+    if kind in DEVICE_METHODS:
         return _parsed_device_operation(operation, kind)
     read = operation.scan if kind == "scan" else operation.get
     if read.level == types.LEVEL_SESSION and not has_token:  # a replica of release 0.4.0 would just answer
@@ -80,8 +81,10 @@ def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Pa
 
 def _parsed_device_operation(operation: pb.Operation, kind: str) -> Parsed:
     request = getattr(operation, kind)
+    if operation.key:
+        raise messages.invalid("key", f"must be absent: {kind} names the keys")
     try:
-        check_device_operation(kind, operation, request)
+        check_known(kind, request)
     except DecodeError as error:
         raise messages.refusal_of(error) from None
     access = Access.READ if kind == "get_device" else Access.WRITE

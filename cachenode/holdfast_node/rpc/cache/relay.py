@@ -1,7 +1,8 @@
 """Serves the frames of a stream that the node forwards: all without a session, and those with `forward`.
 
 Each operation is treated like a unary call. It waits for its turn (key_order.py). Then it goes to the
-gateway, which finds the leader and retries, or to Devices. Other frames pass their device operations here.
+gateway, which finds the leader and retries, or to Devices, which checks a device operation and passes a write
+on to the gateway. Other frames pass those of their device operations here that must be forwarded.
 
 Invariants:
 - Every operation gets one result, by its deadline. In a session, that is the deadline of its frame. Without
@@ -78,10 +79,10 @@ KEYS_AN_OPERATION: Final = 8
 """The number of keys in a transaction that count as one more operation in flight."""
 PARSED_BYTES_MAX: Final = limits.KIB
 """The size above which a waiting operation is not kept in parsed form."""
-AT_DEVICES_MAX: Final = 2 * admission.SLOW_MAX
-"""The most device operations that a stream without a session runs at once.
+AT_DEVICES_MAX: Final = 512
+"""The most device operations that a stream runs at once, not counting the writes of a session.
 
-Further operations wait in the relay, because the queue of the Devices service would shed them.
+They cost more than those of keys. Further ones wait here, where their timeout starts again with each success.
 """
 _READS: Final = (Access.READ, Access.READ_RANGE)
 
@@ -320,14 +321,15 @@ class Relay:
         if operation.result:
             return
         frame, turn = operation.of.frame, operation.turn
-        if operation.is_for_device and not frame.session and operation not in self._at_devices:
+        assert turn is not None, "it has been read"
+        needs_slot = operation.is_for_device and (not frame.session or turn.access is Access.READ)
+        if needs_slot and operation not in self._at_devices:
             if len(self._at_devices) >= AT_DEVICES_MAX:
                 self._before_devices.append(operation)
                 self._wait(operation)
                 return
             self._at_devices.add(operation)
         self._leave_queue(operation)
-        assert turn is not None, "it has been read"
         self._restart_timeout(operation)
         if self._context.now() >= operation.deadline:
             raise error(Reason.DEADLINE, "the deadline has passed before the operation was started")
@@ -355,7 +357,7 @@ class Relay:
         token = frame.decoded_token(self._context)
         if not isinstance(token, Token):
             return parsed  # the gateway reports a bad token
-        if not frame.has_prepared_updates and self._own_writes.are_covered_by(token, start, end):
+        if not frame.is_relayed and self._own_writes.are_covered_by(token, start, end):
             return parsed
         read.level = types.LEVEL_LINEARIZABLE
         return replace(parsed, is_changed=True)

@@ -393,6 +393,11 @@ class Document(StoredDocument):
 
     # ---- the device's contact ----
 
+    def go_back_to(self, time_ms: int) -> None:
+        """Gives further changes this time, unless it lies in the future."""
+        self.now_ms = min(self.now_ms, time_ms)
+        self._age_ms = self.now_ms - self._created_ms
+
     def record_contact(self) -> bool:
         """Records that the device was heard from now. Returns whether that alone requires a write."""
         record = self.record

@@ -1,13 +1,8 @@
-"""Reads and writes documents as the keys of a namespace.
-
-Invariant: a change is one compare-and-set of one key, on the revision that it was computed from. After a
-conflict it is computed again.
-"""
+"""The interface to a namespace's keys, and the keys that a fleet has besides its documents."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents import connections
@@ -42,6 +37,8 @@ class Store(Protocol):
     """How stale the reads since the last write may be, or 0 if they came from the primary."""
     found_tombstone: bool
     """Whether the last read found the tombstone of a deleted document."""
+    known_schema: str | None
+    """The result of `schema`, or None if it takes a wait to get it."""
 
     @property
     def has_queues(self) -> bool:
@@ -75,7 +72,10 @@ class Store(Protocol):
         """Reads a key linearizably, and returns its value and its revision, which is 0 if it is missing."""
 
     async def ask(self, operation: cache.Operation) -> cache.Result:
-        """Executes a write or a linearizable scan."""
+        """Executes a linearizable scan, or the write of a key that is not a document."""
+
+    async def write(self, request: Any) -> Any:
+        """Passes a request to the writer of its device's document, and returns the response."""
 
     async def schema(self) -> str:
         """Returns the text of the namespace's JSON Schema, which is stored at `SCHEMA_KEY`."""
@@ -90,14 +90,37 @@ class Store(Protocol):
         """Returns the `Scan.from` value that starts a scan at this key."""
 
 
+class Found(NamedTuple):
+    """What a shard has for a device.
+
+    Attributes:
+        age_ms: How stale this may be, or 0 at the primary.
+    """
+
+    value: bytes
+    revision: int
+    has_tombstone: bool
+    age_ms: int
+
+    def document(self, device: str, store: Store, now_ms: int) -> Document:
+        """Decodes the document, which is empty if there is none. Raises WRONG_TYPE."""
+        home = store.home
+        if home.is_mirror is not (self.age_ms > 0):  # the shard may know of a promotion before the node
+            home = home._replace(is_mirror=self.age_ms > 0)
+        document = Document(device, self.value, self.revision, now_ms, home)
+        if self.has_tombstone:
+            document.make_known()
+        elif not self.revision and store.has_tombstones:
+            document.record.is_partial = True
+        return document
+
+
+async def find(store: Store, device: str) -> Found:
+    return Found(*await store.read(device.encode()), store.found_tombstone, store.age_ms)
+
+
 async def read_document(store: Store, device: str) -> Document:
-    value, revision = await store.read(device.encode())
-    document = Document(device, value, revision, store.now_ms, store.home)
-    if store.found_tombstone:
-        document.make_known()
-    elif not revision and store.has_tombstones:
-        document.record.is_partial = True
-    return document
+    return (await find(store, device)).document(device, store, store.now_ms)
 
 
 async def read_bridge_run(store: Store) -> int:
@@ -113,36 +136,6 @@ async def shown(store: Store, document: Document, *, with_fields: bool) -> Devic
         run = record.connection.run and await store.bridge_run()
         message.connection.CopyFrom(DeviceConnection(**connections.fields_of(record, run)))
     return message
-
-
-async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable[bool]]) -> Document:
-    """Reads a document, applies `edit`, and stores it if that returns True. Retries after a conflict."""
-    while True:
-        document = await read_document(store, device)
-        if not await edit(document) or await write_document(store, document):
-            return document
-
-
-async def write_document(store: Store, document: Document) -> bytes:
-    """Writes the document, and returns the value sent, or empty bytes if another write came first."""
-    swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
-    swap.value = value = document.encoded()
-    swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
-    if written := await unless_changed(store, document, operation):
-        document.key_revision = written
-        return value
-    return b""
-
-
-async def unless_changed(store: Store, document: Document, operation: cache.Operation) -> int:
-    """Executes a conditional write, and returns its revision, or 0 if another write came first."""
-    operation.key = document.device.encode()
-    try:
-        return (await store.ask(operation)).revision
-    except HoldfastError as error:
-        if error.reason is Reason.CONDITION_FAILED:
-            return 0
-        raise
 
 
 async def keep_version(store: Store, document: Document) -> None:
@@ -164,11 +157,3 @@ async def deleted_version(store: Store, device: str) -> int:
     """Returns the last version of a deleted document, as saved by `keep_version`, or 0 if there is none."""
     value, _ = await store.read(DELETED_PREFIX + device.encode())
     return int(value[:10]) if value.isdigit() else 0
-
-
-async def read_or_begin(store: Store, device: str) -> Document:
-    """Reads a document for a call that may create it, continuing from a deleted document's version."""
-    document = await read_document(store, device)
-    if not document.key_revision and document.version:
-        document.count_from(await deleted_version(store, device) + 1)
-    return document

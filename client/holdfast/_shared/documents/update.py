@@ -4,34 +4,37 @@ from __future__ import annotations
 
 from typing import Final
 
-from holdfast._shared.documents import (
-    intents,
-    patches,
-    schema,
-    writing,
-)
+from holdfast._shared.documents import intents, marks, patches, schema
 from holdfast._shared.documents.checks import (
     check_revision,
     check_version,
     expected_revision,
+    new_field,
+    unfinished_upgrade,
 )
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit
+from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.patching import Patching
+from holdfast._shared.documents.store import Store
+from holdfast._shared.documents.writing import Draft
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import devices_pb2 as pb
 
 _NOT_WITH_ROW: Final = (*SECTIONS, "connection", "from_device", "replace_paths")
 
 
-class Update(writing.Write):
-    """A Devices.Update request, which applies patches or a database row to a device's document.
+class Update(Patching):
+    """A Devices.Update request, which applies patches or a database row to a device's document."""
 
-    If `texts` includes `desired`, set `rules` to the namespace's schema.
-    """
+    counts_once = True
 
-    def __init__(self, request: pb.DevicesUpdateRequest) -> None:
-        """Parses and validates the request. Raises INVALID if it is malformed."""
-        self.request, self.rules = request, ""
+    def __init__(self, request: pb.DevicesUpdateRequest, store: Store) -> None:
+        if request.HasField("row") and not store.has_rows:
+            raise unfinished_upgrade("row", 7)
+        if not store.home.seals and (field := new_field(request)):
+            raise unfinished_upgrade(field)
+        self.request, self._home = request, store.home
         self._row = row = _checked_row(request) if request.HasField("row") else None
         self.texts, self._patches = {}, {}
         for name in SECTIONS:
@@ -49,8 +52,9 @@ class Update(writing.Write):
         if row is not None:
             self.content += f" {row.version}"
 
-    def change(self, document: Document) -> bool:
+    def change(self, document: Document, inputs: Inputs) -> bool:
         request, row, is_initial = self.request, self._row, False
+        rules, self._has_changed = inputs.schema() if "desired" in self.texts else "", False
         if self._is_conditional:
             check_revision(document, [*self.texts], expected_revision(request))
             check_version(document, request)
@@ -62,26 +66,41 @@ class Update(writing.Write):
             response.previous.CopyFrom(document.message(with_fields=True))
         if row is not None and row.version < document.record.row_version:
             return False
-        has_changed = self._edit.apply(document, response.changes)
+        self._has_changed = self._edit.apply(document, response.changes)
         if row is not None:
             document.set_row_version(row.version)
         else:
             erased = intents.erased(self._patches, self._replace, self._paths)
             document.record_intents(erased, is_initial=is_initial)
         # A deleted row has none of the required settings.
-        if self.rules and (row is None or document.values("desired")):
-            schema.check(self.rules, document.values("desired"))
-        return has_changed
+        if rules and (row is None or document.values("desired")):
+            schema.check(rules, document.values("desired"))
+        return self._has_changed
 
-    def response(self, draft: writing.Draft) -> pb.DevicesUpdateResponse:
-        """Builds the Update response from the latest attempt's result, without its `current` field."""
-        if draft.earlier is None:
+    def hear(self, document: Document) -> bool:
+        if "reported" not in self.texts or self.request.unheard:
+            return False
+        is_due = document.record_contact()
+        if document.record.marks:
+            is_due |= marks.record_contact(document, is_sync=False, reported=self.request.reported)
+        return is_due
+
+    def response(self, draft: Draft) -> pb.DevicesUpdateResponse:
+        document, earlier = draft.document, self.earlier
+        if earlier is None:
             response = self._response
+            response.revision = document.key_revision if self._has_changed else document.revision(*self.texts)
         else:
-            response = pb.DevicesUpdateResponse(created=draft.earlier.created, repeated=True)
+            response = pb.DevicesUpdateResponse(created=earlier.created, repeated=True)
+            response.revision = earlier.answer - 1
         if self._row is not None:
-            response.superseded = self._row.version < draft.document.record.row_version
-        response.revision, response.version = draft.revision, draft.document.version
+            response.superseded = self._row.version < document.record.row_version
+        response.version = document.version
+        if self.request.with_documents:
+            if draft.operation is not None:  # the write has given its new fields their revision
+                revision, now_ms = document.key_revision, document.now_ms
+                document = Document(document.device, draft.stored(), revision, now_ms, self._home)
+            response.current.CopyFrom(document.message(with_fields=True))
         return response
 
 

@@ -56,7 +56,7 @@ def test_a_watch_resumes_from_its_file(console, tmp_path):
 def test_a_rejection_is_shown_as_text_and_can_be_selected(console):
     """It may quote the device, so it must not steer the terminal or forge a line."""
     note = DevicesUpdateRequest(device="a", connection={"run": 1, "rejection": "400 \x1b[2J\nlabels: x"})
-    asyncio.run(methods.update(console.fake.devices._service, note))
+    asyncio.run(methods.write(console.fake.devices._service, note))
     shown = console.run("device", "show", "a").stdout
     assert "\nconnection: unknown\nlast request rejected: " in shown
     listed = console.run("device", "list", "--where", "connection/rejection!=null").stdout

@@ -76,7 +76,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
 
 
 @pytest.mark.slow
-def test_syncs_read_in_one_batch_and_each_gets_its_own_document(run: Run) -> None:
+def test_syncs_that_write_need_no_read_and_each_gets_its_own_document(run: Run) -> None:
     """Also beside large values, and in an unknown namespace."""
 
     async def scenario(node: Node) -> None:
@@ -99,21 +99,27 @@ def test_syncs_read_in_one_batch_and_each_gets_its_own_document(run: Run) -> Non
             '{"d":1}',
             *[Reason.UNKNOWN_NAMESPACE] * 3,
         ]
-        assert node.reads == [7, 1]  # one for the version of a deleted "new"
+        assert node.reads == [1, 1, 1]  # the version of a deleted "new", and a proof for each large value
 
     run(scenario)
 
 
-def test_calls_for_one_device_take_turns_and_leave_no_lock(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a conflict, each reads once. The first also looks for the version of a deleted document."""
-    monkeypatch.setattr(devices_service, "BEHIND_LOCKS_MAX", 4)
+def test_calls_for_one_device_take_turns_and_leave_no_state(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the first reads, for the version of a deleted document."""
+    monkeypatch.setattr(devices_service, "FOLLOWERS_MAX", 4)
 
     async def scenario(node: Node) -> None:
         found = await asyncio.gather(*(node.sync("d", {name: 1}) for name in "abcdefg"))
 
         assert [each is Reason.BUSY for each in found] == [False] * 5 + [True] * 2
-        assert sum(node.reads) == 6
+        assert sum(node.reads) == 1
         assert [*(await node.client.devices.get("d")).reported] == [*"abcde"]
-        assert (node.service._locks, node.service._tasks, node.service._behind_locks) == ({}, {}, 0)
+        assert (node.service.writer._lines, node.service._queued_writes, node.service._followers) == (
+            {},
+            {},
+            0,
+        )
 
     run(scenario)

@@ -8,6 +8,7 @@ import pytest
 from holdfast._shared.documents.home import Home
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
+from holdfast_node.devices.forwarding import Routes
 from holdfast_node.devices.store import ClusterStore, Shared
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.rpc.cache.service import CacheService
@@ -33,7 +34,8 @@ def listed(peers, act):
 
 
 def store_of(node, call):
-    return ClusterStore(Shared(node.context, node.gateway, {}, None, set()), "default", call, Home(0))
+    routes = Routes(node.context, node.gateway, None, None)
+    return ClusterStore(Shared(routes, {}, None, set(), {}), "default", call, Home(0))
 
 
 def test_a_write_counts_its_failed_attempt_as_a_retry(tmp_path):

@@ -17,7 +17,6 @@ from holdfast_worker.mqtt.connection import Message
 from holdfast_worker.mqtt.contacts import Contacts
 from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.notices import Notices
-from holdfast_worker.mqtt.records import Records
 from holdfast_worker.mqtt.topics import Settings
 from holdfast_worker.run import RetryError, Run
 
@@ -42,10 +41,10 @@ class Recorder:
 async def report(client, recorder, *messages, **fields):
     """Starts a bridge without its watch, and waits for its answers to these updates of the device d."""
     run = Run(Job(namespace="default", name="mqtt", kind="mqtt"), client, **fields)
-    settings, records = Settings(), Records(client, 0)
+    settings = Settings()
     notices = Notices(client, settings, recorder, fetches := Fetches(settings, Mock()), NOBODY_REVOKED)
     async with asyncio.TaskGroup() as tasks:
-        acts = actions.Actions(run, settings, notices, records, Contacts(records, fetches, tasks))
+        acts = actions.Actions(run, settings, notices, Contacts(client, fetches, tasks))
         lines = requests.Requests(run, settings, recorder, acts, tasks, NOBODY_REVOKED, Mock(), fetches)
         for message in messages or [update(1, {"a": 1})]:
             lines.receive(message)
@@ -80,7 +79,7 @@ def test_the_delta_comes_before_the_answer_even_if_the_watch_is_behind(monkeypat
         async with FakeClient() as client:
             await client.devices.update("d", {"b": 1})
             await report(client, recorder := Recorder())
-            assert recorder.events == ["delta", "accepted", "acknowledged"]
+            assert recorder.events == ["delta", "documents", "accepted", "acknowledged"]
 
     asyncio.run(scenario())
 
@@ -127,18 +126,19 @@ def test_a_worker_that_froze_before_its_write_does_not_make_it(monkeypatch):
 
 
 def test_a_frozen_worker_does_not_write_a_report_over_that_of_its_successor(monkeypatch):
-    """As above, for a document that exists, which the worker writes itself."""
+    """As above, for a document that exists."""
 
     async def scenario():
         async with FakeClient() as client:
             await client.devices.update("d", reported={"a": 0})
             answers = iter((True, False))
 
-            async def late(records, *given, write=Records.write, **options):
-                await client.devices.update("d", reported={"a": 2})
-                return await write(records, *given, **options)
+            async def late(devices, request, timeout_s, call=Devices._call):
+                if isinstance(request, DevicesUpdateRequest) and request.HasField("if_version"):
+                    await client.devices.update("d", reported={"a": 2})
+                return await call(devices, request, timeout_s)
 
-            monkeypatch.setattr(Records, "write", late)
+            monkeypatch.setattr(Devices, "_call", late)
             with pytest.raises(ExceptionGroup) as raised:
                 await report(client, Recorder(), is_held=lambda: next(answers))
             assert raised.group_contains(RetryError)

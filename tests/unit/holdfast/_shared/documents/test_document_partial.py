@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+from types import SimpleNamespace
 
 import pytest
 from holdfast._shared.documents import methods
-from holdfast._shared.documents.store import edited, read_document
-from holdfast.devices._fake import FakeDevices
+from holdfast._shared.documents.store import read_document
+from holdfast._shared.documents.writing import Effect
+from holdfast.devices._fake import FakeDevices, carry_out
 from holdfast.testing import FakeClient
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.rollouts_pb2 import RolloutPlan
@@ -29,17 +31,20 @@ class Lamp:
     def import_(self, desired):
         document = {"desired": {"json": json.dumps(desired)}}
         request = pb.DevicesImportRequest(device="d", document=document, overwrite=True)
-        self.run(methods.import_document(self.store, request))
+        self.run(methods.write(self.store, request))
 
     def delete(self, **conditions):
         return self.run(self.client.devices.delete("d", **conditions))
 
     def edit(self, step):
-        async def edit(document):
+        def apply(document, _attempt):
             step(document)
-            return True
+            return Effect.STORE
 
-        self.run(edited(self.store, "d", edit))
+        write = SimpleNamespace(
+            request=pb.DevicesGetRequest(device="d"), apply=apply, response=lambda _: None
+        )
+        self.run(carry_out(write, self.store))
 
     def sync(self):
         self.changes = self.run(self.client.devices.sync("d", self.point))
@@ -135,14 +140,14 @@ def test_only_a_delete_without_conditions_reaches_a_device_that_is_not_cached(la
 def test_an_uncached_delete_beats_a_racing_sync_and_its_retry_spares_the_next_document(lamp):
     request = pb.DevicesDeleteRequest(device="d", created_ms=1, uncached=True)
     lamp.sync()
-    lamp.run(methods.delete(lamp.store, request))
+    lamp.run(methods.write(lamp.store, request))
     lamp.update({"c": 1})
-    lamp.run(methods.delete(lamp.store, request))
+    lamp.run(methods.write(lamp.store, request))
     assert lamp.sync() == {"c": 1}
 
 
 def test_a_patch_that_races_with_an_uncached_delete_counts_as_the_later_write(lamp):
     lamp.update({"c": 1})
     request = pb.DevicesDeleteRequest(device="d", created_ms=1, uncached=True)
-    assert not lamp.run(methods.delete(lamp.store, request)).deleted
+    assert not lamp.run(methods.write(lamp.store, request)).deleted
     assert lamp.sync() == {"c": 1}

@@ -1,4 +1,4 @@
-"""Updates that a leader computes from its own copy of a document, and stores with one compare-and-set."""
+"""Writes that a leader computes from its own copy of a document, and stores with one compare-and-set."""
 
 from __future__ import annotations
 
@@ -15,9 +15,8 @@ from holdfast.v1 import access_pb2, devices_pb2, types_pb2
 from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_chaos.cluster.links import between
 from holdfast_node import limits
-from holdfast_node.devices import prepared_updates
-from holdfast_node.devices.prepared_updates import PreparedUpdate
-from holdfast_node.rpc.cache.device_router import HELD_MAX, DeviceRouter
+from holdfast_node.devices import writer
+from holdfast_node.devices.writer import DeviceWriter
 
 from tests.virtual.devices import SPACE, Stream, call, credential, desired, get, update
 from tests.virtual.scenarios import paused, slow_disks, with_cluster
@@ -26,29 +25,33 @@ from tests.virtual.writes import hold_nothing
 
 pytestmark = pytest.mark.slow
 
+COUNTS = Counter()
+
 
 @pytest.fixture
 def seen(monkeypatch):
-    """How many updates were `prepared`, and how many of those have `ended` and were `stored`."""
-    counts = Counter()
+    """How many writes were `prepared` since `with_devices`, and how many have `ended` and were `stored`."""
+    counts, run, handle_reply = COUNTS, DeviceWriter._run, DeviceWriter._handle_reply
 
-    def count(owner, method, name):
-        original = getattr(owner, method)
+    counts.clear()
 
-        def counting(*arguments):
-            counts[name] += 1
-            return original(*arguments)
+    def counting_writes(self, part, session, calls, data, ops):
+        counts["prepared"] += sum(not op.level for op in ops)
+        run(self, part, session, calls, data, ops)
 
-        monkeypatch.setattr(owner, method, counting)
+    def counting_replies(self, part, by_key, reply):
+        if not reply.ops[0].level:
+            counts["ended"] += len(reply.ops)
+            if isinstance(reply.outcome, list):
+                counts["stored"] += sum(getattr(each, "error", 1) == 0 for each in reply.outcome)
+        handle_reply(self, part, by_key, reply)
 
-    count(prepared_updates, "document_write", "prepared")
-    count(PreparedUpdate, "end", "ended")
-    count(PreparedUpdate, "result", "stored")
+    monkeypatch.setattr(DeviceWriter, "_run", counting_writes)
+    monkeypatch.setattr(DeviceWriter, "_handle_reply", counting_replies)
     return counts
 
 
 def report(device, n, **fields):
-    """Unlike a change of `desired`, it never takes the other path to renew the schema."""
     return update(device, reported=json.dumps({"n": n}), **fields)
 
 
@@ -66,6 +69,7 @@ async def with_devices(cluster, *names, **settings):
     created = await Stream(cluster, 1, "bare").ask(*(report(name, 0) for name in names))
     assert set(versions(created)) == {1}
     await cluster.lead(1, (await cluster.shards(SPACE))[0].group)
+    COUNTS.clear()
     return session(cluster)
 
 
@@ -82,15 +86,15 @@ async def begun(seen, asking):
 
 @pytest.mark.parametrize("settings", [{}, {"limits": {"operations_per_s": 400}}], ids=["whole", "in pieces"])
 @with_cluster()
-async def test_the_order_of_a_device_holds_across_both_paths(cluster, contexts, seen, settings):
+async def test_the_order_of_a_device_holds_in_a_frame(cluster, contexts, seen, settings):
     stream = await with_devices(cluster, "a", "b", **settings)
     mixed = report("a", 1), get("a"), report("a", 2), report("a", 3, with_token=True), report("a", 4)
 
-    results = await stream.ask(*mixed, *(report("b", n) for n in range(1, 2 * HELD_MAX)))
+    results = await stream.ask(*mixed, *(report("b", n) for n in range(1, 16)))
 
-    assert versions([results[0], *results[2:]]) == [2, 3, 4, 5, *range(2, 2 * HELD_MAX + 1)]
+    assert versions([results[0], *results[2:]]) == [2, 3, 4, 5, *range(2, 17)]
     assert versions(results)[1] >= 2
-    assert seen["stored"] >= 3
+    assert seen["stored"] == 19
     await hold_nothing(contexts)
     await cluster.verify()
 
@@ -119,7 +123,7 @@ async def test_a_deposed_leader_decides_nothing_by_its_stale_copy(cluster, seen)
     )
 
     assert [retry.is_transient(each.error.reason) for each in results] == [True] * 3
-    assert seen == {"prepared": 1, "ended": 1}
+    assert +seen == {"prepared": 1, "ended": 1}
 
 
 @pytest.mark.parametrize("settings", [{}, {"limits": {"operations_per_s": 40}}], ids=["whole", "in pieces"])
@@ -174,14 +178,16 @@ async def test_a_held_update_does_not_start_after_its_stream_was_cancelled(clust
 
 @with_cluster(1)
 async def test_an_answered_frame_is_freed_without_the_garbage_collector(cluster, monkeypatch):
-    stream, routers, route = await with_devices(cluster, "a"), [], DeviceRouter.route
+    stream, parts, advance = await with_devices(cluster, "a"), [], DeviceWriter._advance
     monkeypatch.setattr(
-        DeviceRouter, "route", lambda self, *more: routers.append(weakref.ref(self)) or route(self, *more)
+        DeviceWriter,
+        "_advance",
+        lambda self, part, calls: parts.append(weakref.ref(part)) or advance(self, part, calls),
     )
 
     await stream.ask(report("a", 1), report("a", 2), get("a"))
 
-    await until(lambda: routers[0]() is None, "the router is freed", within_s=1)
+    await until(lambda: parts[0]() is None, "the calls are freed", within_s=1)
 
 
 @pytest.mark.usefixtures("_permissions_without_tls")
@@ -197,7 +203,7 @@ async def test_an_update_has_its_author_and_a_held_one_needs_the_permission_at_i
     await access.EnableAccess(access_pb2.EnableAccessRequest())
 
     with slow_disks(*cluster.nodes.values(), seconds=0.05):
-        updates = [report("a", n + 1) for n in range(HELD_MAX)]
+        updates = [report("a", n + 1) for n in range(8)]
         asking = await begun(seen, session(cluster, 1, writer).ask(*updates))
         revocation = access_pb2.SetUserRequest(name="writer", revoke=["writer"])
         await access.SetUser(revocation, metadata=(("authorization", f"Bearer {token.secret}"),))
@@ -221,7 +227,7 @@ async def test_a_schema_from_another_node_holds_as_soon_as_it_is_set(cluster, se
     results = [(await stream.ask(update("a", desired=json.dumps({"n": n}))))[0] for n in (6, 7, 5)]
 
     assert [each.error.reason for each in results] == [Reason.INVALID, Reason.INVALID, 0]
-    assert seen["stored"] == 1
+    assert seen["stored"] == 2
 
 
 @with_cluster(1)
@@ -237,17 +243,19 @@ async def test_the_written_documents_count_against_the_bandwidth_limit(cluster):
 
 
 @with_cluster(1)
-async def test_updates_that_write_nothing_count_against_the_work_of_a_pass(cluster, monkeypatch, seen):
-    names, parsed = [str(n) for n in range(30)], []
+async def test_updates_that_write_nothing_count_against_the_work_of_a_pass(cluster, monkeypatch):
+    names, computed, decide = [str(n) for n in range(30)], Counter(), writer.decide
     stream = await with_devices(cluster, *names)
-    monkeypatch.setattr(prepared_updates, "PREPARED_MAX", 10)
-    monkeypatch.setattr(prepared_updates, "Document", lambda *given: parsed.append(given) or Document(*given))
+    monkeypatch.setattr(writer, "PASS_CALLS_MAX", 10)
+    monkeypatch.setattr(writer, "TURN_CALLS_MAX", 5)
+    await stream.ask(report("0", 0))  # the next pass has the lower limit
+    monkeypatch.setattr(
+        writer, "decide", lambda *given: computed.update([cluster.world.now]) or decide(*given)
+    )
 
     results = await stream.ask(*(report(name, 0, first_attempt=True) for name in names))
 
-    assert (len(parsed), set(versions(results))) == (10, {1})
-    await stream.ask(report("0", 1))
-    assert seen["stored"] == 1
+    assert ([*computed.values()], set(versions(results))) == ([10, 10, 10], {1})
 
 
 @with_cluster(1)

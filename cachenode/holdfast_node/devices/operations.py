@@ -1,0 +1,70 @@
+"""The rules of a device's call that apply both where it enters a node and where it is carried out."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from holdfast._shared.documents import checks
+from holdfast._shared.documents.store import FULL
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_node.cache.policy import Mirror
+from holdfast_node.devices import repeats
+from holdfast_node.devices.store import UNKNOWN_AGE_MS
+from holdfast_node.requests.batch import Batch
+from holdfast_node.requests.messages import invalid
+
+log = logging.getLogger(__name__)
+
+
+def is_from_gateway(batch: Batch) -> bool:
+    """Returns whether a node has made the batch, from calls that it has checked and counted."""
+    return batch.caller.is_cleared or batch.caller.has_node_secret
+
+
+def check(field: str, request: Any, batch: Batch) -> None:
+    """Validates the request in this field of a batch's operation. Raises INVALID."""
+    if is_from_gateway(batch):
+        return
+    if request.namespace not in ("", batch.namespace):
+        message = f"is {request.namespace!r:.80}, but the frame's is {batch.namespace!r:.80}: set it there"
+        raise invalid("namespace", message)
+    if field == "step_device":
+        raise invalid(field, "is internal: call Rollouts")
+    if field == "get_device" and request.token:
+        raise invalid("token", "must be absent on a stream: set the token of the frame")
+    if field != "get_device" and batch.session and (lacking := repeats.lacking_field(request)):
+        raise invalid(lacking, "is required in a session, so that a retry counts once")
+    checks.check_request(request)
+
+
+def add_age(response: Any, age_ms: int, mirror: Mirror, *, needs_primary: bool = False) -> None:
+    """Adds the data's age to the response of a call that only read, and not from the primary.
+
+    Raises READ_ONLY if the call needs the primary: an update that changes nothing here may change something
+    there, and a device must not stay with a namespace that gets no more changes.
+    """
+    is_for_device = isinstance(response, pb.DevicesSyncResponse | pb.DevicesWatchResponse)
+    if needs_primary or (is_for_device and age_ms == UNKNOWN_AGE_MS):
+        raise error(Reason.READ_ONLY, mirror.refusal_text())
+    if hasattr(response, "age_ms"):
+        response.age_ms = age_ms
+
+
+def as_given(failure: HoldfastError, field: str) -> HoldfastError:
+    """Returns the error that the caller of an operation with this field gets."""
+    if field != "sync_device" or failure.reason not in FULL:
+        return failure
+    # A device that receives a retry delay waits and repeats its report, so it gets no settings for as long as
+    # there is no capacity. Without a delay, it syncs without the report.
+    return error(failure.reason, failure.message, outcome=failure.outcome, field=failure.field)
+
+
+def defect(field: str, exc: BaseException | None = None) -> HoldfastError:
+    """Logs an unexpected exception, by default the one being handled, and returns the caller's error."""
+    log.error("devices.failed operation=%s", field, exc_info=exc or True)
+    message = f"{field} failed inside the node; its log has the stack: please report it"
+    return error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN)

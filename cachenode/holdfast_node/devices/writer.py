@@ -1,0 +1,441 @@
+"""Carries out the writes of devices at the leaders of their shards, however they have arrived.
+
+A call waits for the earlier calls of its device. Then `decide` computes a draft from the leader's copy, and:
+- a draft with a write is stored by a conditional write, whose success proves that the copy was current;
+- any other draft, and an error, wait for a read round that proves the same;
+- a call that lacks an input, or needs a turn for a long computation, waits for that.
+If the key has changed meanwhile, the call is computed again.
+
+Invariants:
+- Every call is in exactly one reply, by its batch's deadline.
+- The calls of a device take effect in the order of their arrival. None overtakes a call of its batch that has
+  failed and may be retried.
+- A call that has waited does not write after its caller has gone, or has lost the permission.
+- One pass of the event loop computes a bounded number of calls, and the batches take turns.
+
+See docs/internals/devices.md#the-writer.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, Protocol, cast
+
+from holdfast._shared import retry
+from holdfast._shared.documents.inputs import Inputs, Lacking
+from holdfast._shared.documents.methods import WRITE_OF
+from holdfast._shared.documents.store import Found
+from holdfast._shared.documents.writing import Attempt, Draft, Write, decide
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.token import Token
+from holdfast.types import Level, Outcome
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.encoding.operations import decode
+from holdfast_node.cache.op import DEVICE_METHODS, GET, DeviceCall, Op
+from holdfast_node.cache.operations import get_result
+from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.runs import untimely
+from holdfast_node.devices import operations
+from holdfast_node.devices.store import LARGE_BYTES, ClusterStore, age_of
+from holdfast_node.requests import admission, messages
+from holdfast_node.requests.batch import Batch, Reply, Settled, Times
+from holdfast_node.requests.call import Call, too_old
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.executor import Executor
+from holdfast_node.requests.stages import COLLECT
+from holdfast_node.shard.deadlines import Deadlines
+from holdfast_node.shard.errors import deadline_passed
+from holdfast_node.shard.reads import PrecedingWrites, Read
+from holdfast_node.shard.shard import Shard
+
+PASS_CALLS_MAX, TURN_CALLS_MAX = 256, 64
+"""The most calls that are computed in one pass of the event loop, and for one batch and shard in a row."""
+SCHEMA_WEIGHT: Final = 4
+"""The number of calls for which one counts that is checked against a schema."""
+_LINEARIZABLE: Final = int(Level.LINEARIZABLE)
+_PERMISSIONS_CHANGED: Final = error(
+    Reason.STOPPED, "the permissions have changed while the call waited: retry it"
+)
+
+
+class Namespaces(Protocol):
+    """The part of the Devices service that the writer uses."""
+
+    def check_namespace(self, namespace: str) -> None: ...
+    def store(self, namespace: str, call: Call) -> ClusterStore: ...
+
+
+class _Call:
+    """A device call at its leader.
+
+    Attributes:
+        found: What the draft was computed from, with the session's record of an earlier attempt.
+        draft: The latest draft, or the error in its place.
+        age_ms: What a read round has said of the data's age, or None as long as nothing proves it current.
+        is_at_shard: Whether the shard has its write or its read, and so answers by the deadline.
+    """
+
+    write: Write | None = None
+    found: tuple[Found, int | None] | None = None
+    draft: Draft | HoldfastError
+    age_ms: int | None = None
+    may_write = True
+    has_waited = has_turn = is_at_shard = False
+
+    def __init__(self, part: _Part, op: Op, line: _Line) -> None:
+        self.part, self.op, self.line = part, op, line
+        self.given = cast("DeviceCall", op.feature)
+
+
+class _Line:
+    """The unfinished calls of one device, in order.
+
+    Attributes:
+        failures: For a batch whose call may be retried, the error that its later calls get.
+    """
+
+    __slots__ = ("calls", "failures")
+
+    def __init__(self) -> None:
+        self.calls: dict[_Call, None] = {}
+        self.failures: dict[Batch, HoldfastError] = {}
+
+
+class _Part:
+    """The device calls of one batch at one shard. It implements `PrecedingWrites`.
+
+    Attributes:
+        calls: Those that have no outcome yet.
+        due: Those that can be computed now.
+        ended: The outcomes that have not been passed to the batch yet.
+    """
+
+    def __init__(self, writer: DeviceWriter, batch: Batch, shard: Shard, inputs: Inputs) -> None:
+        self.writer, self.batch, self.shard, self.inputs = writer, batch, shard, inputs
+        self.store, self.deadline = cast("ClusterStore", inputs.store), batch.deadline
+        self.calls: dict[_Call, None] = {}
+        self.due: list[_Call] = []
+        self.ended: list[tuple[Op, OpResult | HoldfastError]] = []
+        self.waiting_reads: list[Callable[[], None]] = []
+
+    @property
+    def settled(self) -> bool:
+        return not self.calls
+
+    def when_settled(self, act: Callable[[], None]) -> None:
+        if self.calls:
+            self.waiting_reads.append(act)
+        else:
+            act()
+
+    def late(self) -> None:
+        self.writer.expire(self)
+
+
+class DeviceWriter:
+    """The writer of all documents whose shards this node leads.
+
+    Attributes:
+        write_of: For each type of request, the function that makes its `Write`. Features may add to it.
+    """
+
+    def __init__(self, context: NodeContext, namespaces: Namespaces) -> None:
+        self.write_of = dict(WRITE_OF)
+        self._context, self._namespaces = context, namespaces
+        self._executor = Executor(context)
+        self._lines: dict[tuple[str, bytes], _Line] = {}
+        self._due: dict[_Part, None] = {}
+        self._deadlines: Deadlines[_Part] = Deadlines(context.now, context.call_at)
+        self._calls_left, self._is_pass_planned = PASS_CALLS_MAX, False
+
+    def start(self, batch: Batch, calls: dict[Shard, list[Op]]) -> dict[Shard, PrecedingWrites]:
+        """Starts the device calls of a batch, whose permissions have been checked."""
+        whole = Call(batch.caller, batch.began)
+        whole.deadline, whole.is_admitted = batch.deadline, True
+        inputs = Inputs(self._namespaces.store(batch.namespace, whole))
+        parts: dict[Shard, PrecedingWrites] = {}
+        for shard, ops in calls.items():
+            part = parts[shard] = _Part(self, batch, shard, inputs)
+            self._deadlines.add(part)
+            for op in ops:
+                name = batch.namespace, op.key
+                line = self._lines.get(name) or self._lines.setdefault(name, _Line())
+                call = _Call(part, op, line)
+                if not line.calls:
+                    part.due.append(call)
+                    self._due[part] = None
+                line.calls[call] = part.calls[call] = None
+        self._work()
+        for part in self._due.keys() & parts.values():
+            for call in part.due:
+                call.has_waited = True
+        return parts
+
+    # ---- computing ----
+
+    def _compute_soon(self, call: _Call) -> None:
+        """It cannot be computed at once, because its shard may be in the middle of a turn."""
+        call.has_waited = True
+        call.part.due.append(call)
+        self._due[call.part] = None
+        self._plan_pass()
+
+    def _plan_pass(self) -> None:
+        if not self._is_pass_planned:
+            self._is_pass_planned = True
+            self._context.stages.soon(COLLECT, self._begin_pass)
+
+    def _begin_pass(self) -> None:
+        self._calls_left, self._is_pass_planned = PASS_CALLS_MAX, False
+        self._work()
+
+    def _work(self) -> None:
+        while self._due and self._calls_left > 0:
+            part = next(iter(self._due))
+            del self._due[part]
+            calls, part.due = part.due[:TURN_CALLS_MAX], part.due[TURN_CALLS_MAX:]
+            if part.due:
+                self._due[part] = None
+            self._advance(part, [call for call in calls if call in part.calls])
+            self._calls_left -= len(calls) * (SCHEMA_WEIGHT if part.inputs.has_rules else 1)
+            self._plan_pass()
+
+    def _advance(self, part: _Part, calls: list[_Call]) -> None:
+        """Computes calls, and starts the write, the read or the wait that each one needs."""
+        refusal, now_ms = self._refusal(part), self._context.stamp_ms(part.shard)
+        is_mirror = part.shard.state.policy.mirror.role and part.shard.state.refuses_writes_at(now_ms)
+        reads: list[_Call] = []
+        writes: dict[bytes, list[tuple[_Call, bytes, Op]]] = {}  # by session
+        for call in calls:
+            try:
+                if failure := call.line.failures.get(part.batch) or refusal or self._refusal_of(call):
+                    self._end(call, failure)
+                elif not (is_mirror and call.age_ms is None) and (write := self._compute(call, now_ms)):
+                    writes.setdefault(self._session_of(call), []).append((call, *write))
+                elif call.age_ms is None:
+                    reads.append(call)
+                else:
+                    self._answer(call)
+            except Lacking as lacking:
+                part.store.in_task(lacking.wait(), partial(self._resume, call, lacking.is_turn))
+            except HoldfastError as exc:
+                self._end(call, exc.with_traceback(None))
+            except Exception:  # noqa: BLE001 - anyone who may write the key can forge a document
+                self._end(call, operations.defect(call.given.field))
+        self._reply(part, None)
+        for session, of_session in writes.items():
+            self._run(part, session, *zip(*of_session, strict=True))
+        if reads:
+            gets = [Op(call.op.sequence, GET, call.op.key, level=_LINEARIZABLE) for call in reads]
+            self._run(part, b"", reads, [b""] * len(reads), gets)
+
+    def _refusal(self, part: _Part) -> HoldfastError | None:
+        """Returns why none of a part's calls may be computed now, if there is a reason."""
+        try:
+            self._namespaces.check_namespace(part.batch.namespace)
+        except HoldfastError as refusal:
+            return refusal.with_traceback(None)
+        return part.shard.refusal_of_writes()
+
+    def _refusal_of(self, call: _Call) -> HoldfastError | None:
+        context, batch, op = self._context, call.part.batch, call.op
+        if op.not_after and op.not_after < (stamp_ms := call.part.shard.time_ms()):
+            return messages.error_of(untimely(op, stamp_ms))  # its record may be gone
+        has_large_answer = op.return_previous or len(call.given.data) > limits.KIB
+        if has_large_answer and not operations.is_from_gateway(batch) and not context.unsent.has_room_aside:
+            message = "the node holds too many results for clients that do not read them"
+            return error(Reason.BUSY, message, retry_after_ms=admission.retry_after_ms(context))
+        return self._refusal_after_wait(call) if call.has_waited else None
+
+    def _refusal_after_wait(self, call: _Call) -> HoldfastError | None:
+        context, batch, op = self._context, call.part.batch, call.op
+        if context.now() >= batch.deadline:
+            return deadline_passed("the device's document was free")
+        if batch.is_given_up(op.sequence):
+            return too_old()
+        if context.authorizer.is_active and batch.access_table is not context.authorizer.table:
+            # A cleared batch has many callers. The gateway's next attempt checks each of them.
+            is_cleared = batch.caller.is_cleared
+            return _PERMISSIONS_CHANGED if is_cleared else context.denial(batch.caller, batch.namespace, op)
+        return None
+
+    def _compute(self, call: _Call, now_ms: int) -> tuple[bytes, Op] | None:
+        """Sets the call's draft. Returns its write, encoded and decoded, or None if it has none."""
+        part, batch, given = call.part, call.part.batch, call.given
+        found, recorded = call.found = self._find(call)
+        part.inputs.has_turn, call.has_turn = call.has_turn, False
+        if len(given.data) > LARGE_BYTES or len(found.value) > LARGE_BYTES:
+            part.inputs.make_way()
+        if call.write is None:
+            operations.check(given.field, given.request, batch)
+            call.write = self.write_of[type(given.request)](given.request, part.store)
+        now = self._context.now()
+        may_write, elapsed_ms = call.may_write and not found.age_ms, int(1000 * (now - batch.began))
+        attempt = Attempt(part.inputs, now_ms, may_write, elapsed_ms, bool(self._session_of(call)), recorded)
+        try:
+            draft = call.draft = decide(call.write, found, attempt)
+        except HoldfastError as exc:
+            call.draft = exc.with_traceback(None)
+            return None
+        if (operation := draft.operation) is None:
+            return None
+        operation.sequence = call.op.sequence
+        operation.not_after_ms = call.op.not_after or now_ms + max(1, int(1000 * (batch.deadline - now)))
+        if not isinstance(op := decode(data := operation.SerializeToString(), batch.units), Op):
+            raise messages.refusal_of(op)
+        return data, op
+
+    def _session_of(self, call: _Call) -> bytes:
+        """Returns the session that records the call's write, or b'' if none does."""
+        return call.part.batch.session if call.op.not_after and call.write and call.write.counts_once else b""
+
+    def _find(self, call: _Call) -> tuple[Found, int | None]:
+        """Returns what the shard has for the device now, and the revision of a recorded earlier attempt."""
+        state, op = call.part.shard.state, call.op
+        stored = get_result(state.pages.get(op.key), state.stamp_ms, state.stamp_ms)
+        has_tombstone = stored.value is None and state.has_tombstone(op.key)
+        found = Found(stored.value or b"", stored.revision, has_tombstone, call.age_ms or 0)
+        earlier = (
+            state.sessions.result_of(call.part.batch.session, op, state.stamp_ms) if op.not_after else None
+        )
+        if earlier is not None and earlier.error:
+            raise messages.error_of(earlier)
+        return found, None if earlier is None else earlier.revision
+
+    def _resume(self, call: _Call, has_turn: bool, outcome: object) -> None:
+        """Continues a call that has waited for an input or for its turn."""
+        if call not in call.part.calls:
+            return
+        if isinstance(outcome, HoldfastError):
+            self._end(call, outcome.under(Outcome.REFUSED))
+            self._reply(call.part, None)
+        else:
+            call.has_turn = has_turn
+            self._compute_soon(call)
+
+    # ---- at the shard ----
+
+    def _run(
+        self, part: _Part, session: bytes, calls: Sequence[_Call], data: Sequence[bytes], ops: Sequence[Op]
+    ) -> None:
+        """Runs the writes, or the reads, of some calls as operations on their keys."""
+        given, by_key = part.batch, {call.op.key: call for call in calls}
+        for call in calls:
+            call.is_at_shard = True
+        batch = Batch(
+            part.store.caller, given.namespace, session, partial(self._handle_reply, part, by_key),
+            began=given.began, deadline=given.deadline, answered_below=given.answered_below if session else 0,
+        )  # fmt: skip
+        batch.units = given.units
+        self._executor.run(batch, data, ops)
+
+    def _handle_reply(self, part: _Part, by_key: dict[bytes, _Call], reply: Reply) -> None:
+        outcome: Any = reply.outcome
+        if isinstance(reply, Read) and outcome is None:
+            outcome = reply.shard.reads.read_values(reply, sys.maxsize)
+        for at, op in enumerate(reply.ops):
+            call = by_key[op.key]
+            call.is_at_shard = False
+            try:
+                if isinstance(outcome, HoldfastError):
+                    self._handle_failure(call, outcome if op.level == 0 else outcome.under(Outcome.REFUSED))
+                elif op.level:
+                    self._handle_round(call, age_of(outcome[2]))
+                elif isinstance(result := outcome[at], HoldfastError) or result.error:
+                    self._handle_failure(
+                        call, messages.error_of(result) if type(result) is OpResult else result
+                    )
+                else:
+                    self._answer(call, result.revision, len(op.value))
+            except HoldfastError as exc:
+                self._end(call, exc.with_traceback(None))
+            except Exception:  # noqa: BLE001 - the other calls must get their answers
+                self._end(call, operations.defect(call.given.field))
+        self._reply(part, reply.times if isinstance(reply, Settled) else None)
+
+    def _handle_round(self, call: _Call, age_ms: int) -> None:
+        """Answers a call whose draft a read round has confirmed, or has it computed again."""
+        call.age_ms = age_ms
+        if call.found == self._find(call):
+            self._answer(call)
+        else:
+            self._compute_soon(call)
+
+    def _handle_failure(self, call: _Call, failure: HoldfastError) -> None:
+        has_changed = failure.reason in (Reason.CONDITION_FAILED, Reason.SEQUENCE_REUSED)
+        if has_changed and call.found != self._find(call):  # by a raw write, or by an earlier attempt
+            call.age_ms = 0
+            self._compute_soon(call)
+        elif call.found and isinstance(call.draft, Draft) and call.draft.can_do_without(failure):
+            call.may_write, call.age_ms = False, None
+            self._compute_soon(call)
+        else:
+            self._end(call, failure)
+
+    # ---- ends ----
+
+    def _answer(self, call: _Call, revision: int = 0, stored_bytes: int = 0) -> None:
+        """Ends a call with the response to its draft. `revision` is that of its write, if it had one."""
+        part, draft, write, field = call.part, call.draft, call.write, call.given.field
+        assert write is not None, "it was computed"
+        if isinstance(draft, HoldfastError):
+            raise draft
+        if revision:
+            draft.document.key_revision = revision
+        response, context, shard = write.response(draft), self._context, part.shard
+        if call.age_ms:
+            operations.add_age(
+                response, call.age_ms, shard.state.policy.mirror, needs_primary=write.needs_primary
+            )
+        if getattr(write.request, "with_token", False):
+            entries = [shard.token_entry(shard.group.applied_index)]
+            response.token = wire.token_bytes(Token(context.cluster_id, entries, context.incarnation))
+        result = pb.Result(**{field: response})
+        if stored_bytes and context.tenants.of(part.batch.namespace).rates.bytes is not None:
+            result.number = stored_bytes  # the node that the client has called charges for them
+        self._end(call, OpResult(0, revision, result.SerializeToString()))
+
+    def _end(self, call: _Call, outcome: OpResult | HoldfastError) -> None:
+        """Records a call's outcome for `_reply`, and lets the next call of its device begin."""
+        part, line = call.part, call.line
+        was_first = next(iter(line.calls)) is call
+        del part.calls[call], line.calls[call]
+        if isinstance(outcome, HoldfastError):
+            outcome = operations.as_given(outcome, call.given.field)
+            if retry.is_transient(outcome.reason):
+                line.failures[part.batch] = outcome.under(Outcome.REFUSED)
+        part.ended.append((call.op, outcome))
+        if not line.calls:
+            del self._lines[part.batch.namespace, call.op.key]
+        elif was_first:
+            self._compute_soon(next(iter(line.calls)))
+        if not operations.is_from_gateway(part.batch):
+            label = f"Devices/{DEVICE_METHODS.get(call.given.field, 'Update')}"
+            self._context.traffic.called(label, self._context.now() - part.batch.began)
+
+    def _reply(self, part: _Part, times: Times | None) -> None:
+        """Passes the new outcomes to their batch. `times` are those of their write, if they had one."""
+        if not part.ended:
+            return
+        (ops, outcomes), part.ended = zip(*part.ended, strict=True), []
+        owed = sum([len(each.value or b"") for each in outcomes if type(each) is OpResult])
+        self._context.unsent.set_aside += owed
+        index = part.shard.group.applied_index
+        part.batch.reply(
+            Settled(part.batch, part.shard, ops, list(outcomes), times, index, owed, is_read=not times)
+        )
+        if not part.calls:
+            self._deadlines.discard(part)
+            while part.waiting_reads:
+                part.waiting_reads.pop(0)()
+
+    def expire(self, part: _Part) -> None:
+        """Ends the calls that are still waiting here at their deadline."""
+        for call in [call for call in part.calls if not call.is_at_shard]:
+            self._end(call, deadline_passed("the device's document was free"))
+        self._reply(part, None)

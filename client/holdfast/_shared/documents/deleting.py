@@ -1,0 +1,72 @@
+"""Applies a Devices.Delete to a document, and builds the response."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from holdfast._shared.documents.checks import (
+    check_revision,
+    check_version,
+    expected_revision,
+    new_field,
+    unfinished_upgrade,
+)
+from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.store import Store, keep_version
+from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.v1 import devices_pb2 as pb
+
+
+class Delete(Write):
+    """A Devices.Delete request, which removes a document and its write-behind row."""
+
+    counts_once = True
+
+    def __init__(self, request: pb.DevicesDeleteRequest, store: Store) -> None:
+        if not store.home.seals and (field := new_field(request)):
+            raise unfinished_upgrade(field)
+        self.request = request
+        self._is_conditional = request.HasField("if_revision") or request.HasField("if_version")
+        if request.uncached and self._is_conditional:
+            raise invalid("uncached", "cannot be given together with if_revision or if_version")
+
+    def apply(self, document: Document, attempt: Attempt) -> Effect:
+        request, has_tombstones = self.request, attempt.inputs.store.has_tombstones
+        self._response = pb.DevicesDeleteResponse(deleted=bool(attempt.recorded) and not request.uncached)
+        if attempt.recorded is not None:
+            return Effect.NONE
+        if request.uncached:
+            return self._delete_uncached(document, attempt.inputs) if has_tombstones else Effect.NONE
+        if not document.key_revision:  # a device that is not cached may have settings and a row
+            is_for_any = not (self._is_conditional or request.created_ms)
+            return Effect.REMOVE if has_tombstones and is_for_any else Effect.NONE
+        if request.created_ms not in (0, document.record.created_ms):
+            return Effect.NONE
+        check_revision(document, ["desired"], expected_revision(request))
+        check_version(document, request)
+        self._response.deleted, self._response.version = True, document.version
+        return self._remove(document, attempt.inputs)
+
+    def _remove(self, document: Document, inputs: Inputs) -> Effect:
+        if document.key_revision and document.version:
+            inputs.fetched((self, document.key_revision), partial(keep_version, inputs.store, document))
+        return Effect.REMOVE
+
+    def _delete_uncached(self, document: Document, inputs: Inputs) -> Effect:
+        """Deletes a device for which the caller has found no document.
+
+        A document that follows a delete is never partial. Only partial ones are touched, so a retry is
+        harmless.
+        """
+        if document.key_revision and not document.record.is_partial:
+            return Effect.NONE
+        if not document.key_revision or document.is_unknown("desired"):  # at most, the device has synced
+            return self._remove(document, inputs)
+        document.make_known()  # a concurrent patch arrived, and counts as the later write
+        document.record_intents(f"/{name}" for name in SECTIONS)
+        return Effect.STORE
+
+    def response(self, _: Draft) -> pb.DevicesDeleteResponse:
+        return self._response

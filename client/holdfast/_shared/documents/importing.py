@@ -1,0 +1,60 @@
+"""Applies a Devices.Import to a document, and builds the response."""
+
+from __future__ import annotations
+
+from holdfast._shared.documents import intents, schema
+from holdfast._shared.documents.checks import unfinished_upgrade
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.edits import Imported
+from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.patching import earlier_attempt
+from holdfast._shared.documents.store import Store
+from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.devices_pb2 import DevicesImportResponse as Response
+
+
+class Import(Write):
+    """A Devices.Import request, which stores a whole document from another system."""
+
+    def __init__(self, request: pb.DevicesImportRequest, store: Store) -> None:
+        if not store.home.seals:
+            raise unfinished_upgrade("document")
+        if request.document.HasField("row_version") and not store.has_rows:
+            raise unfinished_upgrade("row_version", 7)
+        self.request, self.counts_once = request, not request.dry_run
+        self._imported = Imported(request.document, is_partial=request.partial)
+        self._content = f"{self._imported.values} {request.document.version} {request.overwrite}"
+
+    def apply(self, document: Document, attempt: Attempt) -> Effect:
+        request = self.request
+        receipt = document.receipt(request.request_id, self._content) if request.request_id else None
+        if (earlier := earlier_attempt(document, receipt, 0, attempt)) is not None:
+            self._result = Response.RESULT_CREATED if earlier.created else Response.RESULT_REPLACED
+            return Effect.NONE
+        if (desired := self._imported.values.get("desired")) and (rules := attempt.inputs.schema()):
+            schema.check(rules, desired)
+        self._result = self._change(document, attempt.inputs)
+        is_stored = self._result in (Response.RESULT_CREATED, Response.RESULT_REPLACED)
+        if is_stored and receipt is not None:
+            receipt.created = not document.key_revision
+            document.record.receipts.append(receipt)
+        return Effect.STORE if (is_stored or document.must_be_stored) and not request.dry_run else Effect.NONE
+
+    def _change(self, document: Document, inputs: Inputs) -> Response.Result.ValueType:
+        request, imported = self.request, self._imported
+        if document.key_revision:
+            is_same = imported.has_values_of(document)
+            if not request.overwrite or (is_same and request.document.version <= document.version):
+                if is_same and imported.completes(document):
+                    document.make_known()
+                    document.record_intents(["/desired"] if request.overwrite else [])
+                return Response.RESULT_UNCHANGED if is_same else Response.RESULT_KEPT
+        elif (last := self.deleted_version(inputs)) != request.document.version:
+            document.count_from(last + 1)  # with the same version, the deleted document comes back
+        imported.apply(document)
+        document.record_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)
+        return Response.RESULT_REPLACED if document.key_revision else Response.RESULT_CREATED
+
+    def response(self, draft: Draft) -> Response:
+        return Response(result=self._result, version=draft.document.version)

@@ -1,0 +1,79 @@
+"""Gives synchronous code what it needs besides a document, such as the schema.
+
+Such code never waits. If an input is not at hand, it raises `Lacking`. Its caller waits, and then runs the
+code again from the start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
+from functools import partial
+from typing import Any, TypeVar
+
+from holdfast._shared.documents import schema
+from holdfast._shared.documents.store import Store
+
+T = TypeVar("T")
+
+
+class Lacking(Exception):
+    """Asks the caller to await `wait`, and to set `Inputs.has_turn` to `is_turn` for the next run."""
+
+    def __init__(self, wait: Callable[[], Coroutine[Any, Any, None]], *, is_turn: bool = False) -> None:
+        self.wait, self.is_turn = wait, is_turn
+
+
+class Inputs:
+    """The inputs of calls that have arrived together. Each is fetched once.
+
+    Attributes:
+        has_turn: Whether other work has just run, so that the present computation may be long.
+        has_rules: Whether a computation has used a schema.
+    """
+
+    has_turn = has_rules = False
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self._known: dict[Hashable, Any] = {}
+        self._locks: dict[Hashable, asyncio.Lock] = {}
+
+    async def supply(self, compute: Callable[[], T]) -> T:
+        """Returns the result of `compute`, after fetching what it lacks."""
+        has_turn = False
+        while True:
+            try:
+                self.has_turn = has_turn
+                return compute()
+            except Lacking as lacking:
+                await lacking.wait()
+                has_turn = lacking.is_turn
+
+    def fetched(self, name: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
+        """Returns the result of `fetch`, which is remembered under this name."""
+        if name not in self._known:
+            raise Lacking(partial(self._fetch, name, fetch))
+        return self._known[name]  # type: ignore[no-any-return]
+
+    async def _fetch(self, name: Hashable, fetch: Callable[[], Awaitable[object]]) -> None:
+        async with self._locks.setdefault(name, asyncio.Lock()):
+            if name not in self._known:
+                self._known[name] = await fetch()
+
+    def make_way(self) -> None:
+        """Lets other work run before a long computation. Several in a row would cause elections."""
+        if not self.has_turn:
+            raise Lacking(self.store.take_turn, is_turn=True)
+
+    def schema(self) -> str:
+        """Returns the namespace's schema. Call this just before each validation, which may be slow."""
+        if (rules := self.store.known_schema) is None:
+            rules = self.fetched("schema", self.store.schema)
+        self.has_rules = bool(rules)
+        if rules and schema.is_slow(rules):
+            self.make_way()
+        return rules
+
+    def bridge_run(self) -> int:
+        return self.fetched("bridge run", self.store.bridge_run)

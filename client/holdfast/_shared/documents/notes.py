@@ -1,0 +1,58 @@
+"""Applies what an MQTT bridge has seen of a device: DevicesUpdateRequest.connection."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from holdfast._shared.documents import connections, crash_signals, marks
+from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.store import Store
+from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.v1 import devices_pb2 as pb
+
+EVENTS_MAX: Final = 8
+
+
+class Note(Write):
+    """A Devices.Update request without patches. It never creates a document."""
+
+    def __init__(self, request: pb.DevicesUpdateRequest, store: Store) -> None:
+        note = request.connection
+        if not request.HasField("connection"):
+            raise invalid("desired", "is required, unless reported or labels is given")
+        if not (store.has_connections or note.HasField("heard_ms") or note.lost_version):
+            raise connections.unfinished_upgrade("connection")
+        if any(getattr(request, name) for name in SECTIONS):
+            raise invalid("connection", "cannot be given together with a patch")
+        self.request = request
+
+    def apply(self, document: Document, attempt: Attempt) -> Effect:
+        if not document.key_revision:
+            return Effect.NONE
+        store, record, note = attempt.inputs.store, document.record, self.request.connection
+        home = store.home.number
+        has_changed = store.has_connections and connections.apply(record, note, document.now_ms, home)
+        for event in note.events[:EVENTS_MAX] if store.has_trials else ():
+            has_changed |= bool(event.kind) and crash_signals.record_event(
+                record, event, document.now_ms, note.run ^ home
+            )
+        if 0 < note.lost_version >= document.version - record.hidden_versions:
+            document.count_from(max(note.lost_version, document.version) + 1)
+            has_changed = True
+        if note.HasField("heard_ms"):
+            has_changed |= _record_contact(document, note)
+        return Effect.STORE if has_changed else Effect.NONE
+
+    def response(self, draft: Draft) -> pb.DevicesUpdateResponse:
+        return pb.DevicesUpdateResponse(version=draft.document.key_revision and draft.document.version)
+
+
+def _record_contact(document: Document, note: pb.DeviceConnectionNote) -> bool:
+    """Records a sign of life, unless a later one or a later fetch is stored. Returns whether to write."""
+    record = document.record
+    document.go_back_to(note.heard_ms or document.now_ms)
+    if document.now_ms - record.created_ms < max((record.heard_ms, *(it.fetched_ms for it in record.marks))):
+        return False
+    is_due = document.record_contact() | marks.record_contact(document, is_sync=False)
+    return (note.is_back and crash_signals.record_return(record, document.now_ms)) or is_due

@@ -1,0 +1,81 @@
+"""What Update and Sync have in common: they patch sections, leave receipts, and count as contact."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.writing import Attempt, Effect, Write
+from holdfast.v1.device_record_pb2 import DeviceRecord
+
+
+class Patching(Write):
+    """A request that patches sections of a document, and creates the document if necessary.
+
+    Attributes:
+        texts: The patch for each section that the request concerns. A Sync's patch may be empty.
+        content: Text that distinguishes the request from another with the same id. It is empty if the request
+            needs no receipt.
+        since: A point that the device has applied.
+        earlier: The receipt of an earlier attempt, if the latest draft has found one.
+    """
+
+    texts: dict[str, str]
+    content: str
+    since = ""
+    earlier: DeviceRecord.Receipt | None = None
+
+    @abstractmethod
+    def change(self, document: Document, inputs: Inputs) -> bool:
+        """Applies the patches, and returns whether anything changed."""
+
+    @abstractmethod
+    def hear(self, document: Document) -> bool:
+        """Records a contact of the device, if this is one. Returns whether that alone requires a write."""
+
+    def apply(self, document: Document, attempt: Attempt) -> Effect:
+        request, is_new = self.request, not document.key_revision
+        receipt = None
+        if self.content and request.request_id:
+            # After a restart, a device may use an id again.
+            receipt = document.receipt(request.request_id, f"{self.content}{request.sequence or ''}")
+        self.earlier = earlier_attempt(document, receipt, request.waited_ms, attempt)
+        if self.earlier is not None:
+            return Effect.NONE
+        if is_new and document.version:
+            document.count_from(self.deleted_version(attempt.inputs) + 1)
+        is_later = (
+            request.sequence and self.texts.get("reported") and document.record_sequence(request.sequence)
+        )
+        has_changed = self.change(document, attempt.inputs)
+        # A retry must be recorded even if it changes nothing, because the first attempt may still arrive.
+        is_recorded = receipt is not None or attempt.in_session
+        must_write = has_changed or document.must_be_stored or is_new or (is_recorded and request.waited_ms)
+        should_write = attempt.may_write and (
+            self.hear(document)
+            or is_later
+            or document.has_leapt
+            or (is_recorded and not request.first_attempt)
+        )
+        if not must_write and not should_write:
+            return Effect.NONE
+        if receipt is not None:
+            receipt.answer = 0 if has_changed else document.revision(*self.texts) + 1
+            receipt.created = is_new
+            document.record.receipts.append(receipt)
+        if self.since:
+            document.confirm(self.since)
+        return Effect.STORE if must_write else Effect.OPTIONAL
+
+
+def earlier_attempt(
+    document: Document, receipt: DeviceRecord.Receipt | None, waited_ms: int, attempt: Attempt
+) -> DeviceRecord.Receipt | None:
+    """Returns what the document or the session knows of an attempt that has taken effect, if there is one.
+
+    Raises TOO_LATE if that cannot be known.
+    """
+    if attempt.recorded is None:
+        return receipt and document.earlier(receipt, waited_ms and waited_ms + attempt.elapsed_ms)
+    return (receipt and document.earlier(receipt, 0)) or DeviceRecord.Receipt(answer=attempt.recorded + 1)
