@@ -67,6 +67,10 @@ FEATURES: Final = {
         "write-behind does not take an uncached key for a missing row, and stores busy counters",
         "values are compressed and snapshots hold pages, so nodes take more keys and start sooner",
     ),
+    8: (
+        "a retried write of a device gets the version and the outcome of the attempt that took effect",
+        "writes of devices can have idempotency keys, and count once in a session, also across a delete",
+    ),
 }
 """The features that each level adds, as `holdfast cluster upgrade` lists them."""
 
@@ -114,6 +118,8 @@ TOMBSTONES_LEVEL: Final = 7
 PAGES_LEVEL: Final = 7
 ROWS_LEVEL: Final = 7
 UNCACHED_ROWS_LEVEL: Final = 7
+
+ANSWERS_LEVEL: Final = 8
 
 
 def known(level: int) -> int:

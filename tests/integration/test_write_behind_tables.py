@@ -305,7 +305,7 @@ class Device:
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return (self.value, self.revision) if key == b"p/d" else (b"", 0)
 
-    known_schema = ""
+    known_schema, has_answers = "", True
 
     async def write(self, request):
         return await carry_out(methods.WRITE_OF[type(request)](request, self), self)

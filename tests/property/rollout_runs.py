@@ -46,7 +46,7 @@ BUSY_S = 5 * DEADLINE_S
 class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
-    has_queues = has_connections = has_trials = has_rows = True
+    has_queues = has_connections = has_trials = has_rows = has_answers = True
     searches_at_shards = has_tombstones = found_tombstone = False
     elapsed_ms = age_ms = 0
     is_full = False

@@ -13,7 +13,7 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding import operations as decoding
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.encoding.plain import decode_plain, document_write
+from holdfast_node.cache.encoding.plain import decode_plain
 from holdfast_node.cache.op import Op
 from holdfast_node.rpc.cache import unary
 from holdfast_node.v1 import command_pb2 as stored
@@ -163,11 +163,10 @@ def test_a_damaged_operation_of_a_device_is_decoded_as_by_protobuf_or_left_to_it
     st.integers(1, 2**63 - 1), st.text(min_size=1, max_size=150), st.binary(min_size=4, max_size=300), UNITS
 )
 def test_followers_decode_the_write_of_a_document_as_its_leader_has_made_it(number, device, value, units):
-    update = pb.Operation(sequence=number, update_device={"device": device}).SerializeToString()
+    swap = {"revision": number, "value": value, "ends_with_revision": True}
+    write = pb.Operation(sequence=number, key=device.encode(), not_after_ms=number, compare_and_set=swap)
 
-    data, op = document_write(decode_operation(update, units), device.encode(), number, value, number)
-
-    assert op == decode_operation(data, units) == decode_plain(data, units)
+    assert decode_operation(data := write.SerializeToString(), units) == decode_plain(data, units)
 
 
 @pytest.mark.parametrize("key", [{"key": b"key"}, {"namespace": "fleet", "key_text": "key"}])

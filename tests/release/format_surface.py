@@ -10,7 +10,12 @@ from typing import Any, Final
 from tests.release import protocol_surface
 from tests.release.comparing import differences
 
-ADDED: Final[dict[str, int]] = {}
+ADDED: Final[dict[str, int]] = {
+    "messages holdfast.v1.DeviceAnswer": 8,
+    "messages holdfast.v1.DeviceRecord.Receipt outcome": 8,
+    "messages holdfast.v1.DeviceRecord.Receipt version": 8,
+    "messages holdfast.v1.Operation answer": 8,
+}
 """What was added since the latest release -> the level from which nodes store or send it.
 
 A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".

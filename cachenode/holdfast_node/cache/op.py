@@ -194,6 +194,8 @@ class Op(Struct, frozen=True, gc=False):
             then has at least 4 bytes.
         many: The columns of a GET_MANY or PUT_MANY.
         leaves_tombstone: Whether the DELETE of one key leaves a tombstone.
+        answer: For a write that was computed from a DEVICE_CALL, the value that its session records. `check`
+            is then that of the call.
     """
 
     sequence: int
@@ -221,6 +223,7 @@ class Op(Struct, frozen=True, gc=False):
     ends_with_revision: bool = False
     many: Columns | None = None
     leaves_tombstone: bool = False
+    answer: bytes = b""
 
     @property
     def is_write(self) -> bool:

@@ -70,7 +70,7 @@ def _apply_in_order(
         elif not stamp_ms <= op.not_after <= latest_ms:
             result = untimely(op, stamp_ms)
         else:
-            check = idempotent_check(op, keyed[len(results)]) if is_keyed else op.check
+            check = idempotent_check(op, keyed[len(results)]) if is_keyed and not op.answer else op.check
             may_be_retry = op.sequence < session.mark or op.sequence in session.applied
             if may_be_retry and (recorded := session.retry_result(op, check, stamp_ms)):
                 result = recorded
@@ -80,7 +80,8 @@ def _apply_in_order(
                 has_features = space.queues or space.is_read_only or op.feature or op.meaning
                 result = _write(space, op) if has_features else operations.write(space, op)
                 if not result.error:
-                    sessions.record(session, op, check, result, latest_ms if is_keyed else 0)
+                    recorded = replace(result, value=op.answer) if op.answer else result
+                    sessions.record(session, op, check, recorded, latest_ms if is_keyed else 0)
         results.append(result)
     return results
 

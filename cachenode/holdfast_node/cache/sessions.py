@@ -223,15 +223,17 @@ class Sessions:
         """Returns whether the table is too full to accept new records."""
         return self.byte_count >= limits.REPEAT_TABLE_BYTES_MAX
 
-    def result_of(self, session_id: bytes, op: Op, stamp_ms: int) -> OpResult | None:
+    def result_of(self, session_id: bytes, op: Op, check: int, stamp_ms: int) -> OpResult | None:
         """Returns the result for a retried device call, or None if the call is new. It changes nothing.
 
-        The record has the check of the write that the leader has computed, not that of the call.
+        A record from below feature level 8 has no answer, and the check of the write in place of the call's.
         """
         if (session := self.table.get(session_id)) is None:
             return None
         known = session.applied.get(op.sequence)
-        return session.retry_result(op, known[0] if known else 0, stamp_ms)
+        if known and (known[3] is None or known[3].value is None):
+            check = known[0]
+        return session.retry_result(op, check, stamp_ms)
 
     def sampled_ends_ms(self, every: int) -> list[int]:
         """Returns the expiry time of one in `every` records, from each session for idempotency keys."""

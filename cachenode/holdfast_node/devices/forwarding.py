@@ -27,14 +27,6 @@ PAUSE_S: Final = 0.05
 """The pause after an older node has failed to answer."""
 _LOST: Final = (Reason.STOPPED, Reason.LEADERSHIP_LOST)
 _WAITED_MS_MAX: Final = 2**32 - 1
-_FIELDS: Final = {
-    each.message_type.full_name: each.name for each in pb.Operation.DESCRIPTOR.fields if each.message_type
-}
-
-
-def operation_of(request: Any) -> pb.Operation:
-    """Returns the operation that carries a device's request."""
-    return pb.Operation(**{_FIELDS[request.DESCRIPTOR.full_name]: request})
 
 
 def is_from_older_node(failure: HoldfastError) -> bool:
@@ -77,10 +69,10 @@ class ForwardedWrite:
         request, has_waited = self._request, self._waited_ms or self._is_in_doubt
         if not (has_waited or is_in_doubt) or not hasattr(request, "waited_ms"):
             return False
-        if has_waited or not request.request_id:
+        if has_waited or not (request.request_id and hasattr(request, "first_attempt")):
             elapsed_ms = 1 + int(1000 * (self._routes.context.now() - self._call.waits_since))
             request.waited_ms = min(self._waited_ms + elapsed_ms, _WAITED_MS_MAX)
-        elif hasattr(request, "first_attempt"):  # the session knows the attempt, even if the receipts do not
+        else:  # the session knows the attempt, even if the receipts do not
             request.first_attempt = False
         return True
 

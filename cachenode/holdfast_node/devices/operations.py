@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import copy
 import logging
+import zlib
 from typing import Any
 
 from holdfast._shared.documents import checks
@@ -19,14 +21,19 @@ from holdfast_node.requests.messages import invalid
 
 log = logging.getLogger(__name__)
 
+_OF_ONE_ATTEMPT = ("namespace", "waited_ms", "first_attempt")
+
 
 def is_from_gateway(batch: Batch) -> bool:
     """Returns whether a node has made the batch, from calls that it has checked and counted."""
     return batch.caller.is_cleared or batch.caller.has_node_secret
 
 
-def check(field: str, request: Any, batch: Batch) -> None:
-    """Validates the request in this field of a batch's operation. Raises INVALID."""
+def check(field: str, request: Any, batch: Batch, *, is_recorded: bool) -> None:
+    """Validates the request in this field of a batch's operation. Raises INVALID.
+
+    `is_recorded` says that the batch's session recognises a retry.
+    """
     if is_from_gateway(batch):
         return
     if request.namespace not in ("", batch.namespace):
@@ -36,9 +43,23 @@ def check(field: str, request: Any, batch: Batch) -> None:
         raise invalid(field, "is internal: call Rollouts")
     if field == "get_device" and request.token:
         raise invalid("token", "must be absent on a stream: set the token of the frame")
-    if field != "get_device" and batch.session and (lacking := repeats.lacking_field(request)):
+    if (
+        field != "get_device"
+        and batch.session
+        and not is_recorded
+        and (lacking := repeats.lacking_field(request))
+    ):
         raise invalid(lacking, "is required in a session, so that a retry counts once")
     checks.check_request(request)
+
+
+def check_of(field: str, request: Any) -> int:
+    """Returns a checksum of a request that is the same for all its attempts."""
+    same = copy.copy(request)
+    for name in _OF_ONE_ATTEMPT:
+        if hasattr(same, name):
+            same.ClearField(name)
+    return zlib.crc32(field.encode() + same.SerializeToString())
 
 
 def add_age(response: Any, age_ms: int, mirror: Mirror, *, needs_primary: bool = False) -> None:

@@ -1,4 +1,4 @@
-"""Handles writes that a gRPC client's retry policy resends automatically, with the same bytes.
+"""Turns a unary write into an operation, and handles the retries that gRPC clients make with the same bytes.
 
 Invariant: such a retry is served only if it cannot count twice. Any other write tells the policy not to
 retry, so that its caller sees the first error.
@@ -6,22 +6,36 @@ retry, so that its caller sees the first error.
 
 from __future__ import annotations
 
+import hashlib
 from typing import Any, Final
 
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.cache_pb2 import Operation
 
+from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.requests import messages
-from holdfast_node.requests.call import Call, StatusError
+from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call, StatusError
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Done
+from holdfast_node.requests.request import RequestSpec
 from holdfast_node.rpc import errors
+from holdfast_node.rpc.cache.idempotency import with_idempotency_key
 
 ASSUMED_WAIT_MS: Final = 45_000
 """The assumed age of a retry's first attempt, which the retry does not state.
 
 The policy in service_config.json gives up after 10 s.
 """
+_FIELDS: Final = {
+    each.message_type.full_name: each.name for each in Operation.DESCRIPTOR.fields if each.message_type
+}
+
+
+def operation_of(request: Any) -> Operation:
+    """Returns the operation that carries a device's request."""
+    return Operation(**{_FIELDS[request.DESCRIPTOR.full_name]: request})
 
 
 def lacking_field(request: Any) -> str:
@@ -36,6 +50,25 @@ def lacking_field(request: Any) -> str:
         case _:
             is_harmless = request.dry_run
     return "" if is_harmless or request.request_id else "request_id"
+
+
+def spec_of(request: Any, call: Call, context: NodeContext) -> RequestSpec:
+    """Returns the operation for a unary write, under the call's idempotency key if it has one.
+
+    A Sync uses the key as its request id, because a fleet would exceed the rate at which shards record keys.
+    """
+    if not (key := call.idempotency_key):
+        return RequestSpec(request.namespace, operation_of(request))
+    if context.feature_level < ANSWERS_LEVEL:
+        why = f"needs feature level {ANSWERS_LEVEL} for devices: finish the upgrade, or set request_id"
+        raise messages.invalid(IDEMPOTENCY_KEY, why)
+    if not isinstance(request, pb.DevicesSyncRequest):
+        spec = RequestSpec(request.namespace, operation_of(request))
+        return with_idempotency_key(spec, call, context, request.device.encode())
+    if not request.request_id:
+        request.request_id = hashlib.blake2s(key.encode(), digest_size=8).hexdigest()
+        request.waited_ms = ASSUMED_WAIT_MS if call.is_repeated else request.waited_ms
+    return RequestSpec(request.namespace, operation_of(request))
 
 
 def accept(request: Any) -> None:
@@ -58,7 +91,7 @@ def status_of(request: Any, call: Call, error: HoldfastError) -> StatusError:
     code = errors.code_of(error)
     if call.is_repeated and error.reason is not Reason.INVALID:
         error = error.under(Outcome.UNKNOWN)
-    return errors.status_of(error, code, may_repeat=not lacking_field(request))
+    return errors.status_of(error, code, may_repeat=bool(call.idempotency_key) or not lacking_field(request))
 
 
 def finish(request: Any, call: Call, done: Done, outcome: bytes | Exception) -> None:

@@ -23,7 +23,7 @@ from holdfast.v1 import devices_pb2 as pb
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices import levels, operations, repeats, schemas
 from holdfast_node.devices.fleet_watch import watch_fleet
-from holdfast_node.devices.forwarding import Routes, operation_of
+from holdfast_node.devices.forwarding import Routes
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.permissions import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
@@ -206,7 +206,7 @@ class DevicesService:
     def _enter_write(self, method: str, request: Any, call: Call, done: Done) -> None:
         finish = partial(repeats.finish, request, call, done)
         try:
-            if call.is_repeated:
+            if call.is_repeated and (getattr(request, "request_id", "") or not call.idempotency_key):
                 repeats.accept(request)
             self._enter(method, request, call, finish)
         except HoldfastError as refusal:
@@ -218,7 +218,7 @@ class DevicesService:
         if self._check(call.caller, method, request) or method == "Sync":
             queue = self._queue(request.namespace, "devices")
         elif method in methods.WRITES:
-            self._write(method, RequestSpec(request.namespace, operation_of(request)), call, done)
+            self._write(method, repeats.spec_of(request, call, self._context), call, done)
             return
         else:
             queue = self._queue(request.namespace, "searches" if method in methods.SEARCHES else "operators")
@@ -276,7 +276,7 @@ class DevicesService:
                 del under_way[name]
             done(outcome, origin)
 
-        self._write(method, RequestSpec(request.namespace, operation_of(request)), ticket.call, finish)
+        self._write(method, repeats.spec_of(request, ticket.call, self._context), ticket.call, finish)
         self._followers += is_follower
         under_way[name] += 1
 

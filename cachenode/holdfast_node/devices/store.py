@@ -22,9 +22,11 @@ from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 from msgspec.structs import replace
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.devices.forwarding import ForwardedWrite, Routes, operation_of
+from holdfast_node.devices.forwarding import ForwardedWrite, Routes
+from holdfast_node.devices.repeats import operation_of
 from holdfast_node.devices.schemas import Schemas
 from holdfast_node.feature_levels import (
+    ANSWERS_LEVEL,
     CONNECTIONS_LEVEL,
     DEVICE_SEARCH_LEVEL,
     QUEUES_LEVEL,
@@ -107,6 +109,10 @@ class ClusterStore:
         return self._context.feature_level >= ROWS_LEVEL
 
     @property
+    def has_answers(self) -> bool:
+        return self._context.feature_level >= ANSWERS_LEVEL
+
+    @property
     def elapsed_ms(self) -> int:
         return int(1000 * (self._answered_at - self.call.began))
 
@@ -139,7 +145,7 @@ class ClusterStore:
     def step(self) -> Call:
         """Returns a call for one operation. Ending that call releases the memory of its response."""
         step = Step(self.call, self.caller, self._context.now())
-        step.is_admitted = self._is_admitted
+        step.is_admitted, step.metadata = self._is_admitted, self.call.metadata
         if not self._has_begun:  # the first operation accounts for the wait in the queue
             self._has_begun, step.waits_since = True, self.call.waits_since
         if step.deadline <= step.began or self.call.is_over:

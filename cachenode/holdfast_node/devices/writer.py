@@ -42,6 +42,7 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.runs import untimely
 from holdfast_node.devices import operations
 from holdfast_node.devices.store import LARGE_BYTES, ClusterStore, age_of
+from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.batch import Batch, Reply, Settled, Times
 from holdfast_node.requests.call import Call, too_old
@@ -75,13 +76,14 @@ class _Call:
 
     Attributes:
         found: What the draft was computed from, with the session's record of an earlier attempt.
+        check: What tells a retry from another call with the same sequence.
         draft: The latest draft, or the error in its place.
         age_ms: What a read round has said of the data's age, or None as long as nothing proves it current.
         is_at_shard: Whether the shard has its write or its read, and so answers by the deadline.
     """
 
     write: Write | None = None
-    found: tuple[Found, int | None] | None = None
+    found: tuple[Found, OpResult | None] | None = None
     draft: Draft | HoldfastError
     age_ms: int | None = None
     may_write = True
@@ -90,6 +92,7 @@ class _Call:
     def __init__(self, part: _Part, op: Op, line: _Line) -> None:
         self.part, self.op, self.line = part, op, line
         self.given = cast("DeviceCall", op.feature)
+        self.check = operations.check_of(self.given.field, self.given.request) if op.not_after else 0
 
 
 class _Line:
@@ -267,16 +270,26 @@ class DeviceWriter:
     def _compute(self, call: _Call, now_ms: int) -> tuple[bytes, Op] | None:
         """Sets the call's draft. Returns its write, encoded and decoded, or None if it has none."""
         part, batch, given = call.part, call.part.batch, call.given
-        found, recorded = call.found = self._find(call)
+        found, earlier = call.found = self._find(call)
         part.inputs.has_turn, call.has_turn = call.has_turn, False
         if len(given.data) > LARGE_BYTES or len(found.value) > LARGE_BYTES:
             part.inputs.make_way()
         if call.write is None:
-            operations.check(given.field, given.request, batch)
+            operations.check(
+                given.field,
+                given.request,
+                batch,
+                is_recorded=bool(call.op.not_after) and part.store.has_answers,
+            )
             call.write = self.write_of[type(given.request)](given.request, part.store)
         now = self._context.now()
         may_write, elapsed_ms = call.may_write and not found.age_ms, int(1000 * (now - batch.began))
-        attempt = Attempt(part.inputs, now_ms, may_write, elapsed_ms, bool(self._session_of(call)), recorded)
+        attempt = Attempt(part.inputs, now_ms, may_write, elapsed_ms, bool(self._session_of(call)))
+        if earlier is not None:
+            answer = getattr(pb.Result.FromString(earlier.value), given.field) if earlier.value else None
+            # With a consumer, the delete of a missing key has a revision too.
+            has_found_nothing = given.field == "delete_device" and not earlier.deleted
+            attempt = attempt._replace(recorded=0 if has_found_nothing else earlier.revision, answer=answer)
         try:
             draft = call.draft = decide(call.write, found, attempt)
         except HoldfastError as exc:
@@ -285,6 +298,9 @@ class DeviceWriter:
         if (operation := draft.operation) is None:
             return None
         operation.sequence = call.op.sequence
+        if attempt.in_session and part.shard.state.level >= ANSWERS_LEVEL:
+            operation.answer.check = call.check
+            operation.answer.result = pb.Result(**{given.field: call.write.answer(draft)}).SerializeToString()
         operation.not_after_ms = call.op.not_after or now_ms + max(1, int(1000 * (batch.deadline - now)))
         if not isinstance(op := decode(data := operation.SerializeToString(), batch.units), Op):
             raise messages.refusal_of(op)
@@ -294,18 +310,20 @@ class DeviceWriter:
         """Returns the session that records the call's write, or b'' if none does."""
         return call.part.batch.session if call.op.not_after and call.write and call.write.counts_once else b""
 
-    def _find(self, call: _Call) -> tuple[Found, int | None]:
-        """Returns what the shard has for the device now, and the revision of a recorded earlier attempt."""
+    def _find(self, call: _Call) -> tuple[Found, OpResult | None]:
+        """Returns what the shard has for the device now, and the record of an earlier attempt."""
         state, op = call.part.shard.state, call.op
         stored = get_result(state.pages.get(op.key), state.stamp_ms, state.stamp_ms)
         has_tombstone = stored.value is None and state.has_tombstone(op.key)
         found = Found(stored.value or b"", stored.revision, has_tombstone, call.age_ms or 0)
         earlier = (
-            state.sessions.result_of(call.part.batch.session, op, state.stamp_ms) if op.not_after else None
+            state.sessions.result_of(call.part.batch.session, op, call.check, state.stamp_ms)
+            if op.not_after
+            else None
         )
         if earlier is not None and earlier.error:
             raise messages.error_of(earlier)
-        return found, None if earlier is None else earlier.revision
+        return found, earlier
 
     def _resume(self, call: _Call, has_turn: bool, outcome: object) -> None:
         """Continues a call that has waited for an input or for its turn."""
@@ -350,6 +368,9 @@ class DeviceWriter:
                     self._handle_failure(
                         call, messages.error_of(result) if type(result) is OpResult else result
                     )
+                elif result.value is not None:  # an earlier attempt was applied first
+                    call.age_ms = 0
+                    self._compute_soon(call)
                 else:
                     self._answer(call, result.revision, len(op.value))
             except HoldfastError as exc:
@@ -367,8 +388,8 @@ class DeviceWriter:
             self._compute_soon(call)
 
     def _handle_failure(self, call: _Call, failure: HoldfastError) -> None:
-        has_changed = failure.reason in (Reason.CONDITION_FAILED, Reason.SEQUENCE_REUSED)
-        if has_changed and call.found != self._find(call):  # by a raw write, or by an earlier attempt
+        has_met_earlier_attempt = failure.reason is Reason.SEQUENCE_REUSED and call.found != self._find(call)
+        if failure.reason is Reason.CONDITION_FAILED or has_met_earlier_attempt:
             call.age_ms = 0
             self._compute_soon(call)
         elif call.found and isinstance(call.draft, Draft) and call.draft.can_do_without(failure):

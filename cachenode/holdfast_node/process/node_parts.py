@@ -31,6 +31,7 @@ from holdfast_node.access.identity import covers, host_of
 from holdfast_node.backup.service import BackupService
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config, peer_address, split_address
+from holdfast_node.devices.guards import device_guards
 from holdfast_node.devices.reads import searched_page
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.stream_operations import StreamOperations
@@ -532,7 +533,7 @@ class NodeParts:
             *TracingService(context, self._core, self._forwarder).methods(),
             *reflection.methods(),
         ]
-        methods = guarded(methods, jobs.guards(), queues.guards())
+        methods = guarded(methods, jobs.guards(), queues.guards(), device_guards(self._core, devices.store))
         checks = health_service.methods(self._health, methods)
         main_handlers = Handlers(context, config, methods + checks, leader.check_majority)
         device_handlers = Handlers(context, config, for_devices + checks)

@@ -33,8 +33,11 @@ def applied(metadata: Metadata, name: str, method: Method, data: bytes) -> bytes
         _check_text(IDEMPOTENCY_KEY, metadata.idempotency_key, limits.IDEMPOTENCY_KEY_BYTES_MAX)
         if method.takes_stream:
             raise invalid(IDEMPOTENCY_KEY, f"cannot make {name} safe to retry: send it only with unary calls")
-        if not name.startswith(("Cache/", "Watch/")):  # reads are safe to retry
-            raise invalid(IDEMPOTENCY_KEY, f"cannot make {name} safe to retry: send it only to Cache")
+        if not name.startswith(("Cache/", "Watch/", "Devices/")) or name == "Devices/SetSchema":
+            raise invalid(
+                IDEMPOTENCY_KEY,
+                f"cannot make {name} safe to retry: send it only with calls for keys and devices",
+            )
     if metadata.namespace is None:
         return data
     _check_text(NAMESPACE_KEY, metadata.namespace, _NAMESPACE_CHARACTERS_MAX)

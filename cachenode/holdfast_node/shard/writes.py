@@ -55,6 +55,7 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.feature_levels import (
     ACCESS_LEVEL,
+    ANSWERS_LEVEL,
     COLUMNS_LEVEL,
     IDEMPOTENCY_LEVEL,
     QUEUES_LEVEL,
@@ -147,6 +148,8 @@ class Write:
 
     def level_needed(self) -> int:
         """Returns the feature level that the frame needs. Unlike `level`, this inspects each operation."""
+        if any(op.answer for op in self.ops):
+            return ANSWERS_LEVEL
         if any(op.leaves_tombstone for op in self.ops):
             return TOMBSTONES_LEVEL
         if any(op.sum and op.sum.settles for op in self.ops):
@@ -217,7 +220,7 @@ class Writes:
             self._pop_first()
         if refusal := self.refusal():
             self._settle(write, refusal, group.applied_index)
-        elif self._shard.state.level < TOMBSTONES_LEVEL and self._shard.state.level < (
+        elif self._shard.state.level < ANSWERS_LEVEL and self._shard.state.level < (
             level := write.level_needed()
         ):
             message = f"the shard has not reached feature level {level}: see `holdfast cluster upgrade`"

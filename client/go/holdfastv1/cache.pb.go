@@ -219,7 +219,7 @@ func (x MirrorStep_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MirrorStep_Action.Descriptor instead.
 func (MirrorStep_Action) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83, 0}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84, 0}
 }
 
 // Identifies a key by its namespace and its name. Give the name either as bytes or as text.
@@ -5292,7 +5292,9 @@ type Operation struct {
 	//	*Operation_Confirm
 	//	*Operation_MirrorStep
 	//	*Operation_StepDevice
-	Kind          isOperation_Kind `protobuf_oneof:"kind"`
+	Kind isOperation_Kind `protobuf_oneof:"kind"`
+	// Internal, with the compare_and_set or delete that a leader has computed from a device's call. Needs feature level 8.
+	Answer        *DeviceAnswer `protobuf:"bytes,31,opt,name=answer,proto3" json:"answer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5554,6 +5556,13 @@ func (x *Operation) GetStepDevice() *DeviceStep {
 	return nil
 }
 
+func (x *Operation) GetAnswer() *DeviceAnswer {
+	if x != nil {
+		return x.Answer
+	}
+	return nil
+}
+
 type isOperation_Kind interface {
 	isOperation_Kind()
 }
@@ -5601,8 +5610,9 @@ type Operation_PutMany struct {
 
 type Operation_GetDevice struct {
 	// The calls of Devices with these names, with the same permissions. Leave out `key`. The namespace and the session
-	// token are those of the frame. In a session, an update needs `request_id` and a delete `created_ms`: these make a
-	// retry count once, and its sequence and bytes may differ. See Welcome.takes_devices and writes_devices.
+	// token are those of the frame. In a session, a write with `not_after_ms` counts once, like a put. A retry keeps its
+	// sequence, and sets `waited_ms`. Without `not_after_ms`, or below feature level 8, a write needs `request_id` and
+	// a delete `created_ms`. See Welcome.takes_devices and writes_devices.
 	GetDevice *DevicesGetRequest `protobuf:"bytes,25,opt,name=get_device,json=getDevice,proto3,oneof"`
 }
 
@@ -5677,6 +5687,61 @@ func (*Operation_MirrorStep) isOperation_Kind() {}
 
 func (*Operation_StepDevice) isOperation_Kind() {}
 
+// Internal: what the session records of a device's call, in place of the check and the result of its write.
+type DeviceAnswer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The CRC-32 of the request, without the fields that differ between its attempts.
+	Check uint32 `protobuf:"fixed32,1,opt,name=check,proto3" json:"check,omitempty"`
+	// An encoded Result with the response. It is never empty.
+	Result        []byte `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceAnswer) Reset() {
+	*x = DeviceAnswer{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceAnswer) ProtoMessage() {}
+
+func (x *DeviceAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceAnswer.ProtoReflect.Descriptor instead.
+func (*DeviceAnswer) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *DeviceAnswer) GetCheck() uint32 {
+	if x != nil {
+		return x.Check
+	}
+	return 0
+}
+
+func (x *DeviceAnswer) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
 // Internal: applies a step of a rollout to one device. The leader of the device's shard reads the rollout.
 type DeviceStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5696,7 +5761,7 @@ type DeviceStep struct {
 
 func (x *DeviceStep) Reset() {
 	*x = DeviceStep{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5708,7 +5773,7 @@ func (x *DeviceStep) String() string {
 func (*DeviceStep) ProtoMessage() {}
 
 func (x *DeviceStep) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5721,7 +5786,7 @@ func (x *DeviceStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceStep.ProtoReflect.Descriptor instead.
 func (*DeviceStep) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DeviceStep) GetNamespace() string {
@@ -5772,7 +5837,7 @@ type GetMany struct {
 
 func (x *GetMany) Reset() {
 	*x = GetMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5784,7 +5849,7 @@ func (x *GetMany) String() string {
 func (*GetMany) ProtoMessage() {}
 
 func (x *GetMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5797,7 +5862,7 @@ func (x *GetMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMany.ProtoReflect.Descriptor instead.
 func (*GetMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetMany) GetKeys() [][]byte {
@@ -5839,7 +5904,7 @@ type PutMany struct {
 
 func (x *PutMany) Reset() {
 	*x = PutMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5851,7 +5916,7 @@ func (x *PutMany) String() string {
 func (*PutMany) ProtoMessage() {}
 
 func (x *PutMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5864,7 +5929,7 @@ func (x *PutMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMany.ProtoReflect.Descriptor instead.
 func (*PutMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PutMany) GetKeys() [][]byte {
@@ -5918,7 +5983,7 @@ type OperationTrace struct {
 
 func (x *OperationTrace) Reset() {
 	*x = OperationTrace{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5930,7 +5995,7 @@ func (x *OperationTrace) String() string {
 func (*OperationTrace) ProtoMessage() {}
 
 func (x *OperationTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5943,7 +6008,7 @@ func (x *OperationTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationTrace.ProtoReflect.Descriptor instead.
 func (*OperationTrace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *OperationTrace) GetSequence() uint64 {
@@ -5993,7 +6058,7 @@ type StreamResponse struct {
 
 func (x *StreamResponse) Reset() {
 	*x = StreamResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6005,7 +6070,7 @@ func (x *StreamResponse) String() string {
 func (*StreamResponse) ProtoMessage() {}
 
 func (x *StreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6018,7 +6083,7 @@ func (x *StreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamResponse.ProtoReflect.Descriptor instead.
 func (*StreamResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StreamResponse) GetWelcome() *Welcome {
@@ -6113,7 +6178,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6125,7 +6190,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6138,7 +6203,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Welcome) GetClusterId() string {
@@ -6266,7 +6331,7 @@ type GroupStamp struct {
 
 func (x *GroupStamp) Reset() {
 	*x = GroupStamp{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6278,7 +6343,7 @@ func (x *GroupStamp) String() string {
 func (*GroupStamp) ProtoMessage() {}
 
 func (x *GroupStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6291,7 +6356,7 @@ func (x *GroupStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStamp.ProtoReflect.Descriptor instead.
 func (*GroupStamp) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GroupStamp) GetGroup() uint64 {
@@ -6322,7 +6387,7 @@ type StoredPrefixes struct {
 
 func (x *StoredPrefixes) Reset() {
 	*x = StoredPrefixes{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6334,7 +6399,7 @@ func (x *StoredPrefixes) String() string {
 func (*StoredPrefixes) ProtoMessage() {}
 
 func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6347,7 +6412,7 @@ func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefixes.ProtoReflect.Descriptor instead.
 func (*StoredPrefixes) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *StoredPrefixes) GetEpoch() uint64 {
@@ -6375,7 +6440,7 @@ type StoredPrefix struct {
 
 func (x *StoredPrefix) Reset() {
 	*x = StoredPrefix{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6387,7 +6452,7 @@ func (x *StoredPrefix) String() string {
 func (*StoredPrefix) ProtoMessage() {}
 
 func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6400,7 +6465,7 @@ func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefix.ProtoReflect.Descriptor instead.
 func (*StoredPrefix) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *StoredPrefix) GetNamespace() string {
@@ -6451,7 +6516,7 @@ type Answers struct {
 
 func (x *Answers) Reset() {
 	*x = Answers{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6463,7 +6528,7 @@ func (x *Answers) String() string {
 func (*Answers) ProtoMessage() {}
 
 func (x *Answers) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6476,7 +6541,7 @@ func (x *Answers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answers.ProtoReflect.Descriptor instead.
 func (*Answers) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Answers) GetResults() []*Result {
@@ -6574,7 +6639,7 @@ type ManyResults struct {
 
 func (x *ManyResults) Reset() {
 	*x = ManyResults{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6586,7 +6651,7 @@ func (x *ManyResults) String() string {
 func (*ManyResults) ProtoMessage() {}
 
 func (x *ManyResults) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6599,7 +6664,7 @@ func (x *ManyResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManyResults.ProtoReflect.Descriptor instead.
 func (*ManyResults) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ManyResults) GetRevisions() []uint64 {
@@ -6681,7 +6746,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6693,7 +6758,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6706,7 +6771,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Change) GetKind() Event_Kind {
@@ -6836,7 +6901,7 @@ type RefusedKey struct {
 
 func (x *RefusedKey) Reset() {
 	*x = RefusedKey{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6848,7 +6913,7 @@ func (x *RefusedKey) String() string {
 func (*RefusedKey) ProtoMessage() {}
 
 func (x *RefusedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6861,7 +6926,7 @@ func (x *RefusedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedKey.ProtoReflect.Descriptor instead.
 func (*RefusedKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RefusedKey) GetKey() []byte {
@@ -6911,7 +6976,7 @@ type MirrorRange struct {
 
 func (x *MirrorRange) Reset() {
 	*x = MirrorRange{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6923,7 +6988,7 @@ func (x *MirrorRange) String() string {
 func (*MirrorRange) ProtoMessage() {}
 
 func (x *MirrorRange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6936,7 +7001,7 @@ func (x *MirrorRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorRange.ProtoReflect.Descriptor instead.
 func (*MirrorRange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MirrorRange) GetPlaces() *Places {
@@ -7006,7 +7071,7 @@ type RangeRevision struct {
 
 func (x *RangeRevision) Reset() {
 	*x = RangeRevision{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7018,7 +7083,7 @@ func (x *RangeRevision) String() string {
 func (*RangeRevision) ProtoMessage() {}
 
 func (x *RangeRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7031,7 +7096,7 @@ func (x *RangeRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRevision.ProtoReflect.Descriptor instead.
 func (*RangeRevision) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RangeRevision) GetPlaces() *Places {
@@ -7061,7 +7126,7 @@ type ShardMap struct {
 
 func (x *ShardMap) Reset() {
 	*x = ShardMap{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7073,7 +7138,7 @@ func (x *ShardMap) String() string {
 func (*ShardMap) ProtoMessage() {}
 
 func (x *ShardMap) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7086,7 +7151,7 @@ func (x *ShardMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMap.ProtoReflect.Descriptor instead.
 func (*ShardMap) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ShardMap) GetEpoch() uint64 {
@@ -7122,7 +7187,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7134,7 +7199,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7147,7 +7212,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WatchRequest) GetWatch() uint64 {
@@ -7257,7 +7322,7 @@ type WatchStart struct {
 
 func (x *WatchStart) Reset() {
 	*x = WatchStart{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7269,7 +7334,7 @@ func (x *WatchStart) String() string {
 func (*WatchStart) ProtoMessage() {}
 
 func (x *WatchStart) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7282,7 +7347,7 @@ func (x *WatchStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchStart.ProtoReflect.Descriptor instead.
 func (*WatchStart) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *WatchStart) GetNamespace() string {
@@ -7387,7 +7452,7 @@ type WatchPoint struct {
 
 func (x *WatchPoint) Reset() {
 	*x = WatchPoint{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7399,7 +7464,7 @@ func (x *WatchPoint) String() string {
 func (*WatchPoint) ProtoMessage() {}
 
 func (x *WatchPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7412,7 +7477,7 @@ func (x *WatchPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPoint.ProtoReflect.Descriptor instead.
 func (*WatchPoint) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WatchPoint) GetGroup() uint64 {
@@ -7451,7 +7516,7 @@ type WatchCancel struct {
 
 func (x *WatchCancel) Reset() {
 	*x = WatchCancel{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7463,7 +7528,7 @@ func (x *WatchCancel) String() string {
 func (*WatchCancel) ProtoMessage() {}
 
 func (x *WatchCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7476,7 +7541,7 @@ func (x *WatchCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCancel.ProtoReflect.Descriptor instead.
 func (*WatchCancel) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
 }
 
 // Asks how fresh the watches on this stream are. Each watch whose freshness the node can prove gets a response with
@@ -7491,7 +7556,7 @@ type WatchProbe struct {
 
 func (x *WatchProbe) Reset() {
 	*x = WatchProbe{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7503,7 +7568,7 @@ func (x *WatchProbe) String() string {
 func (*WatchProbe) ProtoMessage() {}
 
 func (x *WatchProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7516,7 +7581,7 @@ func (x *WatchProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbe.ProtoReflect.Descriptor instead.
 func (*WatchProbe) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WatchProbe) GetId() uint64 {
@@ -7562,7 +7627,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7574,7 +7639,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7587,7 +7652,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *WatchResponse) GetWatch() uint64 {
@@ -7700,7 +7765,7 @@ type Take struct {
 
 func (x *Take) Reset() {
 	*x = Take{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7712,7 +7777,7 @@ func (x *Take) String() string {
 func (*Take) ProtoMessage() {}
 
 func (x *Take) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7725,7 +7790,7 @@ func (x *Take) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Take.ProtoReflect.Descriptor instead.
 func (*Take) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{80}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Take) GetConsumer() uint64 {
@@ -7806,7 +7871,7 @@ type ChangePage struct {
 
 func (x *ChangePage) Reset() {
 	*x = ChangePage{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7818,7 +7883,7 @@ func (x *ChangePage) String() string {
 func (*ChangePage) ProtoMessage() {}
 
 func (x *ChangePage) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7831,7 +7896,7 @@ func (x *ChangePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage.ProtoReflect.Descriptor instead.
 func (*ChangePage) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{81}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ChangePage) GetChanges() []*Change {
@@ -7894,7 +7959,7 @@ type Confirm struct {
 
 func (x *Confirm) Reset() {
 	*x = Confirm{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7906,7 +7971,7 @@ func (x *Confirm) String() string {
 func (*Confirm) ProtoMessage() {}
 
 func (x *Confirm) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7919,7 +7984,7 @@ func (x *Confirm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirm.ProtoReflect.Descriptor instead.
 func (*Confirm) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Confirm) GetConsumer() uint64 {
@@ -7998,7 +8063,7 @@ type MirrorStep struct {
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8010,7 +8075,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8023,7 +8088,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *MirrorStep) GetAction() MirrorStep_Action {
@@ -8101,7 +8166,7 @@ type MirrorStepResult struct {
 
 func (x *MirrorStepResult) Reset() {
 	*x = MirrorStepResult{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8113,7 +8178,7 @@ func (x *MirrorStepResult) String() string {
 func (*MirrorStepResult) ProtoMessage() {}
 
 func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8126,7 +8191,7 @@ func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStepResult.ProtoReflect.Descriptor instead.
 func (*MirrorStepResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MirrorStepResult) GetNext() []byte {
@@ -8624,7 +8689,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"sent_at_ms\x18\x10 \x01(\x04R\bsentAtMs\"9\n" +
 	"\x05Hello\x12\x18\n" +
 	"\asession\x18\x01 \x01(\fR\asession\x12\x16\n" +
-	"\x06client\x18\x02 \x01(\tR\x06client\"\xba\n" +
+	"\x06client\x18\x02 \x01(\tR\x06client\"\xed\n" +
 	"\n" +
 	"\tOperation\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x10\n" +
@@ -8660,11 +8725,15 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\vmirror_step\x18\x18 \x01(\v2\x17.holdfast.v1.MirrorStepH\x00R\n" +
 	"mirrorStep\x12:\n" +
 	"\vstep_device\x18\x1e \x01(\v2\x17.holdfast.v1.DeviceStepH\x00R\n" +
-	"stepDeviceB\x06\n" +
+	"stepDevice\x121\n" +
+	"\x06answer\x18\x1f \x01(\v2\x19.holdfast.v1.DeviceAnswerR\x06answerB\x06\n" +
 	"\x04kindB\v\n" +
 	"\t_key_textB\r\n" +
 	"\v_value_textB\x0e\n" +
-	"\f_prefix_text\"z\n" +
+	"\f_prefix_text\"<\n" +
+	"\fDeviceAnswer\x12\x14\n" +
+	"\x05check\x18\x01 \x01(\aR\x05check\x12\x16\n" +
+	"\x06result\x18\x02 \x01(\fR\x06result\"z\n" +
 	"\n" +
 	"DeviceStep\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
@@ -8938,7 +9007,7 @@ func file_holdfast_v1_cache_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cache_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
+var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
 var file_holdfast_v1_cache_proto_goTypes = []any{
 	(LoadResponse_State)(0),       // 0: holdfast.v1.LoadResponse.State
 	(Event_Kind)(0),               // 1: holdfast.v1.Event.Kind
@@ -9001,55 +9070,56 @@ var file_holdfast_v1_cache_proto_goTypes = []any{
 	(*StreamRequest)(nil),         // 58: holdfast.v1.StreamRequest
 	(*Hello)(nil),                 // 59: holdfast.v1.Hello
 	(*Operation)(nil),             // 60: holdfast.v1.Operation
-	(*DeviceStep)(nil),            // 61: holdfast.v1.DeviceStep
-	(*GetMany)(nil),               // 62: holdfast.v1.GetMany
-	(*PutMany)(nil),               // 63: holdfast.v1.PutMany
-	(*OperationTrace)(nil),        // 64: holdfast.v1.OperationTrace
-	(*StreamResponse)(nil),        // 65: holdfast.v1.StreamResponse
-	(*Welcome)(nil),               // 66: holdfast.v1.Welcome
-	(*GroupStamp)(nil),            // 67: holdfast.v1.GroupStamp
-	(*StoredPrefixes)(nil),        // 68: holdfast.v1.StoredPrefixes
-	(*StoredPrefix)(nil),          // 69: holdfast.v1.StoredPrefix
-	(*Answers)(nil),               // 70: holdfast.v1.Answers
-	(*ManyResults)(nil),           // 71: holdfast.v1.ManyResults
-	(*Change)(nil),                // 72: holdfast.v1.Change
-	(*RefusedKey)(nil),            // 73: holdfast.v1.RefusedKey
-	(*MirrorRange)(nil),           // 74: holdfast.v1.MirrorRange
-	(*RangeRevision)(nil),         // 75: holdfast.v1.RangeRevision
-	(*ShardMap)(nil),              // 76: holdfast.v1.ShardMap
-	(*WatchRequest)(nil),          // 77: holdfast.v1.WatchRequest
-	(*WatchStart)(nil),            // 78: holdfast.v1.WatchStart
-	(*WatchPoint)(nil),            // 79: holdfast.v1.WatchPoint
-	(*WatchCancel)(nil),           // 80: holdfast.v1.WatchCancel
-	(*WatchProbe)(nil),            // 81: holdfast.v1.WatchProbe
-	(*WatchResponse)(nil),         // 82: holdfast.v1.WatchResponse
-	(*Take)(nil),                  // 83: holdfast.v1.Take
-	(*ChangePage)(nil),            // 84: holdfast.v1.ChangePage
-	(*Confirm)(nil),               // 85: holdfast.v1.Confirm
-	(*MirrorStep)(nil),            // 86: holdfast.v1.MirrorStep
-	(*MirrorStepResult)(nil),      // 87: holdfast.v1.MirrorStepResult
-	(*Token)(nil),                 // 88: holdfast.v1.Token
-	(Level)(0),                    // 89: holdfast.v1.Level
-	(*Error)(nil),                 // 90: holdfast.v1.Error
-	(*DevicesGetResponse)(nil),    // 91: holdfast.v1.DevicesGetResponse
-	(*DevicesUpdateResponse)(nil), // 92: holdfast.v1.DevicesUpdateResponse
-	(*DevicesDeleteResponse)(nil), // 93: holdfast.v1.DevicesDeleteResponse
-	(*DevicesSyncResponse)(nil),   // 94: holdfast.v1.DevicesSyncResponse
-	(*DevicesImportResponse)(nil), // 95: holdfast.v1.DevicesImportResponse
-	(*DevicesGetRequest)(nil),     // 96: holdfast.v1.DevicesGetRequest
-	(*DevicesUpdateRequest)(nil),  // 97: holdfast.v1.DevicesUpdateRequest
-	(*DevicesDeleteRequest)(nil),  // 98: holdfast.v1.DevicesDeleteRequest
-	(*DevicesSyncRequest)(nil),    // 99: holdfast.v1.DevicesSyncRequest
-	(*DevicesImportRequest)(nil),  // 100: holdfast.v1.DevicesImportRequest
-	(*TokenEntry)(nil),            // 101: holdfast.v1.TokenEntry
-	(*Shard)(nil),                 // 102: holdfast.v1.Shard
-	(*Mirror)(nil),                // 103: holdfast.v1.Mirror
+	(*DeviceAnswer)(nil),          // 61: holdfast.v1.DeviceAnswer
+	(*DeviceStep)(nil),            // 62: holdfast.v1.DeviceStep
+	(*GetMany)(nil),               // 63: holdfast.v1.GetMany
+	(*PutMany)(nil),               // 64: holdfast.v1.PutMany
+	(*OperationTrace)(nil),        // 65: holdfast.v1.OperationTrace
+	(*StreamResponse)(nil),        // 66: holdfast.v1.StreamResponse
+	(*Welcome)(nil),               // 67: holdfast.v1.Welcome
+	(*GroupStamp)(nil),            // 68: holdfast.v1.GroupStamp
+	(*StoredPrefixes)(nil),        // 69: holdfast.v1.StoredPrefixes
+	(*StoredPrefix)(nil),          // 70: holdfast.v1.StoredPrefix
+	(*Answers)(nil),               // 71: holdfast.v1.Answers
+	(*ManyResults)(nil),           // 72: holdfast.v1.ManyResults
+	(*Change)(nil),                // 73: holdfast.v1.Change
+	(*RefusedKey)(nil),            // 74: holdfast.v1.RefusedKey
+	(*MirrorRange)(nil),           // 75: holdfast.v1.MirrorRange
+	(*RangeRevision)(nil),         // 76: holdfast.v1.RangeRevision
+	(*ShardMap)(nil),              // 77: holdfast.v1.ShardMap
+	(*WatchRequest)(nil),          // 78: holdfast.v1.WatchRequest
+	(*WatchStart)(nil),            // 79: holdfast.v1.WatchStart
+	(*WatchPoint)(nil),            // 80: holdfast.v1.WatchPoint
+	(*WatchCancel)(nil),           // 81: holdfast.v1.WatchCancel
+	(*WatchProbe)(nil),            // 82: holdfast.v1.WatchProbe
+	(*WatchResponse)(nil),         // 83: holdfast.v1.WatchResponse
+	(*Take)(nil),                  // 84: holdfast.v1.Take
+	(*ChangePage)(nil),            // 85: holdfast.v1.ChangePage
+	(*Confirm)(nil),               // 86: holdfast.v1.Confirm
+	(*MirrorStep)(nil),            // 87: holdfast.v1.MirrorStep
+	(*MirrorStepResult)(nil),      // 88: holdfast.v1.MirrorStepResult
+	(*Token)(nil),                 // 89: holdfast.v1.Token
+	(Level)(0),                    // 90: holdfast.v1.Level
+	(*Error)(nil),                 // 91: holdfast.v1.Error
+	(*DevicesGetResponse)(nil),    // 92: holdfast.v1.DevicesGetResponse
+	(*DevicesUpdateResponse)(nil), // 93: holdfast.v1.DevicesUpdateResponse
+	(*DevicesDeleteResponse)(nil), // 94: holdfast.v1.DevicesDeleteResponse
+	(*DevicesSyncResponse)(nil),   // 95: holdfast.v1.DevicesSyncResponse
+	(*DevicesImportResponse)(nil), // 96: holdfast.v1.DevicesImportResponse
+	(*DevicesGetRequest)(nil),     // 97: holdfast.v1.DevicesGetRequest
+	(*DevicesUpdateRequest)(nil),  // 98: holdfast.v1.DevicesUpdateRequest
+	(*DevicesDeleteRequest)(nil),  // 99: holdfast.v1.DevicesDeleteRequest
+	(*DevicesSyncRequest)(nil),    // 100: holdfast.v1.DevicesSyncRequest
+	(*DevicesImportRequest)(nil),  // 101: holdfast.v1.DevicesImportRequest
+	(*TokenEntry)(nil),            // 102: holdfast.v1.TokenEntry
+	(*Shard)(nil),                 // 103: holdfast.v1.Shard
+	(*Mirror)(nil),                // 104: holdfast.v1.Mirror
 }
 var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	3,   // 0: holdfast.v1.GetRequest.key:type_name -> holdfast.v1.Key
 	5,   // 1: holdfast.v1.GetRequest.get:type_name -> holdfast.v1.Get
-	88,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
-	89,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
+	89,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
+	90,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
 	23,  // 4: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
 	22,  // 5: holdfast.v1.GetResponse.item:type_name -> holdfast.v1.KeyValue
 	3,   // 6: holdfast.v1.PutRequest.key:type_name -> holdfast.v1.Key
@@ -9073,23 +9143,23 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	20,  // 24: holdfast.v1.TouchRequest.touch:type_name -> holdfast.v1.Touch
 	55,  // 25: holdfast.v1.TouchRequest.request_id:type_name -> holdfast.v1.RequestId
 	23,  // 26: holdfast.v1.TouchResponse.header:type_name -> holdfast.v1.Header
-	89,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
-	88,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
+	90,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
+	89,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
 	3,   // 29: holdfast.v1.LoadRequest.key:type_name -> holdfast.v1.Key
 	23,  // 30: holdfast.v1.LoadResponse.header:type_name -> holdfast.v1.Header
 	0,   // 31: holdfast.v1.LoadResponse.state:type_name -> holdfast.v1.LoadResponse.State
 	3,   // 32: holdfast.v1.FillRequest.key:type_name -> holdfast.v1.Key
 	23,  // 33: holdfast.v1.FillResponse.header:type_name -> holdfast.v1.Header
 	29,  // 34: holdfast.v1.ScanRequest.scan:type_name -> holdfast.v1.Scan
-	88,  // 35: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
+	89,  // 35: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
 	30,  // 36: holdfast.v1.Scan.range:type_name -> holdfast.v1.KeyRange
-	89,  // 37: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
+	90,  // 37: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
 	33,  // 38: holdfast.v1.KeyRange.places:type_name -> holdfast.v1.Places
 	23,  // 39: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
 	32,  // 40: holdfast.v1.ScanResponse.page:type_name -> holdfast.v1.ScanPage
 	22,  // 41: holdfast.v1.ScanPage.items:type_name -> holdfast.v1.KeyValue
 	5,   // 42: holdfast.v1.GetManyRequest.get:type_name -> holdfast.v1.Get
-	88,  // 43: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
+	89,  // 43: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
 	23,  // 44: holdfast.v1.GetManyResponse.header:type_name -> holdfast.v1.Header
 	39,  // 45: holdfast.v1.GetManyResponse.results:type_name -> holdfast.v1.Result
 	37,  // 46: holdfast.v1.PutManyRequest.rows:type_name -> holdfast.v1.PutRow
@@ -9097,16 +9167,16 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	8,   // 48: holdfast.v1.PutRow.put:type_name -> holdfast.v1.Put
 	23,  // 49: holdfast.v1.PutManyResponse.header:type_name -> holdfast.v1.Header
 	39,  // 50: holdfast.v1.PutManyResponse.results:type_name -> holdfast.v1.Result
-	90,  // 51: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
+	91,  // 51: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
 	32,  // 52: holdfast.v1.Result.page:type_name -> holdfast.v1.ScanPage
 	48,  // 53: holdfast.v1.Result.txn:type_name -> holdfast.v1.TxnResult
-	71,  // 54: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
-	84,  // 55: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
-	91,  // 56: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
-	92,  // 57: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
-	93,  // 58: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
-	94,  // 59: holdfast.v1.Result.sync_device:type_name -> holdfast.v1.DevicesSyncResponse
-	95,  // 60: holdfast.v1.Result.import_device:type_name -> holdfast.v1.DevicesImportResponse
+	72,  // 54: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
+	85,  // 55: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
+	92,  // 56: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
+	93,  // 57: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
+	94,  // 58: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
+	95,  // 59: holdfast.v1.Result.sync_device:type_name -> holdfast.v1.DevicesSyncResponse
+	96,  // 60: holdfast.v1.Result.import_device:type_name -> holdfast.v1.DevicesImportResponse
 	22,  // 61: holdfast.v1.Result.step_device:type_name -> holdfast.v1.KeyValue
 	41,  // 62: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
 	44,  // 63: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
@@ -9132,7 +9202,7 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	39,  // 83: holdfast.v1.TxnResult.results:type_name -> holdfast.v1.Result
 	51,  // 84: holdfast.v1.WatchPrefixResponse.events:type_name -> holdfast.v1.Event
 	33,  // 85: holdfast.v1.WatchPrefixResponse.forget:type_name -> holdfast.v1.Places
-	88,  // 86: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
+	89,  // 86: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
 	1,   // 87: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
 	3,   // 88: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
 	54,  // 89: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
@@ -9140,8 +9210,8 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	3,   // 91: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
 	59,  // 92: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
 	60,  // 93: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
-	88,  // 94: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
-	64,  // 95: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
+	89,  // 94: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
+	65,  // 95: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
 	44,  // 96: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
 	5,   // 97: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
 	8,   // 98: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
@@ -9151,94 +9221,95 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	20,  // 102: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
 	29,  // 103: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
 	41,  // 104: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
-	62,  // 105: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
-	63,  // 106: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
-	96,  // 107: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
-	97,  // 108: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
-	98,  // 109: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
-	99,  // 110: holdfast.v1.Operation.sync_device:type_name -> holdfast.v1.DevicesSyncRequest
-	100, // 111: holdfast.v1.Operation.import_device:type_name -> holdfast.v1.DevicesImportRequest
-	83,  // 112: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
-	85,  // 113: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
-	86,  // 114: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
-	61,  // 115: holdfast.v1.Operation.step_device:type_name -> holdfast.v1.DeviceStep
-	5,   // 116: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
-	66,  // 117: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
-	70,  // 118: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
-	68,  // 119: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
-	76,  // 120: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
-	67,  // 121: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
-	68,  // 122: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
-	69,  // 123: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
-	39,  // 124: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
-	101, // 125: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
-	89,  // 126: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
-	90,  // 127: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
-	1,   // 128: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
-	33,  // 129: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
-	75,  // 130: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
-	33,  // 131: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
-	102, // 132: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
-	78,  // 133: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
-	80,  // 134: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	81,  // 135: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
-	30,  // 136: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
-	79,  // 137: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
-	51,  // 138: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
-	79,  // 139: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
-	90,  // 140: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
-	82,  // 141: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
-	101, // 142: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
-	33,  // 143: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
-	72,  // 144: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
-	33,  // 145: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
-	33,  // 146: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
-	73,  // 147: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
-	2,   // 148: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
-	33,  // 149: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
-	103, // 150: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
-	72,  // 151: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
-	72,  // 152: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
-	74,  // 153: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
-	4,   // 154: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
-	7,   // 155: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
-	10,  // 156: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
-	13,  // 157: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
-	16,  // 158: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
-	19,  // 159: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
-	28,  // 160: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
-	40,  // 161: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
-	34,  // 162: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
-	36,  // 163: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
-	24,  // 164: holdfast.v1.Cache.Load:input_type -> holdfast.v1.LoadRequest
-	26,  // 165: holdfast.v1.Cache.Fill:input_type -> holdfast.v1.FillRequest
-	52,  // 166: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
-	56,  // 167: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
-	58,  // 168: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
-	49,  // 169: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
-	77,  // 170: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
-	6,   // 171: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
-	9,   // 172: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
-	12,  // 173: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
-	15,  // 174: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
-	18,  // 175: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
-	21,  // 176: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
-	31,  // 177: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
-	47,  // 178: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
-	35,  // 179: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
-	38,  // 180: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
-	25,  // 181: holdfast.v1.Cache.Load:output_type -> holdfast.v1.LoadResponse
-	27,  // 182: holdfast.v1.Cache.Fill:output_type -> holdfast.v1.FillResponse
-	53,  // 183: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
-	57,  // 184: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
-	65,  // 185: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
-	50,  // 186: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
-	82,  // 187: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
-	171, // [171:188] is the sub-list for method output_type
-	154, // [154:171] is the sub-list for method input_type
-	154, // [154:154] is the sub-list for extension type_name
-	154, // [154:154] is the sub-list for extension extendee
-	0,   // [0:154] is the sub-list for field type_name
+	63,  // 105: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
+	64,  // 106: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
+	97,  // 107: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
+	98,  // 108: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
+	99,  // 109: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
+	100, // 110: holdfast.v1.Operation.sync_device:type_name -> holdfast.v1.DevicesSyncRequest
+	101, // 111: holdfast.v1.Operation.import_device:type_name -> holdfast.v1.DevicesImportRequest
+	84,  // 112: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
+	86,  // 113: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
+	87,  // 114: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
+	62,  // 115: holdfast.v1.Operation.step_device:type_name -> holdfast.v1.DeviceStep
+	61,  // 116: holdfast.v1.Operation.answer:type_name -> holdfast.v1.DeviceAnswer
+	5,   // 117: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
+	67,  // 118: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
+	71,  // 119: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
+	69,  // 120: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
+	77,  // 121: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
+	68,  // 122: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
+	69,  // 123: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
+	70,  // 124: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
+	39,  // 125: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
+	102, // 126: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
+	90,  // 127: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
+	91,  // 128: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
+	1,   // 129: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
+	33,  // 130: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
+	76,  // 131: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
+	33,  // 132: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
+	103, // 133: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
+	79,  // 134: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
+	81,  // 135: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	82,  // 136: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
+	30,  // 137: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
+	80,  // 138: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
+	51,  // 139: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
+	80,  // 140: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
+	91,  // 141: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
+	83,  // 142: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
+	102, // 143: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
+	33,  // 144: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
+	73,  // 145: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
+	33,  // 146: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
+	33,  // 147: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
+	74,  // 148: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
+	2,   // 149: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
+	33,  // 150: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
+	104, // 151: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
+	73,  // 152: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
+	73,  // 153: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
+	75,  // 154: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
+	4,   // 155: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
+	7,   // 156: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
+	10,  // 157: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
+	13,  // 158: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
+	16,  // 159: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
+	19,  // 160: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
+	28,  // 161: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
+	40,  // 162: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
+	34,  // 163: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
+	36,  // 164: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
+	24,  // 165: holdfast.v1.Cache.Load:input_type -> holdfast.v1.LoadRequest
+	26,  // 166: holdfast.v1.Cache.Fill:input_type -> holdfast.v1.FillRequest
+	52,  // 167: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
+	56,  // 168: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
+	58,  // 169: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
+	49,  // 170: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
+	78,  // 171: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
+	6,   // 172: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
+	9,   // 173: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
+	12,  // 174: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
+	15,  // 175: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
+	18,  // 176: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
+	21,  // 177: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
+	31,  // 178: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
+	47,  // 179: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
+	35,  // 180: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
+	38,  // 181: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
+	25,  // 182: holdfast.v1.Cache.Load:output_type -> holdfast.v1.LoadResponse
+	27,  // 183: holdfast.v1.Cache.Fill:output_type -> holdfast.v1.FillResponse
+	53,  // 184: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
+	57,  // 185: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
+	66,  // 186: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
+	50,  // 187: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
+	83,  // 188: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
+	172, // [172:189] is the sub-list for method output_type
+	155, // [155:172] is the sub-list for method input_type
+	155, // [155:155] is the sub-list for extension type_name
+	155, // [155:155] is the sub-list for extension extendee
+	0,   // [0:155] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cache_proto_init() }
@@ -9326,22 +9397,22 @@ func file_holdfast_v1_cache_proto_init() {
 		(*Operation_MirrorStep)(nil),
 		(*Operation_StepDevice)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[67].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[69].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[74].OneofWrappers = []any{
+	file_holdfast_v1_cache_proto_msgTypes[68].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[70].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[75].OneofWrappers = []any{
 		(*WatchRequest_Start)(nil),
 		(*WatchRequest_Cancel)(nil),
 		(*WatchRequest_Probe)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[75].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[82].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[76].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[83].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cache_proto_rawDesc), len(file_holdfast_v1_cache_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   85,
+			NumMessages:   86,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

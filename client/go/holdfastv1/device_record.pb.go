@@ -417,7 +417,11 @@ type DeviceRecord_Receipt struct {
 	Answer uint64 `protobuf:"varint,3,opt,name=answer,proto3" json:"answer,omitempty"`
 	TimeMs int64  `protobuf:"zigzag64,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// It created the document.
-	Created       bool `protobuf:"varint,5,opt,name=created,proto3" json:"created,omitempty"`
+	Created bool `protobuf:"varint,5,opt,name=created,proto3" json:"created,omitempty"`
+	// Level 8. The version in its answer. 0: it is not known, or the answer has none.
+	Version uint32 `protobuf:"varint,6,opt,name=version,proto3" json:"version,omitempty"`
+	// Level 8. DevicesImportResponse.result, or 1 for an update whose row was superseded.
+	Outcome       uint32 `protobuf:"varint,7,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,6 +489,20 @@ func (x *DeviceRecord_Receipt) GetCreated() bool {
 		return x.Created
 	}
 	return false
+}
+
+func (x *DeviceRecord_Receipt) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Receipt) GetOutcome() uint32 {
+	if x != nil {
+		return x.Outcome
+	}
+	return 0
 }
 
 // A rollout mark: what one rollout has done to the document. See docs/internals/rollouts.md.
@@ -996,7 +1014,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xb4\x13\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xe9\x13\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1033,13 +1051,15 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x06stamps\x18\x03 \x03(\rR\x06stamps\x12\x1c\n" +
 	"\trevisions\x18\x04 \x03(\x04R\trevisions\x12\x19\n" +
 	"\btimes_ms\x18\x05 \x03(\x12R\atimesMs\x12\x14\n" +
-	"\x05trail\x18\x06 \x03(\x04R\x05trail\x1a~\n" +
+	"\x05trail\x18\x06 \x03(\x04R\x05trail\x1a\xb2\x01\n" +
 	"\aReceipt\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\acontent\x18\x02 \x01(\aR\acontent\x12\x16\n" +
 	"\x06answer\x18\x03 \x01(\x04R\x06answer\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
-	"\acreated\x18\x05 \x01(\bR\acreated\x1a\xd9\x03\n" +
+	"\acreated\x18\x05 \x01(\bR\acreated\x12\x18\n" +
+	"\aversion\x18\x06 \x01(\rR\aversion\x12\x18\n" +
+	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xd9\x03\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +

@@ -815,14 +815,15 @@ type DevicesUpdateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest revision among the patched sections after the update. It is unchanged if the patches changed nothing.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The document's version after the update.
+	// The document's version after the update. 0 if it is not known: the call is a retry, the first attempt took effect
+	// below feature level 8, and the document has changed since.
 	Version uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	// True if this update created the document.
 	Created bool `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`
 	// What the update changed. Absent if `repeated` is true.
 	Changes *DeviceChanges `protobuf:"bytes,4,opt,name=changes,proto3" json:"changes,omitempty"`
 	// True if this call was a retry, and an earlier attempt with the same `request_id` had already taken effect.
-	// `revision` and `created` then describe that attempt.
+	// `revision`, `version`, `created` and `superseded` then describe that attempt.
 	Repeated bool `protobuf:"varint,5,opt,name=repeated,proto3" json:"repeated,omitempty"`
 	// With `with_documents`, the document before the update, as Get returns it. Absent if there was none, or if
 	// `repeated` is true.
@@ -1361,7 +1362,7 @@ func (x *DevicesImportRequest) GetPartial() bool {
 type DevicesImportResponse struct {
 	state  protoimpl.MessageState       `protogen:"open.v1"`
 	Result DevicesImportResponse_Result `protobuf:"varint,1,opt,name=result,proto3,enum=holdfast.v1.DevicesImportResponse_Result" json:"result,omitempty"`
-	// The document's version after the import.
+	// The document's version after the import. 0 if it is not known, as in DevicesUpdateResponse.
 	Version       uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -351,7 +351,9 @@ class Session:
             if not stream.ready:
                 stream.backlog.append(call)
                 return
-        if not stream.takes_devices and type(call) is DeviceCall:
+        if type(call) is DeviceCall and not call.fits(
+            takes_devices=stream.takes_devices, writes_devices=stream.writes_devices
+        ):
             call.leave_stream()
             return
         has_turns = call.level == WRITE and (

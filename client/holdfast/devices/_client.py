@@ -5,7 +5,6 @@ They validate arguments and convert results. `_remote.py` or `_fake.py` makes th
 
 from __future__ import annotations
 
-import base64
 import json
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -50,6 +49,9 @@ class Service(Protocol):
     """The interface to the `holdfast.v1.Devices` service. Its methods raise HoldfastError."""
 
     async def call(self, request: Any, timeout_s: float) -> Any: ...
+
+    async def counts_once(self, request: Any, timeout_s: float) -> bool:
+        """Returns whether a retry of this write is recognised without help from its document."""
 
     def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]: ...
 
@@ -161,7 +163,6 @@ class Devices:
             if_revision=_revision(if_revision),
             if_version=_version(if_version),
             first_attempt=True,
-            request_id=_new_request_id(),
         )
         if row_version is not None:
             _make_row(request, row_version)
@@ -244,7 +245,6 @@ class Devices:
             since=_point(since),
             reported=_json(reported, "reported"),
             replace=flag(replace, "replace"),
-            request_id="" if reported is None else _new_request_id(),
             first_attempt=reported is not None,
             sequence=sequence and checked_revision("sequence", sequence),
         )
@@ -405,6 +405,8 @@ class Devices:
             device=text(device, "device"), if_revision=_revision(if_revision), if_version=_version(if_version)
         )
         limit_s, began = self._client._timeout(timeout_s), system.monotonic()
+        if await self._service.counts_once(self._completed(request), limit_s):
+            return bool((await self._call(request, max(0.01, began + limit_s - system.monotonic()))).deleted)
         if (document := await self.get(device, timeout_s=limit_s)) is not None:
             # A delayed attempt must not delete a newer document with the same name.
             request.created_ms = document.created_ms
@@ -546,7 +548,3 @@ class BlockingDevices(Adapter[Devices]):
     delete = blocking(Devices.delete)
     get_schema = blocking(Devices.get_schema)
     set_schema = blocking(Devices.set_schema)
-
-
-def _new_request_id() -> str:
-    return base64.urlsafe_b64encode(system.random_bytes(6)).decode()

@@ -50,7 +50,7 @@ class FakeDevices:
     It implements `_client.Service` and `store.Store`.
     """
 
-    has_queues = has_connections = has_trials = has_tombstones = has_rows = True
+    has_queues = has_connections = has_trials = has_tombstones = has_rows = has_answers = True
     searches_at_shards = found_tombstone = False
     elapsed_ms = age_ms = 0
     home = Home(0)
@@ -69,6 +69,9 @@ class FakeDevices:
         await asyncio.sleep(0)
         with self._backend.calling("devices." + name):
             return await methods.UNARY[method](self, request)
+
+    async def counts_once(self, _request: Any, _timeout_s: float) -> bool:
+        return False
 
     async def watch(self, request: Any) -> AsyncGenerator[Any]:
         waiting = self._backend.watches.waiting

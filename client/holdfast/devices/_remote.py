@@ -1,9 +1,8 @@
 """Sends device calls to a cluster.
 
-Get, update and delete travel as operations on the session's streams. The other calls go to
-`holdfast.v1.Devices`, trying the leader of the device's shard first to avoid forwarding. Get, update and
-delete also use that service if the node is older, or if the caller, such as a device, may not see the shard
-map.
+The calls for one device travel as operations on the session's streams. The others go to
+`holdfast.v1.Devices`. So do the calls for one device if the node is older, or if the caller, such as a
+device, may not see the shard map. They try the leader of the device's shard first, to avoid forwarding.
 
 Every response is recorded in what the session has seen, through its token or else as a claim.
 """
@@ -11,6 +10,7 @@ Every response is recorded in what the session has seen, through its token or el
 from __future__ import annotations
 
 import asyncio
+import base64
 import copy
 import logging
 import math
@@ -42,21 +42,23 @@ log = logging.getLogger("holdfast.devices")
 MAP_SHARE: Final = 0.002
 SAME_FAILURES_MAX: Final = 2
 """How often a refused watch is tried. A second try may have a new API token or another node."""
+ANSWERS_LEVEL: Final = 8
+"""The feature level from which a session recognises the retry of a device's write."""
 _FIELDS: Final[dict[type, str]] = {
     pb.DevicesGetRequest: "get_device",
     pb.DevicesUpdateRequest: "update_device",
     pb.DevicesDeleteRequest: "delete_device",
+    pb.DevicesSyncRequest: "sync_device",
+    pb.DevicesImportRequest: "import_device",
 }
 """The field of Operation, and of Result, for each type of request."""
 
 
-def _fits_stream(request: Any) -> bool:
-    """Returns whether this Devices request can be sent as a stream operation."""
-    if isinstance(request, pb.DevicesUpdateRequest):
-        return bool(request.request_id) and not request.with_documents
-    if isinstance(request, pb.DevicesDeleteRequest):
-        return bool(request.created_ms)
-    return isinstance(request, pb.DevicesGetRequest)
+def _add_request_id(request: Any) -> None:
+    """Gives a write the id by which its document recognises a retry, if it needs one and has none."""
+    is_harmless = isinstance(request, pb.DevicesSyncRequest) and not request.reported
+    if getattr(request, "request_id", None) == "" and not is_harmless:
+        request.request_id = base64.urlsafe_b64encode(system.random_bytes(6)).decode()
 
 
 def _kind_of(request: Any) -> bytes:
@@ -103,8 +105,25 @@ class RemoteDevices:
         if not self._session.has_queues:  # these fields have the same feature level as change queues
             raise unfinished_upgrade(field)
 
+    async def counts_once(self, request: Any, timeout_s: float) -> bool:
+        session = self._session
+        if not session.has_connected:
+            session.check_usable()
+            await session.wait_for_cluster(timeout_s)
+        return self._is_recorded() and not self._is_hidden(request)
+
+    def _is_recorded(self) -> bool:
+        return any(stream.feature_level >= ANSWERS_LEVEL for stream in self._session.streams.ready())
+
+    def _is_hidden(self, request: Any) -> bool:
+        """Returns whether the caller may not see the device's shard, and so cannot route to it."""
+        session = self._session
+        return session.router.is_restricted and not session.map.locate(
+            request.namespace, request.device.encode()
+        )
+
     async def call(self, request: Any, timeout_s: float) -> Any:
-        if not _fits_stream(request):
+        if type(request) not in _FIELDS or getattr(request, "with_documents", False):
             return await self._call_unary(request, timeout_s)
         if (tracer := self._session.tracer) is None or not tracer.lacks_span():
             return await self._call_on_stream(request, timeout_s)
@@ -118,8 +137,10 @@ class RemoteDevices:
             await session.wait_for_cluster(timeout_s)
             timeout_s = _left_s(deadline)
         namespace, device = request.namespace, request.device.encode()
-        if session.router.is_restricted and session.map.locate(namespace, device) is None:
+        if self._is_hidden(request):
             return await self._call_unary(request, timeout_s)
+        if type(request) is not pb.DevicesGetRequest and not self._is_recorded():
+            _add_request_id(request)
         kind, level = _kind_of(request), _level_of(request)
         try:
             result, _ = await session.submit(
@@ -142,6 +163,7 @@ class RemoteDevices:
             raise
 
     async def _call_unary(self, request: Any, timeout_s: float, doubt_began: float = 0.0) -> Any:
+        _add_request_id(request)
         if hasattr(request, "with_token"):
             request = copy.deepcopy(request)  # its caller may send it again, on a stream
             request.with_token = True

@@ -2694,6 +2694,7 @@ class Operation(_message.Message):
     CONFIRM_FIELD_NUMBER: _builtins.int
     MIRROR_STEP_FIELD_NUMBER: _builtins.int
     STEP_DEVICE_FIELD_NUMBER: _builtins.int
+    ANSWER_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Matches the operation to its result, which carries the same number. In a session it is required, and must be unique
     and at least 1. Without a session it can be any number, and defaults to the operation's position in the stream,
@@ -2744,8 +2745,9 @@ class Operation(_message.Message):
     @_builtins.property
     def get_device(self) -> _devices_pb2.DevicesGetRequest:
         """The calls of Devices with these names, with the same permissions. Leave out `key`. The namespace and the session
-        token are those of the frame. In a session, an update needs `request_id` and a delete `created_ms`: these make a
-        retry count once, and its sequence and bytes may differ. See Welcome.takes_devices and writes_devices.
+        token are those of the frame. In a session, a write with `not_after_ms` counts once, like a put. A retry keeps its
+        sequence, and sets `waited_ms`. Without `not_after_ms`, or below feature level 8, a write needs `request_id` and
+        a delete `created_ms`. See Welcome.takes_devices and writes_devices.
         """
 
     @_builtins.property
@@ -2766,6 +2768,10 @@ class Operation(_message.Message):
     def mirror_step(self) -> Global___MirrorStep: ...
     @_builtins.property
     def step_device(self) -> Global___DeviceStep: ...
+    @_builtins.property
+    def answer(self) -> Global___DeviceAnswer:
+        """Internal, with the compare_and_set or delete that a leader has computed from a device's call. Needs feature level 8."""
+
     def __init__(
         self,
         *,
@@ -2795,10 +2801,11 @@ class Operation(_message.Message):
         confirm: Global___Confirm | None = ...,
         mirror_step: Global___MirrorStep | None = ...,
         step_device: Global___DeviceStep | None = ...,
+        answer: Global___DeviceAnswer | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "import_device", b"import_device", "increment", b"increment", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "step_device", b"step_device", "sync_device", b"sync_device", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "answer", b"answer", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "import_device", b"import_device", "increment", b"increment", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "step_device", b"step_device", "sync_device", b"sync_device", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "import_device", b"import_device", "increment", b"increment", "key", b"key", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "step_device", b"step_device", "sync_device", b"sync_device", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "answer", b"answer", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "delete_device", b"delete_device", "get", b"get", "get_device", b"get_device", "get_many", b"get_many", "import_device", b"import_device", "increment", b"increment", "key", b"key", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "step_device", b"step_device", "sync_device", b"sync_device", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "update_device", b"update_device", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
     _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
@@ -2818,6 +2825,32 @@ class Operation(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___Operation: _TypeAlias = Operation  # noqa: Y015
+
+@_typing.final
+class DeviceAnswer(_message.Message):
+    """Internal: what the session records of a device's call, in place of the check and the result of its write."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHECK_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    check: _builtins.int
+    """The CRC-32 of the request, without the fields that differ between its attempts."""
+    result: _builtins.bytes
+    """An encoded Result with the response. It is never empty."""
+    def __init__(
+        self,
+        *,
+        check: _builtins.int = ...,
+        result: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceAnswer: _TypeAlias = DeviceAnswer  # noqa: Y015
 
 @_typing.final
 class DeviceStep(_message.Message):

@@ -83,6 +83,8 @@ class DeviceRecord(_message.Message):
         ANSWER_FIELD_NUMBER: _builtins.int
         TIME_MS_FIELD_NUMBER: _builtins.int
         CREATED_FIELD_NUMBER: _builtins.int
+        VERSION_FIELD_NUMBER: _builtins.int
+        OUTCOME_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """Hashes."""
         content: _builtins.int
@@ -91,6 +93,10 @@ class DeviceRecord(_message.Message):
         time_ms: _builtins.int
         created: _builtins.bool
         """It created the document."""
+        version: _builtins.int
+        """Level 8. The version in its answer. 0: it is not known, or the answer has none."""
+        outcome: _builtins.int
+        """Level 8. DevicesImportResponse.result, or 1 for an update whose row was superseded."""
         def __init__(
             self,
             *,
@@ -99,10 +105,12 @@ class DeviceRecord(_message.Message):
             answer: _builtins.int = ...,
             time_ms: _builtins.int = ...,
             created: _builtins.bool = ...,
+            version: _builtins.int = ...,
+            outcome: _builtins.int = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "content", b"content", "created", b"created", "id", b"id", "time_ms", b"time_ms"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "content", b"content", "created", b"created", "id", b"id", "outcome", b"outcome", "time_ms", b"time_ms", "version", b"version"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -343,12 +343,14 @@ class DevicesUpdateResponse(_message.Message):
     revision: _builtins.int
     """The highest revision among the patched sections after the update. It is unchanged if the patches changed nothing."""
     version: _builtins.int
-    """The document's version after the update."""
+    """The document's version after the update. 0 if it is not known: the call is a retry, the first attempt took effect
+    below feature level 8, and the document has changed since.
+    """
     created: _builtins.bool
     """True if this update created the document."""
     repeated: _builtins.bool
     """True if this call was a retry, and an earlier attempt with the same `request_id` had already taken effect.
-    `revision` and `created` then describe that attempt.
+    `revision`, `version`, `created` and `superseded` then describe that attempt.
     """
     token: _builtins.bytes
     """The session token, if the request set `with_token`."""
@@ -624,7 +626,7 @@ class DevicesImportResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     result: Global___DevicesImportResponse.Result.ValueType
     version: _builtins.int
-    """The document's version after the import."""
+    """The document's version after the import. 0 if it is not known, as in DevicesUpdateResponse."""
     def __init__(
         self,
         *,

@@ -42,8 +42,8 @@ class DevicesStub(object):
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
     must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. See
-    service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
+    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -139,8 +139,8 @@ class DevicesServicer(object):
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
     must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. See
-    service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
+    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -342,8 +342,8 @@ class Devices(object):
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
     must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. See
-    service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
+    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that

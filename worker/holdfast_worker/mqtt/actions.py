@@ -184,7 +184,8 @@ class Actions:
             request.may_be_stored = True
             published = self._notices.expect(device, request.identity, request.token)
             update = _update_of(device, request, state, is_doubted=is_doubted)
-            if response := await self._write(update, document.version):
+            response = await self._write(update, document.version)
+            if response and response.version:  # a retry may not know it, but the next read finds the receipt
                 break
         if "reported" in state:
             await self._contacts.follow_report(address.thing, document, is_doubted=is_doubted)

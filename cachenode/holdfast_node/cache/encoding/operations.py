@@ -166,7 +166,17 @@ def _decode(message: pb.Operation, data: bytes, units: Units | None) -> Op:
     kind = message.WhichOneof("kind")
     if kind is None:
         raise DecodeError("kind", "is required: one of get, put, delete, ...")
-    return _DECODERS[kind](sequence, message, data, units)
+    op = _DECODERS[kind](sequence, message, data, units)
+    if not message.HasField("answer"):
+        return op
+    answer = message.answer
+    check_known("answer", answer)
+    if (
+        op.kind not in (COMPARE_AND_SET, DELETE)
+        or not 0 < len(answer.result) <= limits.REPEAT_VALUE_BYTES_MAX
+    ):
+        raise DecodeError("answer", "is internal: leave it out")
+    return replace(op, check=answer.check, answer=answer.result)
 
 
 def _no_key(name: str, message: pb.Operation) -> None:

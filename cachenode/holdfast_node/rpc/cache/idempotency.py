@@ -28,10 +28,13 @@ _ATTEMPT_S_MAX: Final = limits.IDEMPOTENCY_ATTEMPT_MS_MAX / 1000
 _hasher = partial(blake2b, digest_size=8)
 
 
-def with_idempotency_key(request: RequestSpec, call: Call, context: NodeContext) -> RequestSpec:
+def with_idempotency_key(
+    request: RequestSpec, call: Call, context: NodeContext, key: bytes = b""
+) -> RequestSpec:
     """Derives the write's request id from the call's idempotency key, and shortens the deadline.
 
-    Raises HoldfastError if the write already has a request id, or if the feature level is too low.
+    `key` is needed for the write of a device. Raises HoldfastError if the write already has a request id, or
+    if the feature level is too low.
     """
     if request.session:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
@@ -40,7 +43,7 @@ def with_idempotency_key(request: RequestSpec, call: Call, context: NodeContext)
         error = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
         # An older node ignores the key, and another one may have reached the level already.
         raise error.under(Outcome.UNKNOWN) if call.is_repeated else error
-    request.operation.sequence = _begin(call, request.operation.key or _first_key(request.operation))
+    request.operation.sequence = _begin(call, key or request.operation.key or _first_key(request.operation))
     request.session = _session_of(call.caller.name, call.caller.device)
     return request
 

@@ -36,6 +36,7 @@ class Delete(Write):
         request, has_tombstones = self.request, attempt.inputs.store.has_tombstones
         self._response = pb.DevicesDeleteResponse(deleted=bool(attempt.recorded) and not request.uncached)
         if attempt.recorded is not None:
+            self._response = attempt.answer or self._response
             return Effect.NONE
         if request.uncached:
             return self._delete_uncached(document, attempt.inputs) if has_tombstones else Effect.NONE

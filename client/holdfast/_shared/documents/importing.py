@@ -7,7 +7,7 @@ from holdfast._shared.documents.checks import unfinished_upgrade
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Imported
 from holdfast._shared.documents.inputs import Inputs
-from holdfast._shared.documents.patching import earlier_attempt
+from holdfast._shared.documents.patching import earlier_attempt, version_after
 from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
 from holdfast.v1 import devices_pb2 as pb
@@ -29,17 +29,28 @@ class Import(Write):
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         request = self.request
         receipt = document.receipt(request.request_id, self._content) if request.request_id else None
-        if (earlier := earlier_attempt(document, receipt, 0, attempt)) is not None:
-            self._result = Response.RESULT_CREATED if earlier.created else Response.RESULT_REPLACED
+        if (earlier := earlier_attempt(document, receipt, request.waited_ms, attempt)) is not None:
+            result = Response.RESULT_CREATED if earlier.created else Response.RESULT_REPLACED
+            result = Response.Result.ValueType(earlier.outcome) or result
+            self._response = attempt.answer or Response(
+                result=result, version=version_after(earlier, document)
+            )
             return Effect.NONE
         if (desired := self._imported.values.get("desired")) and (rules := attempt.inputs.schema()):
             schema.check(rules, desired)
-        self._result = self._change(document, attempt.inputs)
-        is_stored = self._result in (Response.RESULT_CREATED, Response.RESULT_REPLACED)
-        if is_stored and receipt is not None:
+        result, has_answers = self._change(document, attempt.inputs), attempt.inputs.store.has_answers
+        self._response = Response(result=result, version=document.version)
+        # A retry must be recorded even if it changes nothing, because the first attempt may still arrive.
+        is_retry = has_answers and request.waited_ms and (receipt is not None or attempt.in_session)
+        is_recorded = is_retry or result in (Response.RESULT_CREATED, Response.RESULT_REPLACED)
+        if is_recorded and receipt is not None:
             receipt.created = not document.key_revision
+            if has_answers:
+                receipt.version, receipt.outcome = document.version, result
             document.record.receipts.append(receipt)
-        return Effect.STORE if (is_stored or document.must_be_stored) and not request.dry_run else Effect.NONE
+        return (
+            Effect.STORE if (is_recorded or document.must_be_stored) and not request.dry_run else Effect.NONE
+        )
 
     def _change(self, document: Document, inputs: Inputs) -> Response.Result.ValueType:
         request, imported = self.request, self._imported
@@ -56,5 +67,5 @@ class Import(Write):
         document.record_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)
         return Response.RESULT_REPLACED if document.key_revision else Response.RESULT_CREATED
 
-    def response(self, draft: Draft) -> Response:
-        return Response(result=self._result, version=draft.document.version)
+    def response(self, _: Draft) -> Response:
+        return self._response

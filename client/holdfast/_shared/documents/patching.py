@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 
-from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.writing import Attempt, Effect, Write
 from holdfast.v1.device_record_pb2 import DeviceRecord
@@ -33,6 +33,9 @@ class Patching(Write):
     @abstractmethod
     def hear(self, document: Document) -> bool:
         """Records a contact of the device, if this is one. Returns whether that alone requires a write."""
+
+    def describe(self, receipt: DeviceRecord.Receipt, document: Document) -> None:
+        """Adds to a new receipt what a retry's response needs from feature level 8 on."""
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         request, is_new = self.request, not document.key_revision
@@ -63,6 +66,8 @@ class Patching(Write):
         if receipt is not None:
             receipt.answer = 0 if has_changed else document.revision(*self.texts) + 1
             receipt.created = is_new
+            if attempt.inputs.store.has_answers:
+                self.describe(receipt, document)
             document.record.receipts.append(receipt)
         if self.since:
             document.confirm(self.since)
@@ -79,3 +84,13 @@ def earlier_attempt(
     if attempt.recorded is None:
         return receipt and document.earlier(receipt, waited_ms and waited_ms + attempt.elapsed_ms)
     return (receipt and document.earlier(receipt, 0)) or DeviceRecord.Receipt(answer=attempt.recorded + 1)
+
+
+def version_after(earlier: DeviceRecord.Receipt, document: Document) -> int:
+    """Returns the document's version after an earlier attempt, or 0 if it is not known.
+
+    Without a version in the receipt, the present one is right only if no section has changed since.
+    """
+    revision, latest = earlier.answer - 1, document.revision(*SECTIONS)
+    is_same_document = latest or earlier.id or document.key_revision == revision
+    return earlier.version or (document.version if is_same_document and latest <= revision else 0)

@@ -65,6 +65,10 @@ class Store(Protocol):
         """Whether all nodes support storing a database row's version (`DeviceRecord.row_version`)."""
 
     @property
+    def has_answers(self) -> bool:
+        """Whether receipts may hold the version and the outcome of their write."""
+
+    @property
     def elapsed_ms(self) -> int:
         """The time from the start of the call to the last answer."""
 

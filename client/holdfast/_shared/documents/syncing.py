@@ -60,6 +60,10 @@ class Sync(Patching):
             )
         )
 
+    def answer(self, _: Draft) -> pb.DevicesSyncResponse:
+        """A retry gets the present settings."""
+        return pb.DevicesSyncResponse()
+
     def response(self, draft: Draft) -> pb.DevicesSyncResponse:
         draft.document.withhold_unfetched()
         changes = changes_since(self._store, draft.document, "desired", self.since)

@@ -15,12 +15,15 @@ from holdfast._shared.documents.checks import (
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit
 from holdfast._shared.documents.inputs import Inputs
-from holdfast._shared.documents.patching import Patching
+from holdfast._shared.documents.patching import Patching, version_after
 from holdfast._shared.documents.store import Store
-from holdfast._shared.documents.writing import Draft
+from holdfast._shared.documents.writing import Attempt, Draft, Effect
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceRecord
 
+ANSWER_BYTES_MAX: Final = 512
+"""The size above which a session does not keep what an update has changed."""
 _NOT_WITH_ROW: Final = (*SECTIONS, "connection", "from_device", "replace_paths")
 
 
@@ -52,6 +55,10 @@ class Update(Patching):
         if row is not None:
             self.content += f" {row.version}"
 
+    def apply(self, document: Document, attempt: Attempt) -> Effect:
+        self._attempt = attempt
+        return super().apply(document, attempt)
+
     def change(self, document: Document, inputs: Inputs) -> bool:
         request, row, is_initial = self.request, self._row, False
         rules, self._has_changed = inputs.schema() if "desired" in self.texts else "", False
@@ -65,6 +72,7 @@ class Update(Patching):
         elif request.with_documents:
             response.previous.CopyFrom(document.message(with_fields=True))
         if row is not None and row.version < document.record.row_version:
+            response.superseded = True
             return False
         self._has_changed = self._edit.apply(document, response.changes)
         if row is not None:
@@ -85,18 +93,45 @@ class Update(Patching):
             is_due |= marks.record_contact(document, is_sync=False, reported=self.request.reported)
         return is_due
 
+    def describe(self, receipt: DeviceRecord.Receipt, document: Document) -> None:
+        receipt.version, receipt.outcome = document.version, int(self._response.superseded)
+
+    def answer(self, draft: Draft) -> pb.DevicesUpdateResponse:
+        """Its revision is encoded like that of a receipt."""
+        answer, document = pb.DevicesUpdateResponse(), draft.document
+        if self._response.ByteSize() <= ANSWER_BYTES_MAX:
+            answer.CopyFrom(self._response)
+        else:
+            answer.created, answer.superseded, answer.repeated = (
+                self._response.created,
+                self._response.superseded,
+                True,
+            )
+        answer.version = document.version
+        answer.revision = 0 if self._has_changed else document.revision(*self.texts) + 1
+        return answer
+
+    def _repeated(self, earlier: DeviceRecord.Receipt, document: Document) -> pb.DevicesUpdateResponse:
+        response = pb.DevicesUpdateResponse(repeated=True)
+        if (answer := self._attempt.answer) is not None:
+            response.CopyFrom(answer)
+            response.revision = answer.revision - 1 if answer.revision else self._attempt.recorded or 0
+            return response
+        response.revision, response.created = earlier.answer - 1, earlier.created
+        response.version, response.superseded = version_after(earlier, document), bool(earlier.outcome)
+        if self._row is not None and response.version and not earlier.version:  # nothing has changed since
+            response.superseded = self._row.version < document.record.row_version
+        return response
+
     def response(self, draft: Draft) -> pb.DevicesUpdateResponse:
-        document, earlier = draft.document, self.earlier
-        if earlier is None:
+        document = draft.document
+        if self.earlier is None:
             response = self._response
             response.revision = document.key_revision if self._has_changed else document.revision(*self.texts)
+            response.version = document.version
         else:
-            response = pb.DevicesUpdateResponse(created=earlier.created, repeated=True)
-            response.revision = earlier.answer - 1
-        if self._row is not None:
-            response.superseded = self._row.version < document.record.row_version
-        response.version = document.version
-        if self.request.with_documents:
+            response = self._repeated(self.earlier, document)
+        if self.request.with_documents and document.key_revision:
             if draft.operation is not None:  # the write has given its new fields their revision
                 revision, now_ms = document.key_revision, document.now_ms
                 document = Document(document.device, draft.stored(), revision, now_ms, self._home)

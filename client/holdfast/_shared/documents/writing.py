@@ -41,6 +41,7 @@ class Attempt(NamedTuple):
         elapsed_ms: The time since the request has arrived.
         in_session: Whether a session records its write.
         recorded: The revision of an earlier attempt's write, if the session has recorded one.
+        answer: What `Write.answer` gave for that attempt. It is None below feature level 8.
     """
 
     inputs: Inputs
@@ -49,6 +50,7 @@ class Attempt(NamedTuple):
     elapsed_ms: int = 0
     in_session: bool = False
     recorded: int | None = None
+    answer: Any = None
 
 
 class Draft(NamedTuple):
@@ -95,6 +97,10 @@ class Write(ABC):
     @abstractmethod
     def response(self, draft: Draft) -> Any:
         """Returns the response for the latest draft. After a write, set `document.key_revision` first."""
+
+    def answer(self, draft: Draft) -> Any:
+        """Returns the response that a session keeps for a retry. It is needed before the write."""
+        return self.response(draft)
 
     def deleted_version(self, inputs: Inputs) -> int:
         """Returns the last version of the device's deleted document, or 0 if none is known."""

@@ -15,6 +15,8 @@ def test_only_a_write_that_is_safe_to_repeat_names_its_wait_to_the_policy(reques
     request = pb.DevicesSyncRequest(reported="{}", request_id=request_id)
     busy = error(Reason.BUSY, "full", retry_after_ms=250)
 
-    trailers = dict(repeats.status_of(request, SimpleNamespace(is_repeated=False), busy).trailers)
+    trailers = dict(
+        repeats.status_of(request, SimpleNamespace(is_repeated=False, idempotency_key=""), busy).trailers
+    )
 
     assert (trailers["grpc-retry-pushback-ms"], trailers["holdfast-retry-after-ms"]) == (pushback, "250")

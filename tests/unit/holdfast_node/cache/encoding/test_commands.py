@@ -155,7 +155,7 @@ def test_a_read_with_not_after_is_refused() -> None:
         assert refusal(message.SerializeToString()).field == "not_after_ms"
 
 
-UNKNOWN = b"\xfa\x01\x01x"  # field 31, one byte
+UNKNOWN = b"\x9a\x06\x01x"  # field 99, one byte
 
 
 @pytest.mark.parametrize("depth", ["operation", "put", "step", "range"])
@@ -171,7 +171,7 @@ def test_unknown_fields_are_refused_at_every_depth(depth: str) -> None:
         data = operation("scan", range=pb.KeyRange.FromString(UNKNOWN))
     else:
         data = operation("txn", then=[pb.TxnOperation.FromString(PUT_OK.SerializeToString() + UNKNOWN)])
-    assert "unknown fields: 31" in refusal(data).message
+    assert "unknown fields: 99" in refusal(data).message
 
 
 def test_an_operation_over_its_size_is_refused_before_it_is_parsed() -> None:
