@@ -78,7 +78,6 @@ class ClusterStore:
         self.namespace, self.caller = namespace, call.caller.cleared(namespace, call.clearance)
         self.call, self._answered_at = call, call.began
         self._has_begun = self._is_large = False
-        self.known_schema = self._schemas.get(namespace)
         self._is_admitted, self.found_tombstone = call.is_admitted, False
         self.now_ms, self.home, self.age_ms = 0, home, 0
         self._followed = b""
@@ -254,13 +253,21 @@ class ClusterStore:
             raise outcome
         return outcome
 
+    @property
+    def known_schema(self) -> str | None:
+        if self._schemas.begins_renewal(self.namespace):
+            self.in_task(self._read_schema(), lambda _: None)
+        return self._schemas.get(self.namespace)
+
     async def schema(self) -> str:
-        if (text := self._schemas.get(self.namespace)) is None:
-            now = self._context.now()
-            text = (await methods.get_schema(self)).schema
-            if text:
-                await schema.prepare(text, self.take_turn)
-            self._schemas.put(self.namespace, text, now)
+        text = self._schemas.get(self.namespace)
+        return await self._read_schema() if text is None else text
+
+    async def _read_schema(self) -> str:
+        now, text = self._context.now(), (await methods.get_schema(self)).schema
+        if text:
+            await schema.prepare(text, self.take_turn)
+        self._schemas.put(self.namespace, text, now)
         return text
 
     async def bridge_run(self) -> int:

@@ -29,6 +29,7 @@ from holdfast._shared.documents.methods import WRITE_OF
 from holdfast._shared.documents.store import Found
 from holdfast._shared.documents.writing import Attempt, Draft, Write, decide
 from holdfast._shared.protocol import wire
+from holdfast._shared.varints import varint
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.token import Token
 from holdfast.types import Level, Outcome
@@ -58,6 +59,7 @@ PASS_CALLS_MAX, TURN_CALLS_MAX = 256, 64
 """The most calls that are computed in one pass of the event loop, and for one batch and shard in a row."""
 SCHEMA_WEIGHT: Final = 4
 """The number of calls for which one counts that is checked against a schema."""
+_RESULT_TAGS: Final = {each.name: varint(each.number << 3 | 2) for each in pb.Result.DESCRIPTOR.fields}
 _LINEARIZABLE: Final = int(Level.LINEARIZABLE)
 _PERMISSIONS_CHANGED: Final = error(
     Reason.STOPPED, "the permissions have changed while the call waited: retry it"
@@ -300,7 +302,7 @@ class DeviceWriter:
         operation.sequence = call.op.sequence
         if attempt.in_session and part.shard.state.level >= ANSWERS_LEVEL:
             operation.answer.check = call.check
-            operation.answer.result = pb.Result(**{given.field: call.write.answer(draft)}).SerializeToString()
+            operation.answer.result = _result_of(given.field, call.write.answer(draft))
         operation.not_after_ms = call.op.not_after or now_ms + max(1, int(1000 * (batch.deadline - now)))
         if not isinstance(op := decode(data := operation.SerializeToString(), batch.units), Op):
             raise messages.refusal_of(op)
@@ -416,10 +418,11 @@ class DeviceWriter:
         if getattr(write.request, "with_token", False):
             entries = [shard.token_entry(shard.group.applied_index)]
             response.token = wire.token_bytes(Token(context.cluster_id, entries, context.incarnation))
-        result = pb.Result(**{field: response})
+        result = _result_of(field, response)
         if stored_bytes and context.tenants.of(part.batch.namespace).rates.bytes is not None:
-            result.number = stored_bytes  # the node that the client has called charges for them
-        self._end(call, OpResult(0, revision, result.SerializeToString()))
+            # The node that the client has called charges for them.
+            result += pb.Result(number=stored_bytes).SerializeToString()
+        self._end(call, OpResult(0, revision, result))
 
     def _end(self, call: _Call, outcome: OpResult | HoldfastError) -> None:
         """Records a call's outcome for `_reply`, and lets the next call of its device begin."""
@@ -460,3 +463,9 @@ class DeviceWriter:
         for call in [call for call in part.calls if not call.is_at_shard]:
             self._end(call, deadline_passed("the device's document was free"))
         self._reply(part, None)
+
+
+def _result_of(field: str, response: Any) -> bytes:
+    """Encodes a Result that has only this field. Joining bytes saves a copy of the response."""
+    data = response.SerializeToString()
+    return b"".join((_RESULT_TAGS[field], varint(len(data)), data))

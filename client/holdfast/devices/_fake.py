@@ -53,8 +53,7 @@ class FakeDevices:
     has_queues = has_connections = has_trials = has_tombstones = has_rows = has_answers = True
     searches_at_shards = found_tombstone = False
     elapsed_ms = age_ms = 0
-    home = Home(0)
-    known_schema: str | None = None
+    home, known_schema = Home(0), None
 
     def __init__(self, backend: Any) -> None:
         self._backend = backend

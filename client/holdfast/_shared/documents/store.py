@@ -37,8 +37,10 @@ class Store(Protocol):
     """How stale the reads since the last write may be, or 0 if they came from the primary."""
     found_tombstone: bool
     """Whether the last read found the tombstone of a deleted document."""
-    known_schema: str | None
-    """The result of `schema`, or None if it takes a wait to get it."""
+
+    @property
+    def known_schema(self) -> str | None:
+        """The result of `schema`, or None if it takes a wait to get it."""
 
     @property
     def has_queues(self) -> bool:
