@@ -206,7 +206,7 @@ class DevicesService:
     def _enter_write(self, method: str, request: Any, call: Call, done: Done) -> None:
         finish = partial(repeats.finish, request, call, done)
         try:
-            if call.is_repeated and (getattr(request, "request_id", "") or not call.idempotency_key):
+            if call.is_repeated and not (call.idempotency_key and repeats.lacking_field(request)):
                 repeats.accept(request)
             self._enter(method, request, call, finish)
         except HoldfastError as refusal:
