@@ -85,7 +85,8 @@ class FleetUsers:
         patch = self._value(0) | {self._rng.choice("wxyz"): next(self._numbers)}
         update = {"patch": patch, "began_ns": self._recorder.now_ns(), "revision": None}
         try:
-            update["revision"] = await service.update(name, patch, timeout_s=UPDATE_TIMEOUT_S)
+            updated = await service.update(name, patch, timeout_s=UPDATE_TIMEOUT_S)
+            update |= {"revision": int(updated), "version": updated.version}
         except holdfast.HoldfastError as error:
             update["revision"] = 0 if isinstance(error, holdfast.RefusedError) else None
         finally:

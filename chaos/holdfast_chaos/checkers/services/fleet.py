@@ -3,6 +3,7 @@
 The acknowledged updates of a device, in the order of their revisions, give each version of its document.
 Every value is written once, so a patch shows which updates it carries. Rules:
 - *lost update*: two updates share a revision, or their order contradicts real time;
+- *wrong version*: an update's version is not above that of an earlier one;
 - *wrong document*: the settings after a sync or a watch's change are not the version at its revision;
 - *missed*: a sync lacks an update that ended before it began, or a device goes back;
 - *inexact*: a patch has a field that did not change, or is the whole document after the first settings;
@@ -12,10 +13,10 @@ Every value is written once, so a patch shows which updates it carries. Rules:
 A device with an update of unknown outcome is judged up to the start of that update. The run is VOID unless
 devices caught up on several updates, and on deletions.
 
-In the record, with the device as key: notes `fleet-update` `{"patch", "began_ns", "revision"}` (revision
-None: unknown), `fleet-changes` `{"since", "revision", "patch", "full", "settings", "began_ns", "report"}`
-(began_ns None: from a watch), `fleet-idle` `{"revision", "began_ns"}` and `fleet-read` `{"report",
-"began_ns"}`.
+In the record, with the device as key: notes `fleet-update` `{"patch", "began_ns", "revision", "version"}`
+(revision None, or version 0: unknown), `fleet-changes` `{"since", "revision", "patch", "full", "settings",
+"began_ns", "report"}` (began_ns None: from a watch), `fleet-idle` `{"revision", "began_ns"}` and `fleet-read`
+`{"report", "began_ns"}`.
 """
 
 from __future__ import annotations
@@ -101,6 +102,9 @@ class _Device:
         for one, later in pairwise(self._updates):
             if one.value["revision"] == later.value["revision"] or later.time_ns < one.value["began_ns"]:
                 yield "lost update", f"{one.value} cannot come before {later.value}"
+        for one, later in pairwise(n for n in self._updates if n.value.get("version")):
+            if later.value["version"] <= one.value["version"]:
+                yield "wrong version", f"{one.value} came before {later.value}"
         reports = [
             (n.time_ns, n.value["report"]) for n in self._judged if n.f == CHANGES and n.value["report"]
         ]
