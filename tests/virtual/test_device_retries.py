@@ -7,7 +7,12 @@ import asyncio
 import pytest
 from holdfast import Reason
 from holdfast._shared import system
+from holdfast.errors import error
+from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
+from holdfast_node.cache import sessions
+from holdfast_node.devices import writer
+from holdfast_node.devices.writer import DeviceWriter
 
 from tests.virtual.devices import SPACE, Stream, call, fleet
 from tests.virtual.scenarios import paused, with_cluster
@@ -72,7 +77,7 @@ async def test_a_write_that_arrives_after_its_deadline_has_no_effect(cluster):
 async def test_a_retry_that_changes_nothing_stops_its_delayed_first_attempt(cluster, method):
     await fleet(cluster)
     stub, stream = cluster.stubs(1).devices, Stream(cluster, 1, "session")
-    await call(stub, "Update", "lamp", desired='{"a":1}')
+    await call(stub, "Import", "lamp", **WRITES["Import"])
     delayed = operation(method)
 
     await stream.ask(operation(method, waited_ms=5) | {"not_after_ms": delayed["not_after_ms"]})
@@ -137,3 +142,54 @@ async def test_updates_on_a_bare_stream_wait_out_a_stall(cluster):
         await asyncio.sleep(0.8)
 
     assert {each.update_device.version for each in await asking} == {1}
+
+
+@pytest.mark.parametrize(("method", "more"), [("Update", {"first_attempt": True}), ("Import", {})])
+@with_cluster(1)
+async def test_an_idempotency_key_is_recorded_even_if_its_write_changes_nothing(cluster, method, more):
+    """The node cannot tell which of two attempts was sent first."""
+    await fleet(cluster)
+    stub = cluster.stubs(1).devices
+    await call(stub, "Import", "lamp", **WRITES["Import"])
+    request = getattr(pb, f"Devices{method}Request")(namespace=SPACE, device="lamp", **WRITES[method], **more)
+
+    await getattr(stub, method)(request, metadata=[("idempotency-key", "once")])
+    await call(stub, "Update", "lamp", desired='{"a":2}')
+    await getattr(stub, method)(request, metadata=[("idempotency-key", "once")])
+
+    assert (await call(stub, "Get", "lamp")).document.desired.json == '{"a":2}'
+
+
+@with_cluster(1)
+async def test_a_session_whose_values_are_full_still_keeps_answers(cluster, monkeypatch):
+    await fleet(cluster)
+    monkeypatch.setattr(sessions, "REPEAT_SESSION_VALUE_BYTES_MAX", 0)
+    stream, write = Stream(cluster, 1, "session"), operation("Update")
+
+    (first,), (again,) = await stream.ask(write), await stream.ask(write)
+
+    assert again.update_device.created
+    assert again == first
+
+
+@pytest.mark.parametrize("level", [7, 8])
+@with_cluster(1)
+async def test_the_retry_by_a_node_tells_that_the_document_was_created(cluster, contexts, monkeypatch, level):
+    await fleet(cluster)
+    stub, answer, answered = cluster.stubs(1).devices, DeviceWriter._answer, set()
+    contexts[0].feature_level = level
+    monkeypatch.setattr(writer, "ANSWERS_LEVEL", 8 if level == 8 else 9)
+
+    def lose_first_answer(self, call, *more):
+        if call.op.key not in answered:
+            answered.add(call.op.key)
+            raise error(Reason.LEADERSHIP_LOST, "the answer was lost").under(Outcome.UNKNOWN)
+        answer(self, call, *more)
+
+    monkeypatch.setattr(DeviceWriter, "_answer", lose_first_answer)
+    updated = await call(stub, "Update", "lamp", **WRITES["Update"])
+    imported = await call(stub, "Import", "fan", **WRITES["Import"])
+
+    assert (updated.created, updated.version) == (True, 1)
+    assert (imported.result, imported.version) == (imported.RESULT_CREATED, 1)
+    assert len(answered) == 2

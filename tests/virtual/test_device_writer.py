@@ -380,3 +380,19 @@ async def test_a_relayed_session_get_does_not_trust_a_token_from_before_the_upda
 
     (of_get,) = (each for each in stream.answers if each.results[0].HasField("get_device"))
     assert of_get.level == types_pb2.LEVEL_LINEARIZABLE
+
+
+@with_cluster()
+async def test_a_held_update_without_a_deadline_is_never_redirected(cluster, seen):
+    """Its client expects any node to serve it, and only has to retry."""
+    stream = await with_devices(cluster, "a")
+    group = (await cluster.shards(SPACE))[0].group
+
+    with slow_disks(*cluster.nodes.values(), seconds=0.2):
+        busy = await begun(seen, stream.ask(*(report("a", n) for n in range(1, 4))))
+        others = [asyncio.create_task(session(cluster).ask(report("a", n))) for n in range(4, 30)]
+        await cluster.lead(2, group)
+        reasons = {results[0].error.reason for results in await asyncio.gather(busy, *others)}
+
+    assert Reason.BUSY in reasons
+    assert Reason.NOT_LEADER not in reasons

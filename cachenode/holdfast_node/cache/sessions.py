@@ -295,12 +295,13 @@ class Sessions:
         """Records a write that took effect.
 
         If the write has an idempotency key, `keyed_until` is the time at which its record expires, and
-        otherwise it is 0. The values of such a session are limited only by the size of the table.
+        otherwise it is 0. The values of such a session, and the answers of devices, are limited only by the
+        size of the table.
         """
         kept: OpResult | None = None
         if (op.kind != PUT or result.value is not None) and result != OpResult(revision=result.revision):
             held = value_bytes(result)
-            has_capacity = keyed_until or session.values + held <= REPEAT_SESSION_VALUE_BYTES_MAX
+            has_capacity = keyed_until or op.answer or session.values + held <= REPEAT_SESSION_VALUE_BYTES_MAX
             if held > REPEAT_VALUE_BYTES_MAX or not has_capacity:
                 kept = not_kept(result.revision)
             else:

@@ -11,12 +11,14 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared import system
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 
 from holdfast_node.devices import repeats
+from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -26,6 +28,7 @@ from holdfast_node.requests.request import Done, RequestSpec, Success, for_gets
 PAUSE_S: Final = 0.05
 """The pause after an older node has failed to answer."""
 _LOST: Final = (Reason.STOPPED, Reason.LEADERSHIP_LOST)
+_WITH_OUTCOME: Final = ("update_device", "import_device")
 _WAITED_MS_MAX: Final = 2**32 - 1
 
 
@@ -58,6 +61,9 @@ class ForwardedWrite:
         self._waited_ms, self._is_in_doubt = getattr(request, "waited_ms", 0), False
         if not spec.session and hasattr(request, "first_attempt") and not request.request_id:
             request.first_attempt = True  # for the node's own session, which records a retry
+        has_answers = routes.context.feature_level >= ANSWERS_LEVEL
+        if not has_answers and self._field in _WITH_OUTCOME and repeats.lacking_field(request):
+            request.request_id = system.random_bytes(8).hex()  # only a receipt can tell a retry the outcome
 
     def start(self) -> None:
         """Raises HoldfastError if the operation is invalid."""

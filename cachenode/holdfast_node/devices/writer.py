@@ -61,6 +61,8 @@ SCHEMA_WEIGHT: Final = 4
 """The number of calls for which one counts that is checked against a schema."""
 _RESULT_TAGS: Final = {each.name: varint(each.number << 3 | 2) for each in pb.Result.DESCRIPTOR.fields}
 _LINEARIZABLE: Final = int(Level.LINEARIZABLE)
+_REDIRECTS: Final = (Reason.NOT_LEADER, Reason.WRONG_SHARD)
+_MOVED: Final = error(Reason.BUSY, "the shard has moved while the call waited: retry it", retry_after_ms=10)
 _PERMISSIONS_CHANGED: Final = error(
     Reason.STOPPED, "the permissions have changed while the call waited: retry it"
 )
@@ -109,6 +111,12 @@ class _Line:
     def __init__(self) -> None:
         self.calls: dict[_Call, None] = {}
         self.failures: dict[Batch, HoldfastError] = {}
+
+    def add_failure(self, batch: Batch, failure: HoldfastError, now: float) -> None:
+        """It also forgets batches whose deadline has passed, because a busy device's line never ends."""
+        while self.failures and (oldest := next(iter(self.failures))).deadline <= now:
+            del self.failures[oldest]
+        self.failures[batch] = failure
 
 
 class _Part:
@@ -431,8 +439,12 @@ class DeviceWriter:
         del part.calls[call], line.calls[call]
         if isinstance(outcome, HoldfastError):
             outcome = operations.as_given(outcome, call.given.field)
+            if outcome.reason in _REDIRECTS and not (
+                call.op.not_after or operations.is_from_gateway(part.batch)
+            ):
+                outcome = _MOVED.under(outcome.outcome)  # its client expects any node to serve it
             if retry.is_transient(outcome.reason):
-                line.failures[part.batch] = outcome.under(Outcome.REFUSED)
+                line.add_failure(part.batch, outcome.under(Outcome.REFUSED), self._context.now())
         part.ended.append((call.op, outcome))
         if not line.calls:
             del self._lines[part.batch.namespace, call.op.key]
