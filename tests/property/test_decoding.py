@@ -147,6 +147,12 @@ def test_a_damaged_get_is_decoded_as_by_protobuf_or_left_to_it(get) -> None:
             "not_after_ms": 1 << 40,
             "compare_and_set": {"revision": 300, "value": b"v \x01v", "ends_with_revision": True},
         },
+        {
+            "key": b"key",
+            "not_after_ms": 1 << 40,
+            "compare_and_set": {"revision": 300, "value": b"v \x01v", "ends_with_revision": True},
+            "answer": {"check": 0x0A0D0A0D, "result": b"a \x01"},
+        },
     ],
 )
 def test_a_damaged_operation_of_a_device_is_decoded_as_by_protobuf_or_left_to_it(fields) -> None:
@@ -166,6 +172,8 @@ def test_followers_decode_the_write_of_a_document_as_its_leader_has_made_it(numb
     swap = {"revision": number, "value": value, "ends_with_revision": True}
     write = pb.Operation(sequence=number, key=device.encode(), not_after_ms=number, compare_and_set=swap)
 
+    assert decode_operation(data := write.SerializeToString(), units) == decode_plain(data, units)
+    write.answer.check, write.answer.result = number % (2**32 - 1) + 1, value
     assert decode_operation(data := write.SerializeToString(), units) == decode_plain(data, units)
 
 

@@ -5,7 +5,7 @@ This module knows only the shortest encoding, with the fields in their order, an
 other bytes.
 
 tests/property/test_decoding.py compares it with protobuf.
-Source: Operation, Get, Put and CompareAndSet in proto/holdfast/v1/cache.proto.
+Source: Operation, Get, Put, CompareAndSet and DeviceAnswer in proto/holdfast/v1/cache.proto.
 """
 
 from __future__ import annotations
@@ -24,7 +24,13 @@ from msgspec.structs import replace
 
 from holdfast_node.cache.bounds import DecodeError, check_known, checked_level
 from holdfast_node.cache.op import COMPARE_AND_SET, GET, PUT, DeviceCall, Op
-from holdfast_node.limits import KEY_BYTES_MAX, TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX
+from holdfast_node.limits import (
+    KEY_BYTES_MAX,
+    REPEAT_VALUE_BYTES_MAX,
+    TTL_MS_MAX,
+    TTL_MS_MIN,
+    VALUE_BYTES_MAX,
+)
 
 _NUMBER: Final = rb"([\x80-\xff]{0,8}[\x01-\x7f])"  # 1 to 2^63 - 1
 _SIZE: Final = rb"([\x80-\xff]{0,2}[\x01-\x7f])"  # 1 to 2^21 - 1
@@ -38,7 +44,10 @@ _match_ttl = re.compile(rb"\x10" + _NUMBER).fullmatch
 _match_before_document = re.compile(
     rb"\x18" + _NUMBER + rb"\x5a" + _SIZE + rb"\x08" + _NUMBER + rb"\x12" + _SIZE
 ).match
-_ENDS_WITH_REVISION: Final = b"\x20\x01"
+# CompareAndSet.ends_with_revision, and perhaps the size of Operation.answer, its check and its result's size
+_match_after_document = re.compile(
+    rb"(\x20\x01)(?:\Z|\xfa\x01" + _SIZE + rb"\x0d(....)\x12" + _SIZE + rb")", re.DOTALL
+).match
 # Operation.sequence, and the sizes of Operation.get_device and its device
 _match_before_device = re.compile(rb"\x08" + _NUMBER + rb"\xca\x01" + _SIZE + rb"\x12" + _SIZE).match
 
@@ -126,16 +135,24 @@ def _decode_document_write(sequence: int, key: bytes, data: bytes, key_end: int)
     if (write := _match_before_document(data, key_end)) is None:
         return None
     not_after, write_size, revision, value_size = write.groups()
-    value = data[write.end() : -len(_ENDS_WITH_REVISION)]
+    value_end = write.end() + _frequent[value_size]
     if (
-        write.end(2) + _frequent[write_size] != len(data)
-        or not REVISION_BYTES <= _frequent[value_size] == len(value) <= VALUE_BYTES_MAX
-        or not data.endswith(_ENDS_WITH_REVISION)
+        (rest := _match_after_document(data, value_end)) is None
+        or write.end(2) + _frequent[write_size] != rest.end(1)
+        or not REVISION_BYTES <= _frequent[value_size] <= VALUE_BYTES_MAX
     ):
         return None
+    _, answer_size, given_check, result_size = rest.groups()
+    answer = data[rest.end() :]
+    if answer_size and (
+        rest.end(2) + _frequent[answer_size] != len(data)
+        or not _frequent[result_size] == len(answer) <= REPEAT_VALUE_BYTES_MAX
+    ):
+        return None
+    check = int.from_bytes(given_check, "little") if answer else crc32(data)
     return Op(
-        sequence, COMPARE_AND_SET, key, _frequent[not_after], crc32(data), value, 0, _number(revision),
-        ends_with_revision=True,
+        sequence, COMPARE_AND_SET, key, _frequent[not_after], check, data[write.end() : value_end], 0,
+        _number(revision), ends_with_revision=True, answer=answer,
     )  # fmt: skip
 
 
