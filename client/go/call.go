@@ -31,8 +31,9 @@ type call struct {
 	key      []byte // decides the shard; nil: the call is about a range
 	level    Level
 	isWrite  bool
-	// isForDevice: its request makes a retry count once, so it needs no identity from the session.
+	// isForDevice: its request also makes a retry count once, because older nodes and unary calls take no identity.
 	isForDevice   bool
+	mayLoseAnswer bool   // an attempt of a device's write was sent where no session keeps its answer
 	deletedPrefix string // of a write without a key
 	trace         traceHeaders
 

@@ -9,13 +9,17 @@ import (
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
+// deviceAnswersLevel is the feature level from which a session keeps the answer of a device's write for its retry.
+const deviceAnswersLevel = 8
+
 // deviceCall returns the call for an operation on a device's document.
 func deviceCall(name string, isWrite bool) *call {
 	return &call{key: []byte(name), isWrite: isWrite, isForDevice: true}
 }
 
 // prepareDeviceAttempt sets the fields of a device's request that may change from one attempt to the next.
-func (k *call) prepareDeviceAttempt() {
+func (k *call) prepareDeviceAttempt(keepsAnswer bool) {
+	k.mayLoseAnswer = k.mayLoseAnswer || !keepsAnswer
 	switch kind := k.operation.Kind.(type) {
 	case *pb.Operation_GetDevice:
 		kind.GetDevice.Level = pb.DevicesGetRequest_Level(k.level.level)
@@ -31,7 +35,7 @@ func (k *call) prepareDeviceAttempt() {
 // sendDeviceOperation sends the same request to Devices. It adds what a frame would have carried.
 func (a *unaryAttempt) sendDeviceOperation() (header *pb.Header, failure *Error) {
 	k, namespace := a.call, a.client.config.Namespace
-	k.prepareDeviceAttempt()
+	k.prepareDeviceAttempt(false)
 	header = &pb.Header{}
 	switch kind := proto.CloneOf(&k.operation).Kind.(type) {
 	case *pb.Operation_GetDevice:

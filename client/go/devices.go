@@ -207,7 +207,7 @@ func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...De
 	if failure := c.do(ctx, k); failure != nil {
 		return false, failure
 	}
-	return k.result.GetDeleteDevice().GetDeleted() || (document != nil && k.isInDoubt()), nil
+	return k.result.GetDeleteDevice().GetDeleted() || (document != nil && k.isInDoubt() && k.mayLoseAnswer), nil
 }
 
 // DeviceWatch says what WatchDevice reports. Every field is optional.

@@ -155,3 +155,23 @@ func TestADeviceUpdateKeepsItsRequestIDAtAnOlderNode(t *testing.T) {
 		equal(t, "being marked as a retry", first.FirstAttempt && second.WaitedMs > 0 && !second.FirstAttempt, true)
 	})
 }
+
+func TestARetriedDeviceDeleteKeepsItsIdentityAndTrustsTheAnswer(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(func(n *fakeNode) {
+			n.welcome.TakesDevices, n.welcome.WritesDevices, n.welcome.FeatureLevel = true, true, 8
+		})
+		client := cluster.connect(1)
+		existed := make(chan bool)
+		go func() { existed <- must(client.DeleteDevice(t.Context(), "lamp")) }()
+		found := &pb.DevicesGetResponse{Document: &pb.DeviceDocument{CreatedMs: 17}}
+		cluster.next().answer(&pb.Answers{}, &pb.Result{GetDevice: found})
+		first := cluster.next()
+		first.breakOff()
+		retry := cluster.next()
+		equal(t, "having a time limit", first.operation().NotAfterMs > 0, true)
+		equalMessage(t, "the retry", retry.operation(), first.operation())
+		retry.answer(&pb.Answers{}, &pb.Result{DeleteDevice: &pb.DevicesDeleteResponse{}})
+		equal(t, "the result", <-existed, false)
+	})
+}

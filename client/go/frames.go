@@ -100,13 +100,14 @@ func (s *stream) buildFrame(builder *frameBuilder, now time.Time) *pb.StreamRequ
 			s.fail(k, interrupted(context.DeadlineExceeded, "while the call waited in the client"))
 			continue
 		}
-		if k.isWrite && !k.isForDevice {
+		if k.isWrite && (!k.isForDevice || s.writesDevices) {
 			c.identify(k)
 		} else {
-			k.operation.Sequence = c.writes.nextSequence()
+			c.writes.remove(k)
+			k.operation.Sequence, k.operation.NotAfterMs = c.writes.nextSequence(), 0
 		}
 		if k.isForDevice {
-			k.prepareDeviceAttempt()
+			k.prepareDeviceAttempt(s.featureLevel >= deviceAnswersLevel)
 			k.origin = c.session.origin
 		}
 		s.sent[k.operation.Sequence] = sentOperation{call: k, frame: sent, lane: k.lane}

@@ -39,6 +39,7 @@ test("an update keeps its id when it falls back at an older node", async (contex
   const { request, respond } = await node.calls.take();
   const { requestId, firstAttempt } = first.operations[0].updateDevice;
   assert.ok(firstAttempt);
+  assert.equal(first.operations[0].notAfterMs, 0);
   for (const retry of [second.operations[0].updateDevice, request]) {
     assert.deepEqual([retry.requestId, retry.firstAttempt, retry.waitedMs > 0], [requestId, false, true]);
   }
@@ -55,6 +56,20 @@ test("a delete in frames names the document that it has read, and counts a lost 
   assert.equal(retry.operations[0].deleteDevice.createdMs, 42);
   retry.answer([{ deleteDevice: {} }]);
   assert.equal(await deleted, true);
+});
+
+test("a retried delete keeps its identity, and trusts the answer that its session has kept", async (context) => {
+  const { client, node } = await startWithDeviceFrames(context);
+  Object.assign(node.welcome, { writesDevices: true, featureLevel: 8 });
+  const deleted = client.devices.delete("d");
+  (await node.frames.take()).answer([{ getDevice: { document: { createdMs: 42 } } }]);
+  const first = await node.frames.take();
+  first.lose();
+  const retry = await node.frames.take();
+  assert.ok(first.operations[0].notAfterMs > 0);
+  assert.deepEqual(retry.operations, first.operations);
+  retry.answer([{ deleteDevice: {} }]);
+  assert.equal(await deleted, false);
 });
 
 test("an update is refused if its row could be ignored, or its size could end the stream", async (context) => {

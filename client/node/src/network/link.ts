@@ -39,6 +39,8 @@ export class Link {
   node = 0;
   forwards = false;
   takesDevices = false;
+  writesDevices = false;
+  featureLevel = 0;
   takesTraces = false;
   framesMax = 1;
   /** Other nodes are preferred until then. */
@@ -224,6 +226,8 @@ export class Link {
     this.node = welcome.node;
     this.forwards = welcome.forwards;
     this.takesDevices = welcome.takesDevices;
+    this.writesDevices = welcome.writesDevices;
+    this.featureLevel = welcome.featureLevel;
     this.takesTraces = welcome.takesTraces;
     this.framesMax = Math.max(1, welcome.framesInFlightMax - 1); // with a full window the node would read no ping
     this.liveness.connected(performance.now() - this.openedAt);

@@ -49,17 +49,22 @@ function encodable({ ifRevision, ifVersion }: Conditions) {
 /** A frame and a unary call carry the same messages, except for the namespace and the tokens. */
 abstract class DeviceOperation<Value> implements Framed {
   abstract readonly kind: number;
+  abstract readonly isWrite: boolean;
   readonly key: Binary;
   readonly framed: Framed = this;
   readonly framedKey = "";
   readonly runKind = undefined;
   readonly isForDevice = true;
-  readonly hasRequestId = false;
   sizeBytes: number;
 
   constructor(protected readonly device: string) {
     this.key = check.key(device, "device");
     this.sizeBytes = this.key.length;
+  }
+
+  /** Older nodes and unary calls take none, so the request itself also makes a retry count once. */
+  get hasRequestId(): boolean {
+    return this.isWrite;
   }
 
   /** unary: absent in a frame. */

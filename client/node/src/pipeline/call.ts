@@ -113,7 +113,7 @@ export interface Framed {
   /** The arguments are those of an Attempt. */
   body(level: Level, waitedMs: number): Buffer;
   /** Makes the call's value, which by default is the Result. Without a value, the operation has a further request. */
-  valueFrom?(result: Result, isInDoubt: boolean): unknown;
+  valueFrom?(result: Result, mayLackEarlierAnswer: boolean): unknown;
 }
 
 export class Call extends Attempts {
@@ -124,6 +124,8 @@ export class Call extends Attempts {
   firstSentAt = 0;
   claimCountAtSend = 0;
   clockCorrections = 0;
+  /** For a device: an attempt was sent where no session keeps its answer. */
+  mayLoseAnswer = false;
   /** An attempt is unanswered. */
   isSent = false;
   /** Its latest attempt is a unary call. */

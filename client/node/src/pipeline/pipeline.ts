@@ -123,7 +123,7 @@ export class Pipeline {
   addLink(link: Link): void {
     const outbox = new Outbox(link.framesMax, {
       prepare: (run, now) => this.beginAttempts(run, run.calls.length, now),
-      send: (calls, isDirect, now) => link.sendFrame(frameOf(calls, isDirect, link.takesTraces, this.session, now)),
+      send: (calls, isDirect, now) => link.sendFrame(frameOf(calls, isDirect, link, this.session, now)),
     });
     this.outboxes.set(link, outbox);
     this.flushSoon();
@@ -298,7 +298,7 @@ export class Pipeline {
     const { framed } = call.operation;
     let value: unknown;
     try {
-      value = framed?.valueFrom ? framed.valueFrom(result, call.isInDoubt) : result;
+      value = framed?.valueFrom ? framed.valueFrom(result, call.isInDoubt && call.mayLoseAnswer) : result;
     } catch (error) {
       this.onFailure(call, link, unreadable(error));
       return;

@@ -73,7 +73,10 @@ final class Connection {
     boolean forwards;
     /** False for a node of release 0.5.0 or earlier, which serves devices only in unary calls. */
     boolean takesDevices;
+    /** False for a node of release 0.6.0 or earlier, which refuses a time limit in the write of a device. */
+    boolean writesDevices;
 
+    int featureLevel;
     boolean takesTraces;
     /** It gets no new calls, and is closed when the others have their results. */
     boolean isRetired;
@@ -234,6 +237,8 @@ final class Connection {
         node = welcome.getNode();
         forwards = welcome.getForwards();
         takesDevices = welcome.getTakesDevices();
+        writesDevices = welcome.getWritesDevices();
+        featureLevel = welcome.getFeatureLevel();
         takesTraces = welcome.getTakesTraces();
         liveness = new Liveness(now, (now - openedAt) / HANDSHAKE_ROUND_TRIPS, link.silences);
         window = new Window(welcome.getFramesInFlightMax(), liveness.roundTripMs());

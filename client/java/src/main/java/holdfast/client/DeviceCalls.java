@@ -24,15 +24,24 @@ final class DeviceCalls {
         return Codec.UTF8.encode().apply(device);
     }
 
-    /** Its request makes a retry count once, so it needs no identity, and each attempt has a new sequence. */
+    /** Its request also makes a retry count once, because older nodes and unary calls take no identity. */
     private abstract static class DeviceCall<T> extends FramedCall<T> {
+        /** The feature level from which a session keeps the answer of a write for its retry. */
+        private static final int ANSWERS_LEVEL = 8;
+
+        /** An attempt was sent where no session keeps its answer. */
+        boolean mayLoseAnswer;
+
         DeviceCall(String device) {
             super(keyOf(device));
         }
 
         @Override
-        boolean needsIdentity() {
-            return false;
+        Operation encodeFor(Connection connection) {
+            if (!isWrite()) return encode();
+            mayLoseAnswer |= connection.featureLevel < ANSWERS_LEVEL;
+            if (!connection.writesDevices) return encode();
+            return encode().toBuilder().setNotAfterMs(notAfterMs).build();
         }
 
         @Override
@@ -215,6 +224,7 @@ final class DeviceCalls {
         }
 
         private void delete(UnaryAttempt attempt) {
+            mayLoseAnswer = true;
             var unary = request.clone().setNamespace(attempt.namespace()).setWithToken(true);
             attempt.start(DevicesGrpc.getDeleteMethod(), unary.build(), response -> {
                 attempt.learn(response.getToken(), false);
@@ -238,7 +248,7 @@ final class DeviceCalls {
 
         private void noteDeletion(DevicesDeleteResponse response) {
             // An attempt without an answer may have deleted it.
-            result = !request.getUncached() && (response.getDeleted() || isInDoubt);
+            result = !request.getUncached() && (response.getDeleted() || (isInDoubt && mayLoseAnswer));
         }
     }
 }

@@ -24,6 +24,11 @@ abstract class FramedCall<T> extends Call<T> {
     /** The operation for a frame. */
     abstract Operation encode();
 
+    /** The operation for a frame to this node. */
+    Operation encodeFor(Connection connection) {
+        return encode();
+    }
+
     /** Takes the result of a successful attempt. Returns false if the call has a further step. */
     abstract boolean accept(Result answer);
 }

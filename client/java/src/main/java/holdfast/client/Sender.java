@@ -149,7 +149,7 @@ final class Sender {
                     collectToken(call, entries);
                 }
                 var operation = (FramedCall<?>) call;
-                request.addOperations(operation.encode());
+                request.addOperations(operation.encodeFor(connection));
                 if (connection.takesTraces) addTrace(request, call);
                 window.add(frame, operation, turn.shard);
                 latestDeadline = Math.max(latestDeadline, call.deadline);

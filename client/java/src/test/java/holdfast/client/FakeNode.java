@@ -96,6 +96,8 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
     volatile boolean forwards = true;
     /** False: it is of release 0.5.0 or earlier. */
     volatile boolean takesDevices = true;
+    /** True: it is later than release 0.6.0, and at feature level 8. */
+    volatile boolean writesDevices;
 
     volatile String cluster = "fake";
     volatile long incarnation = 1;
@@ -300,6 +302,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         var welcome = response.getWelcomeBuilder().setClusterId(cluster).setIncarnation(incarnation);
         welcome.setNode(1).setForwards(forwards).setTakesDevices(takesDevices).setFramesInFlightMax(16);
         welcome.setTakesTraces(true);
+        if (writesDevices) welcome.setWritesDevices(true).setFeatureLevel(8);
         var shard = Types.Shard.newBuilder().setNamespace("default").setLeader(1);
         shard.addReplicasBuilder().setNode(1).setAddress(isBalanced ? "" : endpoint());
         welcome.getMapBuilder().addShards(shard.clone().setGroup(1).setEnd(CUT));

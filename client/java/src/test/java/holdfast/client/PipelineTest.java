@@ -107,10 +107,21 @@ class PipelineTest {
         cache.devices().update("d", DeviceUpdate.desired("{}"));
         var first = node.arrivals().get(0).operation().getUpdateDevice();
         var retry = lastArrival().operation().getUpdateDevice();
+        assertEquals(0, node.arrivals().get(0).operation().getNotAfterMs());
         assertEquals(first.getRequestId(), retry.getRequestId());
         assertEquals(List.of("", "default"), List.of(first.getNamespace(), retry.getNamespace()));
         assertEquals(List.of(true, false), List.of(first.getFirstAttempt(), retry.getFirstAttempt()));
         assertTrue(retry.getWaitedMs() > 0);
+    }
+
+    @Test
+    void aRetriedDeviceDeleteKeepsItsIdentityAndTrustsTheAnswer() {
+        node.writesDevices = true;
+        node.fate = arrival -> node.arrivals().size() == 2 ? Fate.SERVE_AND_BREAK_STREAM : Fate.SERVE;
+        connect();
+        assertFalse(cache.devices().delete("d"));
+        assertTrue(lastArrival().operation().getNotAfterMs() > 0);
+        assertEquals(node.arrivals().get(1).operation(), lastArrival().operation());
     }
 
     @Test
