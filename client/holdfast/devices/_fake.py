@@ -12,7 +12,7 @@ from holdfast._shared.documents import methods
 from holdfast._shared.documents.fleet_changes import change_of
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inputs import Inputs
-from holdfast._shared.documents.store import Store, find, read_bridge_run
+from holdfast._shared.documents.store import SCHEMA_KEY, Store, find, read_bridge_run
 from holdfast._shared.documents.writing import Attempt, Write, decide
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
@@ -121,7 +121,7 @@ class FakeDevices:
         result: wire.Result = self._backend.queues.apply(operation, self._backend.now_ms)
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
-        if operation.key.startswith(DELETED_PREFIX):
+        if operation.key.startswith((DELETED_PREFIX, SCHEMA_KEY)):
             return result
         # A document that is created again needs a later time, even if the clock has not advanced.
         # Otherwise the points of the deleted document would be valid for it.
