@@ -8,11 +8,13 @@ document would recognise the retry.
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared import system
-from holdfast.errors import HoldfastError, Reason
+from holdfast._shared import retry, system
+from holdfast.errors import HoldfastError
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
@@ -22,12 +24,11 @@ from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.gateway import OLDER_NODE, Gateway
+from holdfast_node.requests.gateway import OLDER_NODE, POLICY, Gateway
 from holdfast_node.requests.request import Done, RequestSpec, Success, for_gets
 
-PAUSE_S: Final = 0.05
-"""The pause after an older node has failed to answer."""
-_LOST: Final = (Reason.STOPPED, Reason.LEADERSHIP_LOST)
+_POLICY: Final = replace(POLICY, no_quorum_timeout_ms=0, disk_full_timeout_ms=0, always_pauses=True)
+"""The retry policy for the unary call. The older node has already waited for its shard."""
 _WITH_OUTCOME: Final = ("update_device", "import_device")
 _WAITED_MS_MAX: Final = 2**32 - 1
 
@@ -59,6 +60,7 @@ class ForwardedWrite:
         self._field = spec.operation.WhichOneof("kind") or ""
         self._request = request = getattr(spec.operation, self._field)
         self._waited_ms, self._is_in_doubt = getattr(request, "waited_ms", 0), False
+        self._attempts: retry.Attempts | None = None  # those of the unary call
         if not spec.session and hasattr(request, "first_attempt") and not request.request_id:
             request.first_attempt = True  # for the node's own session, which records a retry
         has_answers = routes.context.feature_level >= ANSWERS_LEVEL
@@ -103,6 +105,17 @@ class ForwardedWrite:
         is_safe = self._field == "get_device" or not repeats.lacking_field(self._request)
         return (is_safe or not self._is_in_doubt) and not self._call.is_given_up(self._routes.context.now())
 
+    async def _pause_after(self, failure: HoldfastError) -> bool:
+        """Waits until the failed unary call may be retried. Returns False if the failure is the answer."""
+        now = self._routes.context.now()
+        self._attempts = self._attempts or retry.Attempts(_POLICY, now, self._call.deadline, is_write=True)
+        if not isinstance(
+            decision := self._attempts.failed(failure, now, random.random()), retry.RetryOtherNode
+        ):
+            return False
+        await asyncio.sleep(decision.after_ms / 1000)
+        return True
+
     async def _hand_over(self, address: str) -> Success | None:
         """Returns the older node's answer, or None if the call has gone back to the gateway."""
         routes, request, namespace = self._routes, self._request, self._spec.namespace
@@ -111,8 +124,7 @@ class ForwardedWrite:
         try:
             response = await routes.ask_older_node(address, request, self._call)
         except HoldfastError as failure:
-            await asyncio.sleep(PAUSE_S * (failure.reason in _LOST))
-            if failure.reason not in _LOST or not self._may_repeat(failure):
+            if not await self._pause_after(failure) or not self._may_repeat(failure):
                 raise
             self.start()
             return None

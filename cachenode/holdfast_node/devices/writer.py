@@ -61,7 +61,6 @@ SCHEMA_WEIGHT: Final = 4
 """The number of calls for which one counts that is checked against a schema."""
 _RESULT_TAGS: Final = {each.name: varint(each.number << 3 | 2) for each in pb.Result.DESCRIPTOR.fields}
 _LINEARIZABLE: Final = int(Level.LINEARIZABLE)
-_REDIRECTS: Final = (Reason.NOT_LEADER, Reason.WRONG_SHARD)
 _MOVED: Final = error(Reason.BUSY, "the shard has moved while the call waited: retry it", retry_after_ms=10)
 _PERMISSIONS_CHANGED: Final = error(
     Reason.STOPPED, "the permissions have changed while the call waited: retry it"
@@ -439,7 +438,7 @@ class DeviceWriter:
         del part.calls[call], line.calls[call]
         if isinstance(outcome, HoldfastError):
             outcome = operations.as_given(outcome, call.given.field)
-            if outcome.reason in _REDIRECTS and not (
+            if retry.is_redirect(outcome.reason) and not (
                 call.op.not_after or operations.is_from_gateway(part.batch)
             ):
                 outcome = _MOVED.under(outcome.outcome)  # its client expects any node to serve it

@@ -202,6 +202,11 @@ def is_transient(reason: Reason) -> bool:
     return reason in _INFORMATIVENESS
 
 
+def is_redirect(reason: Reason) -> bool:
+    """Returns whether the failure tells the caller to find another node or shard."""
+    return reason in (Reason.NOT_LEADER, Reason.WRONG_SHARD)
+
+
 def more_informative(earlier: HoldfastError | None, later: HoldfastError) -> HoldfastError:
     """Returns the more informative of a call's two failures, or the later one if they are equal.
 
