@@ -293,10 +293,10 @@ class DevicesService:
         store.follow(request.device.encode())
         store.start_write(spec, partial(_finish, store, request, is_device, done))
 
-    def start_get(self, request: pb.DevicesGetRequest, call: Call, done: Finish) -> None:
+    def start_get(self, method: str, request: pb.DevicesGetRequest, call: Call, done: Finish) -> None:
         """Checks and starts the get of a stream. Raises HoldfastError if it is refused."""
-        self._check(call.caller, "Get", request)
-        self._read("Get", request, call, done)
+        self._check(call.caller, method, request)
+        self._read(method, request, call, done)
 
     def _read(self, method: str, request: Any, call: Call, done: Finish) -> None:
         """Starts a read. `done` is called by the call's deadline, unless this raises."""

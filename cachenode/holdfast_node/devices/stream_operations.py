@@ -28,6 +28,8 @@ from holdfast_node.shard.origin import Origin
 
 log = logging.getLogger(__name__)
 
+_GET_LABEL = f"Devices/{DEVICE_METHODS['get_device']}"
+
 
 class StreamOperations:
     """Runs the device operations of a stream, implementing `DeviceOperations`.
@@ -47,7 +49,7 @@ class StreamOperations:
         request.namespace, done = frame.namespace, partial(self._finish, kind, call, done)
         if kind == "get_device":
             request.token = frame.token if request.level == request.LEVEL_SESSION else b""
-            self._service.start_get(request, call, done)
+            self._service.start_get(DEVICE_METHODS[kind], request, call, done)
             return
         call.waits_since = frame.began  # without a session, its timeout has started again with its turn
         spec = RequestSpec(frame.namespace, operation, is_item=True)
@@ -79,7 +81,7 @@ class _Reader:
     def __init__(self, context: NodeContext, service: DevicesService, frame: Batch) -> None:
         self._names = service.names_of(frame.namespace)
         self._home, self._mirror = service.home(frame.namespace), service.mirror_of(frame.namespace)
-        self._count = partial(context.traffic.called, "Devices/Get", context.now() - frame.began)
+        self._count = partial(context.traffic.called, _GET_LABEL, context.now() - frame.began)
 
     def response(self, op: Op, call: DeviceCall, result: OpResult, origin: Origin) -> bytes | None:
         value = result.value or b""

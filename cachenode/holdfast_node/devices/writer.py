@@ -449,9 +449,8 @@ class DeviceWriter:
             del self._lines[part.batch.namespace, call.op.key]
         elif was_first:
             self._compute_soon(next(iter(line.calls)))
-        if not operations.is_from_gateway(part.batch):
-            label = f"Devices/{DEVICE_METHODS.get(call.given.field, 'Update')}"
-            self._context.traffic.called(label, self._context.now() - part.batch.began)
+        if not operations.is_from_gateway(part.batch) and (method := DEVICE_METHODS.get(call.given.field)):
+            self._context.traffic.called(f"Devices/{method}", self._context.now() - part.batch.began)
 
     def _reply(self, part: _Part, times: Times | None) -> None:
         """Passes the new outcomes to their batch. `times` are those of their write, if they had one."""
