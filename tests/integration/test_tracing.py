@@ -167,12 +167,14 @@ def test_the_sdk_traces_keys_lists_and_devices(cluster, collector, program):
         async with holdfast.connect(cluster.endpoints, namespace="fleet", timeout_s=20) as client:
             await client.put("secret", "secret")
             await client.devices.update("secret-device", {"secret": 0})
+            await client.devices.sync("secret-device")  # the next one writes nothing
             others = asyncio.gather(*(client.put(f"secret{n}", "") for n in range(20)))
             await asyncio.sleep(0)
             with traced(program) as trace_id:
                 await client.put("secret", "secret")
                 await client.get_many(["secret"] * 10)
                 await client.devices.update("secret-device", {"secret": 1})
+                await client.devices.sync("secret-device")
                 with pytest.raises(HoldfastError):
                     await client.increment("secret")
             await others
@@ -184,7 +186,8 @@ def test_the_sdk_traces_keys_lists_and_devices(cluster, collector, program):
         trace_id,
         "request > holdfast.put > put > disk",
         "request > holdfast.get_many > get",
-        "request > holdfast.Devices/Update > compare_and_set > disk",
+        "request > holdfast.Devices/Update > device > disk",
+        "request > holdfast.Devices/Sync > device > barrier",
         "request > holdfast.increment WRONG_TYPE > increment WRONG_TYPE",
     )
     assert paths(collector, trace_id).count("request > holdfast.put") == 1

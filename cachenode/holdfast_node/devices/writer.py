@@ -45,7 +45,7 @@ from holdfast_node.devices import operations
 from holdfast_node.devices.store import LARGE_BYTES, ClusterStore, age_of
 from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.requests import admission, messages
-from holdfast_node.requests.batch import Batch, Reply, Settled, Times
+from holdfast_node.requests.batch import Batch, Reply, Settled
 from holdfast_node.requests.call import Call, too_old
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor
@@ -386,7 +386,7 @@ class DeviceWriter:
                 self._end(call, exc.with_traceback(None))
             except Exception:  # noqa: BLE001 - the other calls must get their answers
                 self._end(call, operations.defect(call.given.field))
-        self._reply(part, reply.times if isinstance(reply, Settled) else None)
+        self._reply(part, reply)
 
     def _handle_round(self, call: _Call, age_ms: int) -> None:
         """Answers a call whose draft a read round has confirmed, or has it computed again."""
@@ -452,17 +452,19 @@ class DeviceWriter:
         if not operations.is_from_gateway(part.batch) and (method := DEVICE_METHODS.get(call.given.field)):
             self._context.traffic.called(f"Devices/{method}", self._context.now() - part.batch.began)
 
-    def _reply(self, part: _Part, times: Times | None) -> None:
-        """Passes the new outcomes to their batch. `times` are those of their write, if they had one."""
+    def _reply(self, part: _Part, cause: Reply | None) -> None:
+        """Passes the new outcomes to their batch. `cause` is the reply to their write or read, if any."""
         if not part.ended:
             return
         (ops, outcomes), part.ended = zip(*part.ended, strict=True), []
         owed = sum([len(each.value or b"") for each in outcomes if type(each) is OpResult])
         self._context.unsent.set_aside += owed
         index = part.shard.group.applied_index
-        part.batch.reply(
-            Settled(part.batch, part.shard, ops, list(outcomes), times, index, owed, is_read=not times)
-        )
+        times = cause.times if isinstance(cause, Settled) else None
+        reply = Settled(part.batch, part.shard, ops, list(outcomes), times, index, owed, is_read=not times)
+        if isinstance(cause, Read):
+            reply.barrier = cause.started_at, cause.settled_at or self._context.now()
+        part.batch.reply(reply)
         if not part.calls:
             self._deadlines.discard(part)
             while part.waiting_reads:

@@ -109,6 +109,7 @@ class Settled(Struct, eq=False):
         at: How many of `ops` have had their results.
         times: The timings of the writes, or None if they were refused immediately.
         is_read: Whether they are device calls that were answered without a write.
+        barrier: When the read round that has confirmed such calls began and ended.
     """
 
     batch: Any  # An instance of its owner's subclass of Batch.
@@ -120,6 +121,7 @@ class Settled(Struct, eq=False):
     owed: int = 0
     at: int = 0
     is_read: bool = False
+    barrier: tuple[float, float] | None = None
 
 
 Reply = Settled | Read
@@ -133,6 +135,8 @@ def time_spent(reply: Reply, now: float) -> slow.Parts:
     """
     if isinstance(reply, Read):
         return [(slow.QUEUE, reply.started_at), (slow.BARRIER, reply.settled_at or now), (slow.ANSWER, now)]
+    if reply.barrier is not None:
+        return [(slow.QUEUE, reply.barrier[0]), (slow.BARRIER, reply.barrier[1]), (slow.ANSWER, now)]
     ready, entry, behind = reply.times or (now, None, None)
     parts = _parts_of(behind, entry.proposed_at if entry else ready) if behind else []
     parts += [(slow.QUEUE, ready)] if entry is None else [*_parts_of(entry, ready), (slow.APPLY, ready)]

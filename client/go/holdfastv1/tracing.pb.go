@@ -163,8 +163,8 @@ type SlowOperation struct {
 	// The shard's id. 0 if the operation never reached a shard.
 	Group uint64 `protobuf:"varint,5,opt,name=group,proto3" json:"group,omitempty"`
 	// One of get, scan, put, delete, compare_and_set, increment, touch, txn, take, confirm and mirror. A batch of mixed
-	// kinds is "read" or "write". "device" is a call to Devices that was refused before its first operation, and
-	// "unknown" is a request that was refused before it was read.
+	// kinds is "read" or "write". "device" is the write or sync of a device, or a call to Devices that was refused
+	// before its first operation. "unknown" is a request that was refused before it was read.
 	Kind string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The number of operations. Each row of a GetMany or PutMany counts as one.
 	Count uint32 `protobuf:"varint,7,opt,name=count,proto3" json:"count,omitempty"`

@@ -162,8 +162,8 @@ class SlowOperation(_message.Message):
     """The shard's id. 0 if the operation never reached a shard."""
     kind: _builtins.str
     """One of get, scan, put, delete, compare_and_set, increment, touch, txn, take, confirm and mirror. A batch of mixed
-    kinds is "read" or "write". "device" is a call to Devices that was refused before its first operation, and
-    "unknown" is a request that was refused before it was read.
+    kinds is "read" or "write". "device" is the write or sync of a device, or a call to Devices that was refused
+    before its first operation. "unknown" is a request that was refused before it was read.
     """
     count: _builtins.int
     """The number of operations. Each row of a GetMany or PutMany counts as one."""
