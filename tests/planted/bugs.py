@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from tests.planted.batch_bugs import BATCH_BUGS, RELAY_BUGS, UNARY_WRITE_BUGS
 from tests.planted.cache_bugs import CACHE_BUGS
+from tests.planted.device_bugs import DEVICE_BUGS
 from tests.planted.disk_bugs import DISK_BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.found_bugs import FOUND_BUGS
@@ -44,6 +45,7 @@ EVERY_BUG = BUGS | {
         *PUT_QUEUE_BUGS,
         *MIRROR_BUGS,
         *WRITE_BEHIND_BUGS,
+        *DEVICE_BUGS,
         *ROLLOUT_BUGS,
         *MQTT_BUGS,
         *RACE_BUGS,

@@ -1,4 +1,8 @@
-"""Bugs in device documents, which real nodes show: `python -m tests.planted.device_bugs [NAME...]`."""
+"""Bugs in device documents.
+
+Real nodes show those of `EDITS`: `python -m tests.planted.device_bugs [NAME...]`. `DEVICE_BUGS` need a call
+at the moment when a leader's copy is out of date, which only their finders arrange reliably.
+"""
 
 from __future__ import annotations
 
@@ -10,35 +14,60 @@ from pathlib import Path
 
 from tests.planted.planting import Bug, Edit, plant
 
+DEVICE_BUGS = (
+    Bug(
+        "device-blind-write",
+        "A document is stored although its key has changed since the leader computed it.",
+        "docs/internals/devices.md#the-writer",
+        "An update follows one that has timed out, and whose write is still in the log.",
+        (
+            Edit(
+                "holdfast_node.cache.operations",
+                "if op.presence or op.if_revision != NO_REVISION:",
+                "if (op.presence or op.if_revision != NO_REVISION) and not op.ends_with_revision:",
+            ),
+        ),
+    ),
+    Bug(
+        "device-stale-draft",
+        "A call that writes nothing is answered from the leader's copy without a read round.",
+        "docs/internals/devices.md#the-writer",
+        "The leader is cut off from its followers.",
+        (Edit("holdfast_node.devices.writer", "= int(Level.LINEARIZABLE)", "= Level.ANY.value"),),
+    ),
+    Bug(
+        "device-stale-read",
+        "The unary get of a device reads any replica.",
+        "docs/internals/devices.md#read-levels",
+        "The node that is called has missed an update.",
+        (
+            Edit(
+                "holdfast_node.devices.store",
+                "Final = pb.Get(level=LEVEL_LINEARIZABLE)",
+                "Final = pb.Get(level='LEVEL_ANY')",
+            ),
+        ),
+    ),
+)
 SECTION = "holdfast._shared.documents.section"
 EDITS = {
     "no-deletions": Edit(SECTION, "patches.put(patch, gone, None)", "pass"),
-    "one-too-many": Edit(SECTION, "(self._revisions, revision)", "(self._revisions, revision - 1)"),
-    "last-change-only": Edit(SECTION, "first, self._tree", "len(self._revisions) - 1, self._tree"),
+    "one-too-many": Edit(SECTION, "(self._revisions, revision)\n", "(self._revisions, revision - 1)\n"),
+    "last-change-only": Edit(
+        SECTION, "bisect_right(self._revisions, revision)\n", "len(self._revisions) - 1\n"
+    ),
     "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
-    "blind-write": Edit(
-        "holdfast._shared.documents.writing",
-        "    return Draft(found, document, effect, operation)",
-        "    if effect is not Effect.REMOVE:\n"
-        "        operation.put.value = operation.compare_and_set.value\n"
-        "    return Draft(found, document, effect, operation)",
-    ),
-    "stale-read": Edit(
-        "holdfast_node.devices.store",
-        "Final = pb.Get(level=LEVEL_LINEARIZABLE)",
-        "Final = pb.Get(level='LEVEL_ANY')",
-    ),
     "deaf-after-split": Edit(
         "holdfast_node.devices.signals", "self.is_over = True\n        self.set()", "pass"
     ),
 }
 TOO_LITTLE = "too little"
 RUNS_MAX = 3
-FAULTS = {
-    "blind-write": ("transfer-leader", "isolate-leader", "kill-leader"),
-    "stale-read": ("transfer-leader", "isolate-leader", "pause-follower"),
-    "deaf-after-split": ("reshape",),
-}
+FAULTS = {"deaf-after-split": ("reshape",)}
+
+
+def bug_of(name: str) -> Bug:
+    return Bug(name, "", "", "", (EDITS[name],))
 
 
 def broken_rules(name: str, folder: Path) -> set[str]:
@@ -79,6 +108,6 @@ def main() -> bool:
 if __name__ == "__main__":
     if sys.argv[1:2] != ["--node"]:
         sys.exit(main())
-    plant(Bug(sys.argv[2], "", "", "", (EDITS[sys.argv[2]],)))
+    plant(bug_of(sys.argv[2]))
     del sys.argv[1:3]
     runpy.run_module("holdfast_node", run_name="__main__")

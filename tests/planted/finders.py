@@ -85,6 +85,14 @@ FINDERS = {
         },
     ),
     **_in_file(
+        "virtual/test_device_writer.py",
+        {
+            "test_an_update_does_not_overwrite_one_that_has_timed_out": ["device-blind-write"],
+            "test_a_deposed_leader_decides_nothing_by_its_stale_copy": ["device-stale-draft"],
+            "test_a_get_does_not_trust_a_replica_that_has_missed_an_update": ["device-stale-read"],
+        },
+    ),
+    **_in_file(
         "property/test_released_results.py",
         {"test_results_events_and_digest_are_those_of_the_release": [bug.name for bug in PUT_BUGS]},
     ),

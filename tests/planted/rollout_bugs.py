@@ -84,8 +84,8 @@ _BY_SCHEDULE = (
         _DESIGN,
         "A write of the step meets a conflict after the undo, and is computed again.",
         (
-            Edit(_STEPS, "mark.step >= request.step", "mark.step == request.step"),
-            Edit(_STEPS, "inputs.fetched((self, revision), allow)", "pass"),
+            Edit(_STEPS, "mark.step >= request.step", "request.step == mark.step"),
+            Edit(_STEPS, "inputs.fetched((self, revision), allow)", "pass  # the rollout is not read again"),
         ),
     ),
     Bug(

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.planted import planting
+from tests.planted import device_bugs, planting
 from tests.planted.bugs import EVERY_BUG
 from tests.planted.planting import Bug, Edit, PlantingError, edited, plant, source_of
 
@@ -42,10 +42,10 @@ def run(*arguments: str, folder: Path = ROOT) -> subprocess.CompletedProcess[str
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", EVERY_BUG)
+@pytest.mark.parametrize("name", [*EVERY_BUG, *device_bugs.EDITS])
 def test_every_edit_fits_the_current_sources(name: str) -> None:
     """The replaced text occurs exactly once in its module, and the edited module compiles."""
-    planted = EVERY_BUG[name]
+    planted = EVERY_BUG.get(name) or device_bugs.bug_of(name)
 
     for module in planted.modules:
         file = source_of(planted, module)

@@ -141,6 +141,33 @@ async def test_the_retry_of_an_update_that_has_timed_out_counts_once(cluster, co
     await hold_nothing(contexts)
 
 
+@with_cluster(1)
+async def test_an_update_does_not_overwrite_one_that_has_timed_out(cluster):
+    """It is first computed from a copy that lacks the earlier one."""
+    stream = await with_devices(cluster, "a")
+
+    with slow_disks(cluster.nodes[1], seconds=0.4):
+        (late,) = await stream.ask(update("a", desired='{"x":1}'), timeout_ms=200)
+        await stream.ask(update("a", desired='{"y":1}'))
+
+    assert late.error.outcome == types_pb2.OUTCOME_UNKNOWN
+    assert desired(*await stream.ask(get("a"))) == {"x": 1, "y": 1}
+
+
+@with_cluster()
+async def test_a_get_does_not_trust_a_replica_that_has_missed_an_update(cluster):
+    stream = await with_devices(cluster, "a")
+    await cluster.verify()
+    cluster.links.cut(between([3], [1, 2]))
+    await stream.ask(report("a", 1))
+
+    asking = asyncio.ensure_future(call(cluster.stubs(3).devices, "Get", "a"))
+    await asyncio.wait([asking], timeout=0.2)
+    cluster.links.heal()
+
+    assert (await asking).document.version == 2
+
+
 @with_cluster()
 async def test_no_update_overtakes_one_whose_outcome_is_unknown(cluster, seen):
     stream = await with_devices(cluster, "a")
