@@ -64,11 +64,13 @@ async def test_a_write_that_arrives_after_its_deadline_has_no_effect(cluster):
     await fleet(cluster)
     before = await replace_lamp(stub := cluster.stubs(1).devices)
     writes = [operation(method, within_ms=100) for method in WRITES]
+    # This one never reaches the log, and the record of an earlier attempt may be gone.
+    writes.append(operation("Update", within_ms=100, desired='{"b":1}', first_attempt=True))
     await asyncio.sleep(0.5)
 
     results = await Stream(cluster, 1, "session").ask(*writes)
 
-    assert [each.error.reason for each in results] == [Reason.TOO_LATE] * len(WRITES)
+    assert [each.error.reason for each in results] == [Reason.TOO_LATE] * len(writes)
     assert await call(stub, "Get", "lamp") == before
 
 

@@ -46,18 +46,25 @@ async def test_all_nodes_update_and_watch_one_device_through_a_split(cluster):
     await update_and_watch(range(8, 16))
 
 
+async def displace_receipts(stub, device):
+    """Counts `a` up to 69 with request ids. The SDK's updates need none, and so leave no receipts."""
+    for number in range(2, 70):
+        await call(stub, "Update", device, desired=f'{{"a":{number}}}', request_id=str(number))
+
+
 @with_cluster(4, settings=WITH_DEVICE_PORT)
 async def test_a_repeat_does_not_undo_a_later_update(cluster):
     """At another node it gets the first answer. When its receipt is gone, the outcome is unknown."""
     devices, stubs = (await fleet(cluster)).devices, device_stubs(cluster)
     request = {"desired": '{"a":0}', "request_id": "x", "if_revision": 0}
     first = await call(stubs[0], "Update", "twice", **request)
-    await devices.update("twice", {"a": 1})
+    for number in range(70):
+        await devices.update("twice", {"a": -number})
     again = await call(stubs[1], "Update", "twice", **request)
     assert (again.revision, again.created, again.repeated) == (first.revision, True, True)
+    assert await devices.get_desired("twice") == {"a": -69}
 
-    for number in range(2, 70):
-        await devices.update("twice", {"a": number})
+    await displace_receipts(stubs[1], "twice")
     with pytest.raises(grpc.RpcError, match="TOO_LATE"):
         await call(stubs[2], "Update", "twice", **request, waited_ms=58_000)
     answer = await call(stubs[3], "Sync", "twice", request_id="mine")
@@ -90,9 +97,9 @@ async def test_the_repeat_of_a_retry_policy_is_served_only_if_it_cannot_count_tw
     failed = await error_of(repeat(stub, "Update", desired="{}", request_id="y", if_revision=99))
     assert (failed.reason, failed.outcome) == (Reason.CONDITION_FAILED, Outcome.UNKNOWN)
 
-    for number in range(2, 70):
-        await devices.update("lamp", {"a": number})
+    await displace_receipts(stub, "lamp")
     assert (await error_of(repeat(stub, "Update", **update))).reason == Reason.TOO_LATE
+    assert await devices.get_desired("lamp") == {"a": 69}
     assert (await repeat(stub, "Delete", created_ms=(await repeat(stub, "Get")).document.created_ms)).deleted
 
 

@@ -31,10 +31,15 @@ async def test_a_new_connection_is_checked_although_the_stream_to_its_address_wo
     await asyncio.sleep(10)
     with redirected(cluster.nodes.values(), other):
         async with client.watch(prefix="whose", or_snapshot=True) as watch:
+            await client.devices.sync("gate", timeout_s=1)
+            (stream,) = client._backend.streams.ready()
+            stream.writes_devices = False  # as with a node of 0.6.0, a sync is now a unary call
             with pytest.raises(holdfast.HoldfastError):
                 await client.devices.sync("door", timeout_s=1)
             assert not watch.points
-    assert await (await cluster.client("fleet", endpoints=other.address)).devices.get("door") is None
+    theirs = (await cluster.client("fleet", endpoints=other.address)).devices
+    assert [await theirs.get("gate"), await theirs.get("door")] == [None, None]
+    assert await client.devices.get("gate") is not None
     assert await whose(client) == "ours"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from unittest.mock import patch
 
 import holdfast
@@ -333,8 +334,9 @@ async def test_a_large_value_passes_a_slow_link(cluster, is_put):
     assert (await client.get("k")).value == value
 
 
+@pytest.mark.parametrize("is_unary", [False, True])
 @with_cluster()
-async def test_a_call_whose_time_ends_during_a_connect_fails_with_deadline(cluster):
+async def test_a_call_whose_time_ends_during_a_connect_fails_with_deadline(cluster, is_unary):
     """STOPPED would say that the node cannot be reached, which is not known yet."""
     await cluster.create("fleet", eviction="EVICTION_NOEVICT")
     client = await cluster.client("fleet")
@@ -343,8 +345,11 @@ async def test_a_call_whose_time_ends_during_a_connect_fails_with_deadline(clust
     cluster.world.network.reset(CLIENTS)
     await asyncio.sleep(0.01)
 
-    with pytest.raises(holdfast.DeadlineError, match="in the rest of the call's time"):
-        await client.devices.sync("door", timeout_s=0.5)
+    asking = client.devices.get_schema if is_unary else partial(client.devices.sync, "door")
+    message = "in the rest of the call's time" if is_unary else "no answer within 0.5 s"
+
+    with pytest.raises(holdfast.DeadlineError, match=message):
+        await asking(timeout_s=0.5)
 
 
 async def put_during_a_freeze(cluster, client):

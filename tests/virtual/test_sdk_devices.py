@@ -57,8 +57,10 @@ async def test_only_an_older_node_gets_unary_calls(cluster):
 async def test_a_retry_in_doubt_never_undoes_later_updates(cluster, later_updates, is_older):
     """Below level 8, the request id finds the receipt. Without it, only `waited_ms` stops the retry."""
     client, other = await fleet(cluster), await cluster.client("fleet")
-    await client.devices.update("lamp", {"a": "start"})
+    await other.devices.update("lamp", {"a": "start"})
+    await client.devices.get("lamp")
     make_nodes_older(client, takes_devices=True)
+    make_nodes_older(other, takes_devices=True)  # so that its updates leave receipts too
     (stream,) = client._backend.streams.ready()
     held = asyncio.get_running_loop().create_future()
     with patch.object(stream, "_settle", held.set_result):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from functools import partial
 
 import pytest
 from holdfast.v1 import cache_pb2 as pb
@@ -80,20 +81,28 @@ async def test_attempts_at_the_same_time_take_effect_once(cluster):
 
 
 @with_cluster(1)
-async def test_an_idempotency_key_that_cannot_be_honoured_is_refused(cluster):
-    """Nothing is written."""
+async def test_an_idempotency_key_that_cannot_be_honoured_is_refused(cluster, contexts):
+    """Nothing is written. The write of a device can have a key only from feature level 8."""
+    await cluster.create("fleet", eviction="EVICTION_NOEVICT")
+    to_devices = partial(call, cluster, namespace="fleet", service="devices")
+    update = devices_pb2.DevicesUpdateRequest(device="never", desired='{"a":1}')
     request_id = {"session": bytes(16), "sequence": 1, "not_after_ms": 1}
     calls = [
         call(cluster, add("never"), once=""),
         call(cluster, add("never"), once="x" * 256),
         call(cluster, add("never", request_id=request_id), once="x"),
         call(cluster, add("never"), once="x", more=[("idempotency-key", "x")]),
-        call(cluster, devices_pb2.DevicesUpdateRequest(), once="x", service="devices"),
+        to_devices(update, once=""),
+        to_devices(devices_pb2.DevicesSetSchemaRequest(schema="{}"), once="x"),
     ]
     problems = [await error_of(each) for each in calls]
+    contexts[0].feature_level = 7
+    problems.append(await error_of(to_devices(update, once="x")))
 
     assert {(each.reason, each.field) for each in problems} == {(types.REASON_INVALID, "idempotency-key")}
     assert not (await cluster.stubs(1).get("never")).found
+    assert not (await to_devices(devices_pb2.DevicesGetRequest(device="never"))).HasField("document")
+    assert not (await to_devices(devices_pb2.DevicesGetSchemaRequest())).schema
 
 
 @with_cluster(1)
