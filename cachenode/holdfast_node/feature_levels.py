@@ -70,6 +70,8 @@ FEATURES: Final = {
     8: (
         "a retried write of a device gets the version and the outcome of the attempt that took effect",
         "writes of devices can have idempotency keys, and count once in a session, also across a delete",
+        "a write of a device needs only its own shard, and emptying a namespace keeps its schema",
+        "deleting a device that is not cached wakes its watches",
     ),
 }
 """The features that each level adds, as `holdfast cluster upgrade` lists them."""
@@ -120,6 +122,7 @@ ROWS_LEVEL: Final = 7
 UNCACHED_ROWS_LEVEL: Final = 7
 
 ANSWERS_LEVEL: Final = 8
+RULES_LEVEL: Final = 8
 
 
 def known(level: int) -> int:

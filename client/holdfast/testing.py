@@ -25,6 +25,7 @@ from holdfast._fake_store import FakeStore
 from holdfast._process.home_loop import HomeLoop
 from holdfast._session.call import WRITE, Answer
 from holdfast._session.seen import Seen
+from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import real
 from holdfast._shared.protocol.arguments import Compare, Step, key_bytes
@@ -119,6 +120,7 @@ class FakeBackend:
         self.store = FakeStore()
         self.now_ms = now_ms
         self.created_ms: dict[bytes, int] = {}  # when each device's latest document was created
+        self.device_rules = NO_RULES  # they outlive the schema's key
         self.tombstones: set[bytes] = set()  # the devices whose documents were deleted
         self.injections: dict[str, deque[Injection]] = {method: deque() for method in METHODS}
         self.watches = FakeWatches(self.store)

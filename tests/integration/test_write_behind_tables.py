@@ -16,6 +16,7 @@ import pydantic
 import pytest
 import sqlalchemy as sql
 from holdfast import EventKind
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.home import Home
 from holdfast._shared.revised import ending_with
@@ -305,7 +306,7 @@ class Device:
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return (self.value, self.revision) if key == b"p/d" else (b"", 0)
 
-    known_schema, has_answers = "", True
+    rules, has_answers = DeviceRules(is_adopted=True), True
 
     async def write(self, request):
         return await carry_out(methods.WRITE_OF[type(request)](request, self), self)

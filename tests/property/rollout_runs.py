@@ -19,6 +19,7 @@ from contextlib import suppress
 import msgspec
 from holdfast._admin.methods import Admin
 from holdfast._fake_store import FakeStore
+from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
@@ -50,7 +51,7 @@ class Keys:
     searches_at_shards = has_tombstones = found_tombstone = False
     elapsed_ms = age_ms = 0
     is_full = False
-    home, known_schema = Home(0), None
+    home, rules = Home(0), NO_RULES
 
     def __init__(self, written=None, store=None, delay=None):
         self.written, self.store, self.delay = written, store or FakeStore(), delay

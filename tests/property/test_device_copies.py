@@ -5,6 +5,7 @@ import json
 import random
 
 import pytest
+from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.home import home_of
 from holdfast._shared.documents.store import DELETED_PREFIX
@@ -21,7 +22,7 @@ class Place:
 
     now_ms, age_ms, elapsed_ms, has_queues = 1000, 0, 0, True
     has_answers = has_tombstones = found_tombstone = False
-    known_schema = ""
+    rules = NO_RULES
 
     def __init__(self, name="fleet", drawn=0, incarnation=1, *, seals=True):
         self.home = home_of(name, drawn, incarnation, seals)

@@ -12,10 +12,11 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.shard_messages import map_message
 from holdfast.errors import Reason, error
@@ -33,7 +34,7 @@ from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.access_sync import SPREAD_S
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
-from holdfast_node.placement.cluster import Refusal, ids
+from holdfast_node.placement.cluster import Namespace, Refusal, ids
 from holdfast_node.placement.commands import SetPlanning
 from holdfast_node.placement.policies.node_choice import new_namespace
 from holdfast_node.requests.call import Call
@@ -75,6 +76,13 @@ async def formed_for(call: Call, context: NodeContext) -> None:
 
 def _saved_rows(table: AccessTable) -> dict[str, bytes]:
     return {key: row for key, row in table.rows.items() if key.startswith(_SAVED)}
+
+
+def _add_rules(catalog: pb.Catalog, spaces: Mapping[str, Namespace]) -> None:
+    """Adds the rules for devices. A restored cluster has yet to adopt the keys that come with them."""
+    for message in catalog.namespaces:
+        if rules := spaces[message.name].device_rules._replace(is_adopted=False).message():
+            message.device_rules.CopyFrom(rules)
 
 
 def _check_readable(rows: Rows) -> None:
@@ -128,6 +136,7 @@ class CatalogCalls:
             access=_saved_rows(table),
             access_enabled=table.enabled or not context.authorizer.is_known.is_set(),
         )
+        _add_rules(catalog, core.namespaces)
         return pb.GetCatalogResponse(
             catalog=catalog,
             map=map_message(shards),
@@ -150,6 +159,7 @@ class CatalogCalls:
             access=_saved_rows(state.access),
             access_enabled=state.access.enabled,
         )
+        _add_rules(catalog, state.namespaces)
         return pb.GetCatalogResponse(
             catalog=catalog,
             map=map_message(leading.controller.map()),
@@ -194,7 +204,10 @@ class CatalogCalls:
         if leading.state.level >= MIRRORS_LEVEL:
             mirror = Mirror.of(request.namespace.mirror).after_loss()
             namespace = namespace._replace(mirror=mirror, home=request.namespace.home)
-        namespace = namespace._replace(consumers=tuple(map(Consumer.of, request.namespace.consumers)))
+        namespace = namespace._replace(
+            consumers=tuple(map(Consumer.of, request.namespace.consumers)),
+            device_rules=DeviceRules.of(request.namespace.device_rules),
+        )
         async with self._writer.lock:
             restore = require_restore(leading.state.access, request.id)
             if namespace.name not in restore.namespaces:

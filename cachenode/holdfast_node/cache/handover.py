@@ -82,7 +82,8 @@ def joined(
     whole.level = max(space.level for space in spaces)
     newest = max((space.policy for space in spaces), key=attrgetter("epoch"))
     if newest.epoch:  # a source may have been sealed before it learned of a consumer, or of `noevict`
-        settings = {name: getattr(newest, name) for name in ("eviction", "epoch", "consumers", "mirror")}
+        names = "eviction", "epoch", "consumers", "mirror", "device_rules"
+        settings = {name: getattr(newest, name) for name in names}
         whole.set_policy(whole.policy._replace(**settings))
     whole.hand = spaces[0].hand
     for space, shift_ms in zip(spaces, shifts, strict=True):

@@ -194,6 +194,7 @@ class Op(Struct, frozen=True, gc=False):
             then has at least 4 bytes.
         many: The columns of a GET_MANY or PUT_MANY.
         leaves_tombstone: Whether the DELETE of one key leaves a tombstone.
+        kept_version: The version of a device that the DELETE of one key has the shard remember, or 0.
         answer: For a write that was computed from a DEVICE_CALL, the value that its session records. `check`
             is then that of the call.
     """
@@ -224,6 +225,7 @@ class Op(Struct, frozen=True, gc=False):
     many: Columns | None = None
     leaves_tombstone: bool = False
     answer: bytes = b""
+    kept_version: int = 0
 
     @property
     def is_write(self) -> bool:

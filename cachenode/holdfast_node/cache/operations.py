@@ -49,7 +49,7 @@ from holdfast_node.cache.op import (
 from holdfast_node.cache.op import PUT as PUT_OP
 from holdfast_node.cache.policy import Size
 from holdfast_node.cache.results import ManyResults, OpResult, Page, TxnOutcome
-from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, RULES_LEVEL
 
 _INTEGER = re.compile(rb"-?[0-9]{1,19}\Z")
 _unpack = HEADER.unpack_from
@@ -182,8 +182,10 @@ def write(space: Keyspace, op: Op) -> OpResult:
     old = space.live(key) if space.pages.deadlines.count else space.pages.get(key)
     revision = space.revision + 1
     result, event, record = _STEPS[kind](op, old, space.stamp_ms, revision)
-    if op.leaves_tombstone and not result.error:
-        tombstones.add(space.tombstones, key, space.stamp_ms)
+    if (op.leaves_tombstone or op.kept_version) and not result.error:
+        is_news = tombstones.add(space, key, op.kept_version, is_deleted=op.leaves_tombstone)
+        if is_news and not event and space.level >= RULES_LEVEL:  # a device may be watching its absent key
+            result, event = OpResult(0, revision), DELETED
     if not event:
         return result
     if record is not None:

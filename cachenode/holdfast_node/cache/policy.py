@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from holdfast._shared.device_rules import NO_RULES, DeviceRules
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import types_pb2
 from msgspec.structs import replace
@@ -86,6 +87,10 @@ class Consumer(NamedTuple):
     @property
     def is_of_write_behind(self) -> bool:
         return self.stores and self.name.startswith(("write-behind.", "write-behind-"))
+
+    @property
+    def is_of_mirror(self) -> bool:
+        return self.starts_over and self.name.startswith("mirror-")
 
     def wants(self, place: bytes) -> bool:
         return place.startswith(self.prefix, self.hash_bytes)
@@ -196,6 +201,7 @@ class Policy(NamedTuple):
     consumers: tuple[Consumer, ...] = ()
     queue_bytes_max: int = 0
     mirror: Mirror = NO_MIRROR
+    device_rules: DeviceRules = NO_RULES
 
     def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
         """Returns the policy with `sizes` as the shard's share of the namespace's limits.

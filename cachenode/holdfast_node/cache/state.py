@@ -40,7 +40,7 @@ from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Entry
 from holdfast_node.cache.encoding.operations import decode_writes
 from holdfast_node.cache.encoding.snapshot import Builder, Image
-from holdfast_node.cache.keyspace import eviction
+from holdfast_node.cache.keyspace import eviction, tombstones
 from holdfast_node.cache.keyspace.event_log import Change
 from holdfast_node.cache.keyspace.history import Chunk, Event, RemainingEvents, event_of
 from holdfast_node.cache.keyspace.pages import Pages
@@ -431,9 +431,8 @@ class State:
             if record is not None and not 0 < HEADER.unpack_from(record)[2] <= hide_expired_at
         )
 
-    def has_tombstone(self, key: bytes) -> bool:
-        """Returns whether an absent key is known to have been deleted on purpose."""
-        return self._space.tombstones.get(key) is not None
+    def tombstone(self, key: bytes) -> tombstones.Tombstone:
+        return tombstones.of(self._space, key)
 
     def is_due(self, ops: Sequence[Op], due_ms: int) -> bool:
         """Returns whether these reads may see a key whose deadline is at or before `due_ms`."""

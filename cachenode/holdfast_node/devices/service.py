@@ -13,6 +13,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
+from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import checks, methods
 from holdfast._shared.documents.home import Home, home_of
 from holdfast._shared.protocol.arguments import checked_namespace
@@ -20,14 +21,18 @@ from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
+from holdfast_node.access.authorizer import NODE
+from holdfast_node.access.identity import Holder
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.devices import levels, operations, repeats, schemas
+from holdfast_node.devices import levels, operations, repeats
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.forwarding import Routes
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.permissions import authorize, only_observes
+from holdfast_node.devices.rules import RuleKeeper
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import ClusterStore, Shared
+from holdfast_node.devices.versions import VersionCopies
 from holdfast_node.devices.writer import DeviceWriter
 from holdfast_node.feature_levels import (
     DEVICE_CREDENTIALS_LEVEL,
@@ -40,13 +45,14 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
 from holdfast_node.requests.admission import Queue, Ticket
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
 from holdfast_node.requests.outbox import Outbox
 from holdfast_node.requests.request import RequestSpec
 from holdfast_node.rpc.permissions import recorded
+from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.origin import Origin
 
@@ -54,6 +60,7 @@ REOPEN_S: Final = 0.2
 """The average pause of a watch whose shard has moved."""
 PAUSE_S_MAX: Final = 3.0
 """The longest pause of an open watch while the queue is full."""
+OWN_CALL_S: Final = 3.0
 FOLLOWERS_MAX: Final = 512
 """The most queued calls that may be under way beside another call of their device. Further ones get BUSY."""
 
@@ -64,9 +71,10 @@ Finish = Callable[[Any, Origin | None], None]
 class DevicesService:
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
-        self.schemas = schemas.Schemas(context.now)
-        routes = Routes(context, gateway, forwarder, self._in_task)
-        self._shared = Shared(routes, self.schemas, asyncio.Lock(), set(), {})
+        routes = Routes(context, gateway, forwarder, self.in_task)
+        copies = VersionCopies(core, self.own_store, self.in_task)
+        self._shared = Shared(routes, copies.write, asyncio.Lock(), set(), {})
+        self._rules = RuleKeeper(context, core, LeaderCalls(context, core, forwarder), self)
         self.writer = DeviceWriter(context, self)
         context.start_device_calls = self.writer.start
         self._signals = Signals(context, forwarder)
@@ -79,12 +87,11 @@ class DevicesService:
         core.metadata_listeners.add(self._forget_deleted_namespaces)
 
     def _forget_deleted_namespaces(self) -> None:
-        """Drops the schemas, bridge runs and queues of deleted namespaces.
+        """Drops the bridge runs and queues of deleted namespaces.
 
         A queue that still has calls finishes them, because they and its timer refer to it.
         """
         names, runs = self._core.namespaces, self._shared.runs
-        self.schemas.keep_only(names)
         for name in runs.keys() - names.keys():
             del runs[name]
         for name, callers in list(self._queues):
@@ -126,7 +133,7 @@ class DevicesService:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _in_task(self, work: Coroutine[Any, Any, Any], done: Callable[[Any], None]) -> None:
+    def in_task(self, work: Coroutine[Any, Any, Any], done: Callable[[Any], None]) -> None:
         """Passes the result of `work`, or its error, to `done`."""
 
         async def run() -> None:
@@ -199,9 +206,7 @@ class DevicesService:
         self._authorize(call, "SetSchema", request)
         is_recorded = self._context.authorizer.enabled
         with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
-            response = await methods.set_schema(self.store(request.namespace, call), request)
-        await asyncio.sleep(1.1 * schemas.VALID_S)
-        return response
+            return await self._rules.set_schema(request, call)
 
     def _enter_write(self, method: str, request: Any, call: Call, done: Done) -> None:
         finish = partial(repeats.finish, request, call, done)
@@ -305,13 +310,15 @@ class DevicesService:
         if method == "Get":
             request.fetch |= is_device
             store.follow(request.device.encode())
-        self._in_task(self._serve(store, method, request), partial(_finish, store, request, is_device, done))
+        self.in_task(self._serve(store, method, request), partial(_finish, store, request, is_device, done))
 
     async def _serve(self, store: ClusterStore, method: str, request: Any) -> Any:
         mirror = self.mirror_of(request.namespace)
         await store.make_way(request.ByteSize())
         if method == "Get" and (request.level or request.bound_ms):
             response = await levels.get(store, request, levels.options_of(request, self._context), mirror)
+        elif method == "GetSchema":
+            response = await self._rules.get_schema(store, request)
         else:
             response = await methods.UNARY[method](store, request)
         if store.age_ms:
@@ -320,7 +327,15 @@ class DevicesService:
 
     def store(self, namespace: str, call: Call) -> ClusterStore:
         """Returns access to a namespace's keys, for a call whose permissions have been checked."""
-        return ClusterStore(self._shared, namespace, call, self.home(namespace))
+        space = self._core.namespaces.get(namespace)
+        rules = space.device_rules if space else NO_RULES
+        return ClusterStore(self._shared, namespace, call, self.home(namespace), rules)
+
+    def own_store(self, namespace: str) -> ClusterStore:
+        """Returns access to a namespace's keys for work that the node does by itself."""
+        context = self._context
+        caller = Caller(context.authorizer, Credentials(holder=Holder(NODE)), context.is_node_proof)
+        return self.store(namespace, Call(caller, context.now(), OWN_CALL_S))
 
     def home(self, namespace: str) -> Home:
         """Returns the namespace's `Home`: its identity, and how its documents are stored."""

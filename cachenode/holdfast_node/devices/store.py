@@ -6,10 +6,10 @@ It implements `holdfast._shared.documents.store.Store`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.documents import methods, schema
+from holdfast._shared.device_rules import NO_RULES, DeviceRules
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.protocol import wire
@@ -24,7 +24,6 @@ from msgspec.structs import replace
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices.forwarding import ForwardedWrite, Routes
 from holdfast_node.devices.repeats import operation_of
-from holdfast_node.devices.schemas import Schemas
 from holdfast_node.feature_levels import (
     ANSWERS_LEVEL,
     CONNECTIONS_LEVEL,
@@ -59,7 +58,7 @@ class Shared(NamedTuple):
     """
 
     routes: Routes
-    schemas: Schemas
+    copy_version: Callable[[ClusterStore, str, int], Awaitable[None]]
     large: asyncio.Lock
     scanning: set[ClusterStore]
     runs: dict[str, tuple[float, int]]
@@ -68,8 +67,10 @@ class Shared(NamedTuple):
 class ClusterStore:
     """Reads and writes keys through the gateway, for a call whose permissions have been checked."""
 
-    def __init__(self, shared: Shared, namespace: str, call: Call, home: Home) -> None:
-        self.routes, self._schemas, self._large, self._scanning, self._runs = shared
+    def __init__(
+        self, shared: Shared, namespace: str, call: Call, home: Home, rules: DeviceRules = NO_RULES
+    ) -> None:
+        self.routes, self._copy_version, self._large, self._scanning, self._runs = shared
         self._context, self._gateway, self.in_task = (
             self.routes.context,
             self.routes.gateway,
@@ -79,7 +80,7 @@ class ClusterStore:
         self.call, self._answered_at = call, call.began
         self._has_begun = self._is_large = False
         self._is_admitted, self.found_tombstone = call.is_admitted, False
-        self.now_ms, self.home, self.age_ms = 0, home, 0
+        self.now_ms, self.home, self.rules, self.age_ms = 0, home, rules, 0
         self._followed = b""
         self._origin: Origin | None = None  # The origin of the latest result for the followed key.
 
@@ -253,22 +254,8 @@ class ClusterStore:
             raise outcome
         return outcome
 
-    @property
-    def known_schema(self) -> str | None:
-        if self._schemas.begins_renewal(self.namespace):
-            self.in_task(self._read_schema(), lambda _: None)
-        return self._schemas.get(self.namespace)
-
-    async def schema(self) -> str:
-        text = self._schemas.get(self.namespace)
-        return await self._read_schema() if text is None else text
-
-    async def _read_schema(self) -> str:
-        now, text = self._context.now(), (await methods.get_schema(self)).schema
-        if text:
-            await schema.prepare(text, self.take_turn)
-        self._schemas.put(self.namespace, text, now)
-        return text
+    async def copy_version(self, device: str, version: int) -> None:
+        await self._copy_version(self, device, version)
 
     async def bridge_run(self) -> int:
         if (

@@ -21,9 +21,10 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from holdfast._shared import retry
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents.inputs import Inputs, Lacking
 from holdfast._shared.documents.methods import WRITE_OF
 from holdfast._shared.documents.store import Found
@@ -41,7 +42,7 @@ from holdfast_node.cache.op import DEVICE_METHODS, GET, DeviceCall, Op
 from holdfast_node.cache.operations import get_result
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.runs import untimely
-from holdfast_node.devices import operations
+from holdfast_node.devices import operations, rules
 from holdfast_node.devices.store import LARGE_BYTES, ClusterStore, age_of
 from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.requests import admission, messages
@@ -74,11 +75,20 @@ class Namespaces(Protocol):
     def store(self, namespace: str, call: Call) -> ClusterStore: ...
 
 
+class _Basis(NamedTuple):
+    """All that a draft depends on at its shard. `earlier` is the session's record of an earlier attempt."""
+
+    found: Found
+    kept_version: int
+    earlier: OpResult | None
+    rules: DeviceRules
+
+
 class _Call:
     """A device call at its leader.
 
     Attributes:
-        found: What the draft was computed from, with the session's record of an earlier attempt.
+        basis: What the draft was computed from.
         check: What tells a retry from another call with the same sequence.
         draft: The latest draft, or the error in its place.
         age_ms: What a read round has said of the data's age, or None as long as nothing proves it current.
@@ -86,7 +96,7 @@ class _Call:
     """
 
     write: Write | None = None
-    found: tuple[Found, OpResult | None] | None = None
+    basis: _Basis | None = None
     draft: Draft | HoldfastError
     age_ms: int | None = None
     may_write = True
@@ -134,6 +144,9 @@ class _Part:
         self.due: list[_Call] = []
         self.ended: list[tuple[Op, OpResult | HoldfastError]] = []
         self.waiting_reads: list[Callable[[], None]] = []
+
+    def read_rules(self) -> None:
+        self.rules = rules.at(self.shard, self.store.place_of)
 
     @property
     def settled(self) -> bool:
@@ -214,20 +227,23 @@ class DeviceWriter:
             if part.due:
                 self._due[part] = None
             self._advance(part, [call for call in calls if call in part.calls])
-            self._calls_left -= len(calls) * (SCHEMA_WEIGHT if part.inputs.has_rules else 1)
+            self._calls_left -= len(calls) * (SCHEMA_WEIGHT if part.inputs.has_schema else 1)
             self._plan_pass()
 
     def _advance(self, part: _Part, calls: list[_Call]) -> None:
         """Computes calls, and starts the write, the read or the wait that each one needs."""
         refusal, now_ms = self._refusal(part), self._context.stamp_ms(part.shard)
         is_mirror = part.shard.state.policy.mirror.role and part.shard.state.refuses_writes_at(now_ms)
+        # A leader that has just won may not have applied the latest rules, which no condition would notice.
+        reads_first = is_mirror or not part.shard.group.is_leader
+        part.read_rules()
         reads: list[_Call] = []
         writes: dict[bytes, list[tuple[_Call, bytes, Op]]] = {}  # by session
         for call in calls:
             try:
                 if failure := call.line.failures.get(part.batch) or refusal or self._refusal_of(call):
                     self._end(call, failure)
-                elif not (is_mirror and call.age_ms is None) and (write := self._compute(call, now_ms)):
+                elif not (reads_first and call.age_ms is None) and (write := self._compute(call, now_ms)):
                     writes.setdefault(self._session_of(call), []).append((call, *write))
                 elif call.age_ms is None:
                     reads.append(call)
@@ -279,7 +295,7 @@ class DeviceWriter:
     def _compute(self, call: _Call, now_ms: int) -> tuple[bytes, Op] | None:
         """Sets the call's draft. Returns its write, encoded and decoded, or None if it has none."""
         part, batch, given = call.part, call.part.batch, call.given
-        found, earlier = call.found = self._find(call)
+        found, kept_version, earlier, part.inputs.rules = call.basis = self._find(call)
         part.inputs.has_turn, call.has_turn = call.has_turn, False
         if len(given.data) > LARGE_BYTES or len(found.value) > LARGE_BYTES:
             part.inputs.make_way()
@@ -293,7 +309,8 @@ class DeviceWriter:
             call.write = self.write_of[type(given.request)](given.request, part.store)
         now = self._context.now()
         may_write, elapsed_ms = call.may_write and not found.age_ms, int(1000 * (now - batch.began))
-        attempt = Attempt(part.inputs, now_ms, may_write, elapsed_ms, bool(self._session_of(call)))
+        in_session = bool(self._session_of(call))
+        attempt = Attempt(part.inputs, now_ms, may_write, elapsed_ms, in_session, None, None, kept_version)
         if earlier is not None:
             answer = getattr(pb.Result.FromString(earlier.value), given.field) if earlier.value else None
             # With a consumer, the delete of a missing key has a revision too.
@@ -319,12 +336,12 @@ class DeviceWriter:
         """Returns the session that records the call's write, or b'' if none does."""
         return call.part.batch.session if call.op.not_after and call.write and call.write.counts_once else b""
 
-    def _find(self, call: _Call) -> tuple[Found, OpResult | None]:
-        """Returns what the shard has for the device now, and the record of an earlier attempt."""
+    def _find(self, call: _Call) -> _Basis:
+        """Returns what the shard has for the device now."""
         state, op = call.part.shard.state, call.op
         stored = get_result(state.pages.get(op.key), state.stamp_ms, state.stamp_ms)
-        has_tombstone = stored.value is None and state.has_tombstone(op.key)
-        found = Found(stored.value or b"", stored.revision, has_tombstone, call.age_ms or 0)
+        is_deleted, kept_version, _ = state.tombstone(op.key) if stored.value is None else (False, 0, 0)
+        found = Found(stored.value or b"", stored.revision, is_deleted, call.age_ms or 0)
         earlier = (
             state.sessions.result_of(call.part.batch.session, op, call.check, state.stamp_ms)
             if op.not_after
@@ -332,7 +349,7 @@ class DeviceWriter:
         )
         if earlier is not None and earlier.error:
             raise messages.error_of(earlier)
-        return found, earlier
+        return _Basis(found, kept_version, earlier, call.part.rules)
 
     def _resume(self, call: _Call, has_turn: bool, outcome: object) -> None:
         """Continues a call that has waited for an input or for its turn."""
@@ -365,6 +382,7 @@ class DeviceWriter:
         outcome: Any = reply.outcome
         if isinstance(reply, Read) and outcome is None:
             outcome = reply.shard.reads.read_values(reply, sys.maxsize)
+        part.read_rules()
         for at, op in enumerate(reply.ops):
             call = by_key[op.key]
             call.is_at_shard = False
@@ -391,17 +409,17 @@ class DeviceWriter:
     def _handle_round(self, call: _Call, age_ms: int) -> None:
         """Answers a call whose draft a read round has confirmed, or has it computed again."""
         call.age_ms = age_ms
-        if call.found == self._find(call):
+        if call.basis == self._find(call):
             self._answer(call)
         else:
             self._compute_soon(call)
 
     def _handle_failure(self, call: _Call, failure: HoldfastError) -> None:
-        has_met_earlier_attempt = failure.reason is Reason.SEQUENCE_REUSED and call.found != self._find(call)
+        has_met_earlier_attempt = failure.reason is Reason.SEQUENCE_REUSED and call.basis != self._find(call)
         if failure.reason is Reason.CONDITION_FAILED or has_met_earlier_attempt:
             call.age_ms = 0
             self._compute_soon(call)
-        elif call.found and isinstance(call.draft, Draft) and call.draft.can_do_without(failure):
+        elif call.basis and isinstance(call.draft, Draft) and call.draft.can_do_without(failure):
             call.may_write, call.age_ms = False, None
             self._compute_soon(call)
         else:

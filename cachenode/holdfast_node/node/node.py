@@ -116,6 +116,8 @@ class NodeCore:
         """The handler of access polls and updates, which access_sync.py sets."""
         self.receive_memory: Callable[[int, node_messages.MemoryReport], None] = lambda *_: None
         """The handler of memory reports, which process/memory_keeper.py sets."""
+        self.settle_rules: Callable[[str], None] = lambda _: None
+        """The handler of a namespace in `Report.unsettled_rules`, which devices/rules.py sets."""
         self.addresses = AddressBook(known.nodes, known.placement, known.placement_group)
         self.routing: Routing[Shard] = Routing(known.map)
         self.namespaces = {space.name: space for space in known.namespaces}
@@ -256,7 +258,7 @@ class NodeCore:
         budget_bytes = limit.bytes or space.budget_bytes
         return Policy(
             budget_bytes, space.eviction, limit=limit, epoch=self.epoch, consumers=space.consumers,
-            mirror=space.mirror,
+            mirror=space.mirror, device_rules=space.device_rules,
         )  # fmt: skip
 
     # ---- where the placement group is ------------------------------------------------------------------
@@ -297,6 +299,8 @@ class NodeCore:
             self.controller.receive_report(sender, report)
             if report.slices:
                 self._ledger.reported(self.controller, report.slices, self._clock.monotonic())
+            for namespace in report.unsettled_rules if self.controller.leads else ():
+                self.settle_rules(namespace)
 
     def update_addresses(self) -> None:
         """Gives clients a peer's new address at once, since it may lead before the address is published."""

@@ -122,6 +122,8 @@ class PlacementAgent:
         self.usage: Callable[[], tuple[node_messages.Usage, ...]] = tuple
         self.apply_slices: Callable[[node_messages.RateSlices], None] = lambda _: None
         """The handler of this node's rate slices. A process that has clients sets it, along with `usage`."""
+        self.unsettled_rules: Callable[[], tuple[str, ...]] = tuple
+        """Returns that field of a report. devices/rules.py sets it."""
         self.obeys = True
         """Whether orders are executed. They are ignored during a recovery."""
         self.plan_min = 0
@@ -185,7 +187,7 @@ class PlacementAgent:
 
     def _report(self) -> None:
         began = self._clock.monotonic()
-        self._send(self.report()._replace(usage=self.usage()))
+        self._send(self.report()._replace(usage=self.usage(), unsettled_rules=self.unsettled_rules()))
         self._rest = REPORT_REST * (self._clock.monotonic() - began)
 
     def _send(self, report: Report) -> None:

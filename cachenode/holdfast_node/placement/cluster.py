@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
+from holdfast._shared.device_rules import NO_RULES, DeviceRules
 from holdfast._shared.hosts import host_of
 from holdfast.errors import Reason
 from holdfast.units import Units
@@ -120,6 +121,7 @@ class Namespace(NamedTuple):
         eviction_policy: A name from eviction/policies.py, which needs feature level 4, or '' for CLOCK.
         leases: Whether leaders may serve linearizable reads under a lease. Needs feature level 5.
         uncompressed: If set, nodes train no dictionary on the values. Needs feature level 7.
+        device_rules: Needs feature level 8. devices/rules.py keeps them.
     """
 
     name: str
@@ -137,6 +139,7 @@ class Namespace(NamedTuple):
     home: int = 0
     leases: bool = False
     uncompressed: bool = False
+    device_rules: DeviceRules = NO_RULES
 
     @property
     def eviction_name(self) -> str:

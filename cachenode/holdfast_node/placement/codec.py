@@ -24,6 +24,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 from google.protobuf.message import Message
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.protocol.shard_messages import units_message, units_of
 from holdfast.units import Units
 
@@ -54,6 +55,7 @@ _OWN_CONVERTERS: Final[dict[Any, _Converter]] = {
     Limits: _Converter(limits_message, read_limits),
     LimitChanges | None: _Converter(dict, lambda message: present_limits(message) or None),
     Mirror: _Converter(Mirror.message, Mirror.of),  # absent without a role, unlike `Mirror | None`
+    DeviceRules: _Converter(DeviceRules.message, DeviceRules.of),
     Units | None: _Converter(units_message, units_of),
 }
 """Custom converters, keyed by the whole annotation of a field."""

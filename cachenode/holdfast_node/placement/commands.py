@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.device_rules import DeviceRules
 
 from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import UnknownEntryError, seal_message, seal_of
@@ -135,6 +136,7 @@ class SetNamespace(NamedTuple):
     home: int | None = None
     leases: bool | None = None
     uncompressed: bool | None = None
+    device_rules: DeviceRules | None = None
 
 
 class DeleteNamespace(NamedTuple):
@@ -240,6 +242,7 @@ def level_needed(command: Command) -> int:
         return max(
             feature_levels.LEASES_LEVEL if space.leases else 0,
             feature_levels.PAGES_LEVEL if space.uncompressed else 0,
+            feature_levels.RULES_LEVEL if any(space.device_rules) else 0,
             feature_levels.LIMITS_LEVEL if any(space.limits) else 0,
             feature_levels.MIRRORS_LEVEL if space.home or space.mirror.role else 0,
             feature_levels.EVICTION_LEVEL if space.eviction_policy else 0,
@@ -255,6 +258,7 @@ def level_needed(command: Command) -> int:
         feature_levels.EVICTION_LEVEL if command.eviction_policy is not None else 0,
         feature_levels.LEASES_LEVEL if command.leases is not None else 0,
         feature_levels.PAGES_LEVEL if command.uncompressed is not None else 0,
+        feature_levels.RULES_LEVEL if command.device_rules is not None else 0,
     )
 
 

@@ -13,6 +13,7 @@ import itertools
 from collections.abc import Sequence
 
 from holdfast._shared.consumers import drop_advice, has_consumers_text, settings_error
+from holdfast._shared.device_rules import NO_RULES
 from holdfast.errors import Reason
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 from holdfast.units import HASH_BYTES
@@ -182,6 +183,8 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     if isinstance(consumers, Refusal):
         return consumers
     changed = current._replace(limits=current.limits._replace(**limits), consumers=consumers, **wanted)
+    if changed.mirror.is_copy:  # its source's rules arrive as keys
+        changed = changed._replace(device_rules=NO_RULES)
     refusal = namespace_refusal(changed) or _mirror_refusal(current, changed)
     if refusal is not None:
         return refusal
@@ -190,6 +193,8 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     content.namespaces[c.name] = changed
     eviction_fields = wanted.keys() & {"eviction", "eviction_policy"}
     changes = [f"eviction: {current.eviction_name} -> {changed.eviction_name}"] if eviction_fields else []
+    if wanted.pop("device_rules", None):  # a schema is too long to show
+        changes.append("new rules for devices")
     changes += [
         f"{name}: {getattr(current, name)} -> {value}"
         for name, value in wanted.items()

@@ -216,6 +216,7 @@ class Report(NamedTuple):
     usage: tuple[Usage, ...] = ()
     machine: str = ""
     reached_nodes: int = 0
+    unsettled_rules: tuple[str, ...] = ()
 
 
 class SealOrder(NamedTuple):

@@ -54,8 +54,9 @@ class Methods:
             await self._records.set_home(record, home)
         return record
 
-    async def _fleet(self, record: Record, inputs: Inputs | None = None) -> Fleet:
-        return Fleet(inputs or Inputs(self._store), self._records, record, await self._store.schema())
+    async def _fleet(self, record: Record) -> Fleet:
+        inputs = Inputs(self._store)
+        return Fleet(inputs, self._records, record, await inputs.supply(inputs.schema))
 
     async def _shown(self, record: Record) -> pb.Rollout:
         rollout = record.message()
@@ -167,10 +168,12 @@ class Methods:
         record = await self._with_step(request)
         return await (await self._fleet(record)).step(request, record.saved["batch"][:BATCH_MAX])
 
-    async def allow(self, request: DeviceStep, inputs: Inputs, checked_ms: int) -> Allowed:
+    async def allow(self, request: DeviceStep, inputs: Inputs, rules: str, checked_ms: int) -> Allowed:
         """Reads a rollout for the writer of one of its devices. This is an `Allow`."""
         record = await self._with_step(request)
-        return Allowed(await self._fleet(record, inputs), Action(record.saved["action"]), checked_ms)
+        return Allowed(
+            Fleet(inputs, self._records, record, rules), Action(record.saved["action"]), checked_ms
+        )
 
     async def _with_step(self, request: pb.RolloutsStepRequest | DeviceStep) -> Record:
         """Returns the rollout if it has saved this step and still allows it, or raises CONDITION_FAILED."""

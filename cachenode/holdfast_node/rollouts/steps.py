@@ -25,8 +25,11 @@ class Allowed(NamedTuple):
     checked_ms: int
 
 
-Allow = Callable[[cache.DeviceStep, Inputs, int], Awaitable[Allowed]]
-"""Reads the rollout at a time after the given one. Raises CONDITION_FAILED unless it allows the step."""
+Allow = Callable[[cache.DeviceStep, Inputs, str, int], Awaitable[Allowed]]
+"""Reads the rollout at a time after the given one, for use with the given schema.
+
+Raises CONDITION_FAILED unless it allows the step.
+"""
 
 
 class DeviceStep(Write):
@@ -43,8 +46,9 @@ class DeviceStep(Write):
         self._first_revision = self._first_revision or revision
         if not revision:
             return Effect.NONE
-        allow = partial(self._allow, request, inputs, attempt.now_ms)
-        fleet, action, checked_ms = inputs.fetched((request.name, request.id, request.step), allow)
+        rules = inputs.schema()
+        allow = partial(self._allow, request, inputs, rules, attempt.now_ms)
+        fleet, action, checked_ms = inputs.fetched((request.name, request.id, request.step, rules), allow)
         mark = marks.find(document, fleet.change.id)
         if mark is not None and mark.step >= request.step:
             return Effect.NONE

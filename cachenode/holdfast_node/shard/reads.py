@@ -380,7 +380,7 @@ class Reads:
             if (value := result.value) is not None:
                 hits += 1
                 size += len(value)
-            elif op.key and state.has_tombstone(op.key):
+            elif op.key and state.tombstone(op.key).is_deleted:
                 result = _DELETED
             elif (size := size + _values_bytes(result)) > max_bytes and within:
                 break

@@ -148,7 +148,7 @@ class Write:
 
     def level_needed(self) -> int:
         """Returns the feature level that the frame needs. Unlike `level`, this inspects each operation."""
-        if any(op.answer for op in self.ops):
+        if any(op.answer or op.kept_version for op in self.ops):
             return ANSWERS_LEVEL
         if any(op.leaves_tombstone for op in self.ops):
             return TOMBSTONES_LEVEL

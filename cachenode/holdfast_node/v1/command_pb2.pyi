@@ -249,6 +249,7 @@ class Policy(_message.Message):
     CONSUMERS_FIELD_NUMBER: _builtins.int
     QUEUE_BYTES_MAX_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
+    DEVICE_RULES_FIELD_NUMBER: _builtins.int
     budget_bytes: _builtins.int
     """Maximum size of all keys, each counted as len(key) + len(value) + 64. Required, >= 1."""
     eviction: Global___Eviction.ValueType
@@ -275,6 +276,10 @@ class Policy(_message.Message):
     def mirror(self) -> _types_pb2.Mirror:
         """Level 4. It changes only with `epoch`."""
 
+    @_builtins.property
+    def device_rules(self) -> _types_pb2.DeviceRules:
+        """Level 8. They change only with `epoch`."""
+
     def __init__(
         self,
         *,
@@ -290,10 +295,11 @@ class Policy(_message.Message):
         consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
         queue_bytes_max: _builtins.int = ...,
         mirror: _types_pb2.Mirror | None = ...,
+        device_rules: _types_pb2.DeviceRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["device_rules", b"device_rules", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "mirror", b"mirror", "queue_bytes_max", b"queue_bytes_max", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "device_rules", b"device_rules", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "mirror", b"mirror", "queue_bytes_max", b"queue_bytes_max", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -166,6 +166,7 @@ class Report(_message.Message):
     USAGE_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
     REACHED_NODES_FIELD_NUMBER: _builtins.int
+    UNSETTLED_RULES_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
@@ -199,6 +200,10 @@ class Report(_message.Message):
     def usage(self) -> _containers.RepeatedCompositeFieldContainer[Global___Usage]:
         """The namespaces that its clients use. It needs no feature level either."""
 
+    @_builtins.property
+    def unsettled_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Level 8. The namespaces whose rules for devices disagree with a key in a shard that it leads."""
+
     def __init__(
         self,
         *,
@@ -216,10 +221,11 @@ class Report(_message.Message):
         usage: _abc.Iterable[Global___Usage] | None = ...,
         machine: _builtins.str = ...,
         reached_nodes: _builtins.int = ...,
+        unsettled_rules: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "memory", b"memory", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "machine", b"machine", "memory", b"memory", "program_level", b"program_level", "reached_nodes", b"reached_nodes", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "machine", b"machine", "memory", b"memory", "program_level", b"program_level", "reached_nodes", b"reached_nodes", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "unsettled_rules", b"unsettled_rules", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spare_cpu_percent: _TypeAlias = _typing.Literal["spare_cpu_percent"]  # noqa: Y015
     _WhichOneofArgType__spare_cpu_percent: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent"]  # noqa: Y015
@@ -1057,6 +1063,7 @@ class NamespaceMetadata(_message.Message):
     HOME_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
     UNCOMPRESSED_FIELD_NUMBER: _builtins.int
+    DEVICE_RULES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -1085,6 +1092,10 @@ class NamespaceMetadata(_message.Message):
     def mirror(self) -> _types_pb2.Mirror:
         """Level 4. As in holdfast.v1.Namespace."""
 
+    @_builtins.property
+    def device_rules(self) -> _types_pb2.DeviceRules:
+        """Level 8."""
+
     def __init__(
         self,
         *,
@@ -1102,10 +1113,11 @@ class NamespaceMetadata(_message.Message):
         home: _builtins.int = ...,
         leases: _builtins.bool = ...,
         uncompressed: _builtins.bool = ...,
+        device_rules: _types_pb2.DeviceRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["device_rules", b"device_rules", "limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "device_rules", b"device_rules", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -897,8 +897,11 @@ type Delete struct {
 	// Internal: the shard remembers that the key was deleted, so that Devices can tell it from a key that was never
 	// cached. Only for a single key, outside a transaction. Needs feature level 7.
 	LeavesTombstone bool `protobuf:"varint,6,opt,name=leaves_tombstone,json=leavesTombstone,proto3" json:"leaves_tombstone,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Internal: the shard remembers this as the last version of the key's device. Only for a single key, outside a
+	// transaction. Needs feature level 8.
+	KeptVersion   uint64 `protobuf:"varint,7,opt,name=kept_version,json=keptVersion,proto3" json:"kept_version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Delete) Reset() {
@@ -971,6 +974,13 @@ func (x *Delete) GetLeavesTombstone() bool {
 		return x.LeavesTombstone
 	}
 	return false
+}
+
+func (x *Delete) GetKeptVersion() uint64 {
+	if x != nil {
+		return x.KeptVersion
+	}
+	return 0
 }
 
 type DeleteResponse struct {
@@ -8308,7 +8318,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"request_id\x18\a \x01(\v2\x16.holdfast.v1.RequestIdR\trequestIdB\x0e\n" +
 	"\f_prefix_textB\r\n" +
 	"\v_start_textB\v\n" +
-	"\t_end_text\"\xef\x01\n" +
+	"\t_end_text\"\x92\x02\n" +
 	"\x06Delete\x12$\n" +
 	"\vif_revision\x18\x01 \x01(\x04H\x00R\n" +
 	"ifRevision\x88\x01\x01\x12'\n" +
@@ -8316,7 +8326,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x05range\x18\x03 \x01(\v2\x15.holdfast.v1.KeyRangeR\x05range\x12\x14\n" +
 	"\x05paged\x18\x04 \x01(\bR\x05paged\x12\x18\n" +
 	"\aremoves\x18\x05 \x01(\bR\aremoves\x12)\n" +
-	"\x10leaves_tombstone\x18\x06 \x01(\bR\x0fleavesTombstoneB\x0e\n" +
+	"\x10leaves_tombstone\x18\x06 \x01(\bR\x0fleavesTombstone\x12!\n" +
+	"\fkept_version\x18\a \x01(\x04R\vkeptVersionB\x0e\n" +
 	"\f_if_revision\"\xa3\x02\n" +
 	"\x0eDeleteResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x1a\n" +

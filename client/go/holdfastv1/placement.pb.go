@@ -4132,7 +4132,9 @@ type Namespace struct {
 	Uncompressed bool `protobuf:"varint,28,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"`
 	// Output only: the estimated memory of one replica of each shard, for keys and queues after compression. `bytes`
 	// is the logical size. 0 if a node of an earlier release leads a shard.
-	MemoryBytes   uint64 `protobuf:"varint,29,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	MemoryBytes uint64 `protobuf:"varint,29,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// Only in backups.
+	DeviceRules   *DeviceRules `protobuf:"bytes,30,opt,name=device_rules,json=deviceRules,proto3" json:"device_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4305,6 +4307,13 @@ func (x *Namespace) GetMemoryBytes() uint64 {
 		return x.MemoryBytes
 	}
 	return 0
+}
+
+func (x *Namespace) GetDeviceRules() *DeviceRules {
+	if x != nil {
+		return x.DeviceRules
+	}
+	return nil
 }
 
 type ListNamespacesRequest struct {
@@ -6209,7 +6218,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"]\n" +
 	"\x12RemoveNodeResponse\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.holdfast.v1.NodeR\x04node\x12 \n" +
-	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\x89\x06\n" +
+	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xc6\x06\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04R\vbudgetBytes\x12;\n" +
@@ -6233,7 +6242,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x04home\x18\x1a \x01(\aR\x04home\x12\x16\n" +
 	"\x06leases\x18\x1b \x01(\bR\x06leases\x12\"\n" +
 	"\funcompressed\x18\x1c \x01(\bR\funcompressed\x12!\n" +
-	"\fmemory_bytes\x18\x1d \x01(\x04R\vmemoryBytes\"N\n" +
+	"\fmemory_bytes\x18\x1d \x01(\x04R\vmemoryBytes\x12;\n" +
+	"\fdevice_rules\x18\x1e \x01(\v2\x18.holdfast.v1.DeviceRulesR\vdeviceRules\"N\n" +
 	"\bEviction\x12\x18\n" +
 	"\x14EVICTION_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eEVICTION_CLOCK\x10\x01\x12\x14\n" +
@@ -6507,6 +6517,7 @@ var file_holdfast_v1_placement_proto_goTypes = []any{
 	(*NamespaceLimits)(nil),              // 94: holdfast.v1.NamespaceLimits
 	(*Consumer)(nil),                     // 95: holdfast.v1.Consumer
 	(*Mirror)(nil),                       // 96: holdfast.v1.Mirror
+	(*DeviceRules)(nil),                  // 97: holdfast.v1.DeviceRules
 }
 var file_holdfast_v1_placement_proto_depIdxs = []int32{
 	91,  // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
@@ -6559,92 +6570,93 @@ var file_holdfast_v1_placement_proto_depIdxs = []int32{
 	94,  // 47: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
 	95,  // 48: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
 	96,  // 49: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
-	56,  // 50: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
-	56,  // 51: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
-	5,   // 52: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	94,  // 53: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
-	95,  // 54: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
-	56,  // 55: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	56,  // 56: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	56,  // 57: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	6,   // 58: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
-	6,   // 59: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
-	6,   // 60: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
-	65,  // 61: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
-	65,  // 62: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	65,  // 63: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	72,  // 64: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
-	6,   // 65: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
-	43,  // 66: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
-	77,  // 67: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	77,  // 68: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	78,  // 69: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
-	84,  // 70: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
-	21,  // 71: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
-	26,  // 72: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
-	7,   // 73: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
-	9,   // 74: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
-	13,  // 75: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
-	16,  // 76: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
-	19,  // 77: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
-	23,  // 78: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
-	27,  // 79: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	29,  // 80: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
-	31,  // 81: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
-	32,  // 82: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
-	33,  // 83: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
-	34,  // 84: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
-	36,  // 85: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
-	37,  // 86: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
-	44,  // 87: holdfast.v1.Placement.InitCluster:input_type -> holdfast.v1.InitClusterRequest
-	46,  // 88: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
-	48,  // 89: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
-	49,  // 90: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
-	50,  // 91: holdfast.v1.Placement.CordonHost:input_type -> holdfast.v1.CordonHostRequest
-	52,  // 92: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	57,  // 93: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
-	59,  // 94: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
-	60,  // 95: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
-	61,  // 96: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
-	66,  // 97: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
-	67,  // 98: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
-	70,  // 99: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
-	73,  // 100: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
-	75,  // 101: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	8,   // 102: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
-	10,  // 103: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
-	14,  // 104: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
-	17,  // 105: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
-	20,  // 106: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
-	24,  // 107: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
-	28,  // 108: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	30,  // 109: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
-	38,  // 110: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
-	39,  // 111: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
-	40,  // 112: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
-	35,  // 113: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
-	41,  // 114: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
-	42,  // 115: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
-	45,  // 116: holdfast.v1.Placement.InitCluster:output_type -> holdfast.v1.InitClusterResponse
-	47,  // 117: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
-	53,  // 118: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
-	54,  // 119: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
-	51,  // 120: holdfast.v1.Placement.CordonHost:output_type -> holdfast.v1.CordonHostResponse
-	55,  // 121: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	58,  // 122: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
-	62,  // 123: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
-	63,  // 124: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
-	64,  // 125: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
-	68,  // 126: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
-	69,  // 127: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
-	71,  // 128: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
-	74,  // 129: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
-	76,  // 130: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	102, // [102:131] is the sub-list for method output_type
-	73,  // [73:102] is the sub-list for method input_type
-	73,  // [73:73] is the sub-list for extension type_name
-	73,  // [73:73] is the sub-list for extension extendee
-	0,   // [0:73] is the sub-list for field type_name
+	97,  // 50: holdfast.v1.Namespace.device_rules:type_name -> holdfast.v1.DeviceRules
+	56,  // 51: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
+	56,  // 52: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
+	5,   // 53: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	94,  // 54: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
+	95,  // 55: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
+	56,  // 56: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	56,  // 57: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	56,  // 58: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	6,   // 59: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
+	6,   // 60: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
+	6,   // 61: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
+	65,  // 62: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
+	65,  // 63: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	65,  // 64: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	72,  // 65: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
+	6,   // 66: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
+	43,  // 67: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
+	77,  // 68: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	77,  // 69: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	78,  // 70: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
+	84,  // 71: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
+	21,  // 72: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
+	26,  // 73: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
+	7,   // 74: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
+	9,   // 75: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
+	13,  // 76: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
+	16,  // 77: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
+	19,  // 78: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
+	23,  // 79: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
+	27,  // 80: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	29,  // 81: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
+	31,  // 82: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
+	32,  // 83: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
+	33,  // 84: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
+	34,  // 85: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
+	36,  // 86: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
+	37,  // 87: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
+	44,  // 88: holdfast.v1.Placement.InitCluster:input_type -> holdfast.v1.InitClusterRequest
+	46,  // 89: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
+	48,  // 90: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
+	49,  // 91: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
+	50,  // 92: holdfast.v1.Placement.CordonHost:input_type -> holdfast.v1.CordonHostRequest
+	52,  // 93: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	57,  // 94: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
+	59,  // 95: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
+	60,  // 96: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
+	61,  // 97: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
+	66,  // 98: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
+	67,  // 99: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
+	70,  // 100: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
+	73,  // 101: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
+	75,  // 102: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	8,   // 103: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
+	10,  // 104: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
+	14,  // 105: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
+	17,  // 106: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
+	20,  // 107: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
+	24,  // 108: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
+	28,  // 109: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	30,  // 110: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
+	38,  // 111: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
+	39,  // 112: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
+	40,  // 113: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
+	35,  // 114: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
+	41,  // 115: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
+	42,  // 116: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
+	45,  // 117: holdfast.v1.Placement.InitCluster:output_type -> holdfast.v1.InitClusterResponse
+	47,  // 118: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
+	53,  // 119: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
+	54,  // 120: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
+	51,  // 121: holdfast.v1.Placement.CordonHost:output_type -> holdfast.v1.CordonHostResponse
+	55,  // 122: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	58,  // 123: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
+	62,  // 124: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
+	63,  // 125: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
+	64,  // 126: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
+	68,  // 127: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
+	69,  // 128: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
+	71,  // 129: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
+	74,  // 130: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
+	76,  // 131: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	103, // [103:132] is the sub-list for method output_type
+	74,  // [74:103] is the sub-list for method input_type
+	74,  // [74:74] is the sub-list for extension type_name
+	74,  // [74:74] is the sub-list for extension extendee
+	0,   // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_placement_proto_init() }

@@ -361,7 +361,7 @@ func (x Mirror_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Mirror_Role.Descriptor instead.
 func (Mirror_Role) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{9, 0}
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{10, 0}
 }
 
 // Describes a failed operation. On a stream it is part of the Result. For a failed unary call, it is a detail of the
@@ -1202,6 +1202,70 @@ func (x *QueueFigures) GetConsumer() uint64 {
 	return 0
 }
 
+// The rules that a namespace sets for its devices. Needs feature level 8.
+type DeviceRules struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The JSON Schema of `desired`, or empty if there is none. Devices.SetSchema changes it.
+	Schema string `protobuf:"bytes,1,opt,name=schema,proto3" json:"schema,omitempty"`
+	// Whether a document that is deleted and created again continues from its version. An MQTT bridge turns this on.
+	KeepsVersions bool `protobuf:"varint,2,opt,name=keeps_versions,json=keepsVersions,proto3" json:"keeps_versions,omitempty"`
+	// Whether the cluster has taken over the keys that hold these rules below level 8, in backups and in mirrors.
+	IsAdopted     bool `protobuf:"varint,3,opt,name=is_adopted,json=isAdopted,proto3" json:"is_adopted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceRules) Reset() {
+	*x = DeviceRules{}
+	mi := &file_holdfast_v1_types_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceRules) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceRules) ProtoMessage() {}
+
+func (x *DeviceRules) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_types_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceRules.ProtoReflect.Descriptor instead.
+func (*DeviceRules) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *DeviceRules) GetSchema() string {
+	if x != nil {
+		return x.Schema
+	}
+	return ""
+}
+
+func (x *DeviceRules) GetKeepsVersions() bool {
+	if x != nil {
+		return x.KeepsVersions
+	}
+	return false
+}
+
+func (x *DeviceRules) GetIsAdopted() bool {
+	if x != nil {
+		return x.IsAdopted
+	}
+	return false
+}
+
 // A namespace's role in replication between clusters: see the service Mirrors. Needs feature level 4.
 type Mirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1224,7 +1288,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_holdfast_v1_types_proto_msgTypes[9]
+	mi := &file_holdfast_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1300,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_types_proto_msgTypes[9]
+	mi := &file_holdfast_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1313,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Mirror) GetRole() Mirror_Role {
@@ -1374,7 +1438,12 @@ const file_holdfast_v1_types_proto_rawDesc = "" +
 	"\bfullness\x18\x05 \x01(\x01R\bfullness\x12#\n" +
 	"\runcopied_keys\x18\x06 \x01(\x04R\funcopiedKeys\x12%\n" +
 	"\x0ecopying_shards\x18\a \x01(\rR\rcopyingShards\x12\x1a\n" +
-	"\bconsumer\x18\b \x01(\x04R\bconsumer\"\xc8\x02\n" +
+	"\bconsumer\x18\b \x01(\x04R\bconsumer\"k\n" +
+	"\vDeviceRules\x12\x16\n" +
+	"\x06schema\x18\x01 \x01(\tR\x06schema\x12%\n" +
+	"\x0ekeeps_versions\x18\x02 \x01(\bR\rkeepsVersions\x12\x1d\n" +
+	"\n" +
+	"is_adopted\x18\x03 \x01(\bR\tisAdopted\"\xc8\x02\n" +
 	"\x06Mirror\x12,\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x18.holdfast.v1.Mirror.RoleR\x04role\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12 \n" +
@@ -1446,7 +1515,7 @@ func file_holdfast_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_holdfast_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_holdfast_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_holdfast_v1_types_proto_goTypes = []any{
 	(Level)(0),              // 0: holdfast.v1.Level
 	(Outcome)(0),            // 1: holdfast.v1.Outcome
@@ -1461,7 +1530,8 @@ var file_holdfast_v1_types_proto_goTypes = []any{
 	(*NamespaceLimits)(nil), // 10: holdfast.v1.NamespaceLimits
 	(*Consumer)(nil),        // 11: holdfast.v1.Consumer
 	(*QueueFigures)(nil),    // 12: holdfast.v1.QueueFigures
-	(*Mirror)(nil),          // 13: holdfast.v1.Mirror
+	(*DeviceRules)(nil),     // 13: holdfast.v1.DeviceRules
+	(*Mirror)(nil),          // 14: holdfast.v1.Mirror
 }
 var file_holdfast_v1_types_proto_depIdxs = []int32{
 	2,  // 0: holdfast.v1.Error.reason:type_name -> holdfast.v1.Reason
@@ -1491,7 +1561,7 @@ func file_holdfast_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_types_proto_rawDesc), len(file_holdfast_v1_types_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -8,11 +8,12 @@ from functools import partial
 from typing import Any
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.fleet_changes import change_of
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inputs import Inputs
-from holdfast._shared.documents.store import SCHEMA_KEY, Store, find, read_bridge_run
+from holdfast._shared.documents.store import SCHEMA_KEY, Store, find, read_bridge_run, save_version
 from holdfast._shared.documents.writing import Attempt, Write, decide
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
@@ -53,11 +54,15 @@ class FakeDevices:
     has_queues = has_connections = has_trials = has_tombstones = has_rows = has_answers = True
     searches_at_shards = found_tombstone = False
     elapsed_ms = age_ms = 0
-    home, known_schema = Home(0), None
+    home = Home(0)
 
     def __init__(self, backend: Any) -> None:
         self._backend = backend
         self.now_ms: int = backend.now_ms
+
+    @property
+    def rules(self) -> DeviceRules:
+        return self._backend.device_rules  # type: ignore[no-any-return]
 
     async def call(self, request: Any, timeout_s: float) -> Any:
         del timeout_s
@@ -67,7 +72,10 @@ class FakeDevices:
             name = "get_desired"
         await asyncio.sleep(0)
         with self._backend.calling("devices." + name):
-            return await methods.UNARY[method](self, request)
+            response = await methods.UNARY[method](self, request)
+        if method == "SetSchema":
+            self._backend.device_rules = DeviceRules(request.schema)
+        return response
 
     async def counts_once(self, _request: Any, _timeout_s: float) -> bool:
         return False
@@ -89,7 +97,7 @@ class FakeDevices:
     async def watch_fleet(self, request: Any) -> AsyncGenerator[Any]:
         store, watches = self._backend.store, self._backend.watches
         with self._backend.calling("devices.watch_fleet"):
-            await self.schema()  # fails if the namespace evicts
+            await self.read(SCHEMA_KEY)  # fails if the namespace evicts
         prefix = request.prefix.encode()
         number, _, tag = (request.point or f"{store.revision}/{prefix.hex()}").partition("/")
         if not number.isdecimal() or tag != prefix.hex() or int(number) > store.revision:
@@ -137,8 +145,8 @@ class FakeDevices:
     async def write(self, request: Any) -> Any:
         return await carry_out(methods.WRITE_OF[type(request)](request, self), self)
 
-    async def schema(self) -> str:
-        return (await methods.get_schema(self)).schema
+    async def copy_version(self, device: str, version: int) -> None:
+        await save_version(self, device, version)
 
     async def bridge_run(self) -> int:
         return await read_bridge_run(self)

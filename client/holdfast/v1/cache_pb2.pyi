@@ -384,6 +384,7 @@ class Delete(_message.Message):
     PAGED_FIELD_NUMBER: _builtins.int
     REMOVES_FIELD_NUMBER: _builtins.int
     LEAVES_TOMBSTONE_FIELD_NUMBER: _builtins.int
+    KEPT_VERSION_FIELD_NUMBER: _builtins.int
     if_revision: _builtins.int
     """Delete only if the key has exactly this revision. Not allowed with a range."""
     return_previous: _builtins.bool
@@ -404,6 +405,10 @@ class Delete(_message.Message):
     """Internal: the shard remembers that the key was deleted, so that Devices can tell it from a key that was never
     cached. Only for a single key, outside a transaction. Needs feature level 7.
     """
+    kept_version: _builtins.int
+    """Internal: the shard remembers this as the last version of the key's device. Only for a single key, outside a
+    transaction. Needs feature level 8.
+    """
     @_builtins.property
     def range(self) -> Global___KeyRange:
         """Deletes a range of keys instead of one key. Without `paged` the delete is atomic, and limited to 1000 keys of one
@@ -419,10 +424,11 @@ class Delete(_message.Message):
         paged: _builtins.bool = ...,
         removes: _builtins.bool = ...,
         leaves_tombstone: _builtins.bool = ...,
+        kept_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "range", b"range"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "leaves_tombstone", b"leaves_tombstone", "paged", b"paged", "range", b"range", "removes", b"removes", "return_previous", b"return_previous"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "kept_version", b"kept_version", "leaves_tombstone", b"leaves_tombstone", "paged", b"paged", "range", b"range", "removes", b"removes", "return_previous", b"return_previous"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015

@@ -2164,6 +2164,7 @@ class Namespace(_message.Message):
     LEASES_FIELD_NUMBER: _builtins.int
     UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    DEVICE_RULES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     """The memory budget of each shard, in bytes. Each key counts as len(key) + len(value) + 64. If 0, the default is
@@ -2230,6 +2231,10 @@ class Namespace(_message.Message):
     def mirror(self) -> _types_pb2.Mirror:
         """Only in responses and backups. Absent if the namespace is not involved in mirroring."""
 
+    @_builtins.property
+    def device_rules(self) -> _types_pb2.DeviceRules:
+        """Only in backups."""
+
     def __init__(
         self,
         *,
@@ -2253,10 +2258,11 @@ class Namespace(_message.Message):
         leases: _builtins.bool = ...,
         uncompressed: _builtins.bool = ...,
         memory_bytes: _builtins.int = ...,
+        device_rules: _types_pb2.DeviceRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["device_rules", b"device_rules", "limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "keys", b"keys", "leases", b"leases", "limits", b"limits", "memory_bytes", b"memory_bytes", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "device_rules", b"device_rules", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "keys", b"keys", "leases", b"leases", "limits", b"limits", "memory_bytes", b"memory_bytes", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

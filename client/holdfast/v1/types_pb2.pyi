@@ -688,6 +688,36 @@ class QueueFigures(_message.Message):
 Global___QueueFigures: _TypeAlias = QueueFigures  # noqa: Y015
 
 @_typing.final
+class DeviceRules(_message.Message):
+    """The rules that a namespace sets for its devices. Needs feature level 8."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    KEEPS_VERSIONS_FIELD_NUMBER: _builtins.int
+    IS_ADOPTED_FIELD_NUMBER: _builtins.int
+    schema: _builtins.str
+    """The JSON Schema of `desired`, or empty if there is none. Devices.SetSchema changes it."""
+    keeps_versions: _builtins.bool
+    """Whether a document that is deleted and created again continues from its version. An MQTT bridge turns this on."""
+    is_adopted: _builtins.bool
+    """Whether the cluster has taken over the keys that hold these rules below level 8, in backups and in mirrors."""
+    def __init__(
+        self,
+        *,
+        schema: _builtins.str = ...,
+        keeps_versions: _builtins.bool = ...,
+        is_adopted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_adopted", b"is_adopted", "keeps_versions", b"keeps_versions", "schema", b"schema"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceRules: _TypeAlias = DeviceRules  # noqa: Y015
+
+@_typing.final
 class Mirror(_message.Message):
     """A namespace's role in replication between clusters: see the service Mirrors. Needs feature level 4."""
 

@@ -19,6 +19,7 @@ from functools import lru_cache, partial
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.varints import varint
 from holdfast.units import HASH_BYTES, Units
 from holdfast.v1 import types_pb2
@@ -266,6 +267,7 @@ def policy_message(policy: Policy) -> stored.Policy:
         consumers=map(Consumer.message, policy.consumers),
         queue_bytes_max=policy.queue_bytes_max,
         mirror=policy.mirror.message(),
+        device_rules=policy.device_rules.message(),
     )
 
 
@@ -282,6 +284,7 @@ def policy_of(message: stored.Policy) -> Policy:
         tuple(map(Consumer.of, message.consumers)),
         message.queue_bytes_max,
         Mirror.of(message.mirror),
+        DeviceRules.of(message.device_rules),
     )
     error = policy.validation_error()
     if error:

@@ -286,13 +286,13 @@ def _decode_delete(sequence: int, message: pb.Operation, data: bytes, units: Uni
         return Op(
             sequence, DELETE, key, not_after, zlib.crc32(data),
             if_revision=if_revision, return_previous=return_previous, meaning=REMOVAL * part.removes,
-            leaves_tombstone=part.leaves_tombstone,
+            leaves_tombstone=part.leaves_tombstone, kept_version=part.kept_version,
         )  # fmt: skip
     _no_key("delete.range", message)
     check_known("delete", part)
     if part.HasField("if_revision"):
         raise DecodeError("delete.if_revision", "is for single keys only")
-    for name in ("return_previous", "removes", "leaves_tombstone"):
+    for name in ("return_previous", "removes", "leaves_tombstone", "kept_version"):
         if getattr(part, name):
             raise DecodeError(f"delete.{name}", "is for single keys only")
     span, among = _range("delete.range.", part.range, units)
@@ -504,8 +504,9 @@ def _step(field: str, step: pb.TxnOperation, units: Units | None) -> Op:
         return Op(0, GET, key)
     if kind == "delete":
         if_revision, return_previous = _delete(field + ".delete.", step.delete)
-        if step.delete.leaves_tombstone:
-            raise DecodeError(field + ".delete.leaves_tombstone", "is not allowed in a transaction")
+        for name in ("leaves_tombstone", "kept_version"):
+            if getattr(step.delete, name):
+                raise DecodeError(f"{field}.delete.{name}", "is not allowed in a transaction")
         meaning = REMOVAL * step.delete.removes
         return Op(0, DELETE, key, if_revision=if_revision, return_previous=return_previous, meaning=meaning)
     if kind == "increment":

@@ -315,7 +315,8 @@ class Image:
         if any(self.policy.limit):
             digest.update(b"slice %d %d of %d %d" % (*self.policy.slice, *self.policy.limit))
         if self.policy.epoch:
-            digest.update(b"epoch %d" % self.policy.epoch)
+            rules = ascii(tuple(self.policy.device_rules)) if any(self.policy.device_rules) else ""
+            digest.update(b"epoch %d%b" % (self.policy.epoch, rules.encode()))
         if self._queues:
             digest.update(repr((self.policy.consumers, self.policy.queue_bytes_max, self._queues)).encode())
         if any(self._leases) or any(self._forgotten):

@@ -1,18 +1,22 @@
-"""Remembers which absent keys were deleted on purpose. Only Devices.Delete asks for that.
+"""Remembers which absent keys were deleted on purpose, and their last versions. Only devices ask for that.
 
-A tombstone is not a key: scans, watches, queues, backups and the limits of a namespace do not see it.
+A tombstone is not a key: scans, watches, queues, backups and the limits of a namespace do not see it. Its
+record has the version in place of a revision, and its time in place of a deadline, which orders them by age.
 
 Invariants:
 - No key has both a record and a tombstone.
 - Beyond TOMBSTONES_BYTES_MAX, the oldest tombstones make way for new ones. They never expire otherwise.
+- A version that the namespace still needs makes way only beyond the shard's budget.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
+
+from holdfast._shared.device_rules import DELETED_MS
 
 from holdfast_node import limits
-from holdfast_node.cache.keyspace.pages import Pages
+from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.keyspace.record import HEADER
 
 DROPPED_MAX: Final = 16
@@ -22,11 +26,42 @@ The excess after a merge is therefore dropped in several steps.
 """
 
 
-def add(tombstones: Pages, key: bytes, stamp_ms: int) -> None:
-    """Records a deletion. Its time takes the place of a deadline, which orders tombstones by age."""
-    tombstones.set(key, HEADER.pack(0, 0, stamp_ms or 1))
+class Tombstone(NamedTuple):
+    """What a shard remembers of an absent key.
+
+    Attributes:
+        is_deleted: Whether it was deleted on purpose. A version from a backup or a mirror does not say so.
+        version: The last version of its device, or 0 if that is unknown or has expired.
+    """
+
+    is_deleted: bool = False
+    version: int = 0
+    stamp_ms: int = 0
+
+
+_NOTHING: Final = Tombstone()
+
+
+def of(space: Keyspace, key: bytes) -> Tombstone:
+    if (record := space.tombstones.get(key)) is None:
+        return _NOTHING
+    has_only_version, version, stamp_ms = HEADER.unpack(record)
+    return Tombstone(not has_only_version, version * (space.stamp_ms < stamp_ms + DELETED_MS), stamp_ms)
+
+
+def add(space: Keyspace, key: bytes, version: int, *, is_deleted: bool) -> bool:
+    """Records a deletion, a version or both. Returns whether the deletion is news."""
+    tombstones, old, now_ms = space.tombstones, of(space, key), space.stamp_ms or 1
+    version, stamp_ms = (old.version, old.stamp_ms) if old.version > version else (version, now_ms)
+    tombstones.set(key, HEADER.pack(not (is_deleted or old.is_deleted), version, stamp_ms))
+    may_spare = (
+        space.policy.device_rules.keeps_versions and tombstones.byte_count <= space.policy.budget_bytes
+    )
     for _ in range(DROPPED_MAX):
         if tombstones.byte_count <= limits.TOMBSTONES_BYTES_MAX:
-            return
-        (oldest,) = tombstones.deadlines.due_keys(stamp_ms or 1, 1)
+            break
+        (oldest,) = tombstones.deadlines.due_keys(now_ms, 1)
+        if may_spare and of(space, oldest).version:
+            break
         tombstones.remove(oldest)
+    return is_deleted and not old.is_deleted

@@ -129,7 +129,9 @@ def _needs_absence(step: Op) -> bool:
     The delete of a device does not: it applies to the row whatever that holds, and only the document must be
     absent.
     """
-    return (step.presence == ABSENT or step.if_revision == 0) and not step.leaves_tombstone
+    return (step.presence == ABSENT or step.if_revision == 0) and not (
+        step.leaves_tombstone or step.kept_version
+    )
 
 
 def _is_for_database(step: Op) -> bool:

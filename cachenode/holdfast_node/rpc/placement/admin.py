@@ -10,6 +10,7 @@ import math
 from typing import Any
 
 from holdfast._shared import system
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast._shared.text import count_text, group_text
 from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
@@ -18,7 +19,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.access.table import RESTORE, ROLE
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.config.addresses import is_loopback
-from holdfast_node.feature_levels import MIRRORS_LEVEL
+from holdfast_node.feature_levels import MIRRORS_LEVEL, RULES_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.joining import UNCONFIRMED
 from holdfast_node.node.node import NodeCore
@@ -355,6 +356,8 @@ class PlacementAdmin:
         namespace = placement_convert.requested_namespace(request.namespace, leading.state.level)
         if leading.state.level >= MIRRORS_LEVEL:
             namespace = namespace._replace(home=new_home())
+        if leading.state.level >= RULES_LEVEL and not namespace.eviction.evicts:
+            namespace = namespace._replace(device_rules=DeviceRules(is_adopted=True))  # it has no keys
         check_not_restoring(leading, namespace.name)
         command = new_namespace(
             leading.state,

@@ -264,6 +264,7 @@ def namespace_message(
         pb.Namespace,
         namespace,
         consumers=[_consumer_message(consumer, len(shards), known) for consumer in namespace.consumers],
+        device_rules=None,
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),
@@ -305,7 +306,14 @@ def known_namespaces(spaces: Mapping[str, Namespace], shards: ShardMap) -> list[
     namespaces = []
     for name, space in sorted(spaces.items()):
         entries = shards.overlapping(name, KeyRange(b"", b""))
-        message = write(pb.Namespace, space, hashed=None, shards=len(entries), uncounted_shards=len(entries))
+        message = write(
+            pb.Namespace,
+            space,
+            hashed=None,
+            device_rules=None,
+            shards=len(entries),
+            uncounted_shards=len(entries),
+        )
         if (units := shards.hashed_by(name)) is not None:
             message.unit_parts, message.unit_separator, message.hashed = units
         namespaces.append(message)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from holdfast._shared.documents.checks import (
     check_revision,
     check_version,
@@ -13,7 +11,7 @@ from holdfast._shared.documents.checks import (
 )
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.inputs import Inputs
-from holdfast._shared.documents.store import Store, keep_version
+from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import devices_pb2 as pb
@@ -52,7 +50,7 @@ class Delete(Write):
 
     def _remove(self, document: Document, inputs: Inputs) -> Effect:
         if document.key_revision and document.version:
-            inputs.fetched((self, document.key_revision), partial(keep_version, inputs.store, document))
+            inputs.save_version(self, document.device, document.version)
         return Effect.REMOVE
 
     def _delete_uncached(self, document: Document, inputs: Inputs) -> Effect:

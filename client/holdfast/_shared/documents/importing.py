@@ -6,7 +6,6 @@ from holdfast._shared.documents import intents, schema
 from holdfast._shared.documents.checks import unfinished_upgrade
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Imported
-from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.patching import earlier_attempt, version_after
 from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
@@ -38,7 +37,7 @@ class Import(Write):
             return Effect.NONE
         if (desired := self._imported.values.get("desired")) and (rules := attempt.inputs.schema()):
             schema.check(rules, desired)
-        result, has_answers = self._change(document, attempt.inputs), attempt.inputs.store.has_answers
+        result, has_answers = self._change(document, attempt), attempt.inputs.store.has_answers
         self._response = Response(result=result, version=document.version)
         # A retry must be recorded even if it changes nothing, because the first attempt may still arrive.
         is_retry = has_answers and request.waited_ms and (receipt is not None or attempt.in_session)
@@ -52,7 +51,7 @@ class Import(Write):
             Effect.STORE if (is_recorded or document.must_be_stored) and not request.dry_run else Effect.NONE
         )
 
-    def _change(self, document: Document, inputs: Inputs) -> Response.Result.ValueType:
+    def _change(self, document: Document, attempt: Attempt) -> Response.Result.ValueType:
         request, imported = self.request, self._imported
         if document.key_revision:
             is_same = imported.has_values_of(document)
@@ -61,7 +60,7 @@ class Import(Write):
                     document.make_known()
                     document.record_intents(["/desired"] if request.overwrite else [])
                 return Response.RESULT_UNCHANGED if is_same else Response.RESULT_KEPT
-        elif (last := self.deleted_version(inputs)) != request.document.version:
+        elif (last := self.deleted_version(attempt)) != request.document.version:
             document.count_from(last + 1)  # with the same version, the deleted document comes back
         imported.apply(document)
         document.record_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from holdfast._shared.documents import schema
-from holdfast._shared.documents.store import Store
+from holdfast._shared.documents.store import Store, has_mark, save_version, saved_version, stored_schema
 
 T = TypeVar("T")
 
@@ -29,13 +29,14 @@ class Inputs:
 
     Attributes:
         has_turn: Whether other work has just run, so that the present computation may be long.
-        has_rules: Whether a computation has used a schema.
+        has_schema: Whether a computation has used a schema.
+        rules: The rules for the present computation. A writer sets those of its shard.
     """
 
-    has_turn = has_rules = False
+    has_turn = has_schema = False
 
     def __init__(self, store: Store) -> None:
-        self.store = store
+        self.store, self.rules = store, store.rules
         self._known: dict[Hashable, Any] = {}
         self._locks: dict[Hashable, asyncio.Lock] = {}
 
@@ -68,12 +69,33 @@ class Inputs:
 
     def schema(self) -> str:
         """Returns the namespace's schema. Call this just before each validation, which may be slow."""
-        if (rules := self.store.known_schema) is None:
-            rules = self.fetched("schema", self.store.schema)
-        self.has_rules = bool(rules)
-        if rules and schema.is_slow(rules):
+        text = self.rules.schema
+        if not self.rules.is_adopted:
+            text = self.fetched("schema", partial(stored_schema, self.store)) or text
+        self.has_schema = bool(text)
+        if text and not schema.is_ready(text):
+            raise Lacking(partial(schema.prepare, text, self.store.take_turn))
+        if text and schema.is_slow(text):
             self.make_way()
-        return rules
+        return text
+
+    def deleted_version(self, write: Hashable, device: str, kept_version: int) -> int:
+        """Returns the version from which a new document continues, given what its shard has kept."""
+        if not self.rules.is_adopted:
+            saved = self.fetched(write, partial(saved_version, self.store, device))
+            return kept_version if kept_version > saved and self._keeps_versions() else saved
+        return kept_version if self.rules.keeps_versions else 0
+
+    def save_version(self, write: Hashable, device: str, version: int) -> None:
+        """Has the version of a document that is about to be deleted saved, if the namespace keeps those."""
+        if self._keeps_versions():
+            save = self.store.copy_version if self.rules.is_adopted else partial(save_version, self.store)
+            self.fetched((write, version), partial(save, device, version))
+
+    def _keeps_versions(self) -> bool:
+        if self.rules.is_adopted or self.rules.keeps_versions:
+            return self.rules.keeps_versions
+        return self.fetched("mark", partial(has_mark, self.store))
 
     def bridge_run(self) -> int:
         return self.fetched("bridge run", self.store.bridge_run)

@@ -10,7 +10,7 @@ from holdfast._shared.documents.deleting import Delete
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.importing import Import
 from holdfast._shared.documents.notes import Note
-from holdfast._shared.documents.store import SCHEMA_KEY, Store, read_document
+from holdfast._shared.documents.store import SCHEMA_KEY, Store, read_document, stored_schema
 from holdfast._shared.documents.syncing import Fetch, Sync, changes_since, record_read
 from holdfast._shared.documents.update import Update
 from holdfast._shared.documents.writing import Write
@@ -79,8 +79,8 @@ async def response_to_get(
 
 
 async def get_schema(store: Store, _: object = None) -> pb.DevicesGetSchemaResponse:
-    value, _ = await store.read(SCHEMA_KEY)
-    return pb.DevicesGetSchemaResponse(schema=value.decode(errors="replace"))
+    text = await stored_schema(store)
+    return pb.DevicesGetSchemaResponse(schema=store.rules.schema if text is None else text)
 
 
 async def set_schema(store: Store, request: pb.DevicesSetSchemaRequest) -> pb.DevicesSetSchemaResponse:

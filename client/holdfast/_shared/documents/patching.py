@@ -47,7 +47,7 @@ class Patching(Write):
         if self.earlier is not None:
             return Effect.NONE
         if is_new and document.version:
-            document.count_from(self.deleted_version(attempt.inputs) + 1)
+            document.count_from(self.deleted_version(attempt) + 1)
         is_later = (
             request.sequence and self.texts.get("reported") and document.record_sequence(request.sequence)
         )

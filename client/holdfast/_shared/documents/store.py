@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
-from holdfast._shared.documents import connections
+from holdfast._shared.device_rules import DELETED_MS, DeviceRules
+from holdfast._shared.documents import connections, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
 from holdfast.errors import HoldfastError, Reason
@@ -19,8 +20,6 @@ BRIDGE_KEY: Final = DELETED_PREFIX + b"\xffbridge"
 
 It uses this prefix because programs already skip it.
 """
-DELETED_MS: Final = 48 * 3600_000
-"""How long the version of a deleted document is kept, which is the same as at AWS."""
 FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
 
 
@@ -39,8 +38,8 @@ class Store(Protocol):
     """Whether the last read found the tombstone of a deleted document."""
 
     @property
-    def known_schema(self) -> str | None:
-        """The result of `schema`, or None if it takes a wait to get it."""
+    def rules(self) -> DeviceRules:
+        """The namespace's rules, as far as they are known here."""
 
     @property
     def has_queues(self) -> bool:
@@ -83,8 +82,8 @@ class Store(Protocol):
     async def write(self, request: Any) -> Any:
         """Passes a request to the writer of its device's document, and returns the response."""
 
-    async def schema(self) -> str:
-        """Returns the text of the namespace's JSON Schema, which is stored at `SCHEMA_KEY`."""
+    async def copy_version(self, device: str, version: int) -> None:
+        """Calls `save_version`, now or later. It neither fails nor waits long if that shard is down."""
 
     async def bridge_run(self) -> int:
         """Returns the MQTT bridge's run id from a recent `read_bridge_run`, or 0 if there is none."""
@@ -144,22 +143,36 @@ async def shown(store: Store, document: Document, *, with_fields: bool) -> Devic
     return message
 
 
-async def keep_version(store: Store, document: Document) -> None:
-    """Saves the version of a document that is about to be deleted, if an MQTT bridge has enabled that.
+async def stored_schema(store: Store) -> str | None:
+    """Returns the text at `SCHEMA_KEY`, or None if the key is missing."""
+    value, revision = await store.read(SCHEMA_KEY)
+    return schema_in(value) if revision else None
 
-    A full namespace saves nothing, because deleting must free space.
-    """
-    if not (await store.read(DELETED_PREFIX))[1]:
-        return
-    put = cache.Put(value=b"%d" % document.version, ttl_ms=DELETED_MS)
+
+def schema_in(value: bytes) -> str:
+    """Returns the text of a value of `SCHEMA_KEY`. If that is too long for a schema, it still is."""
+    return value[: patches.BYTES_MAX + 1].decode(errors="replace")
+
+
+async def has_mark(store: Store) -> bool:
+    """Returns whether the key exists by which an MQTT bridge asks for versions to be kept."""
+    return bool((await store.read(DELETED_PREFIX))[1])
+
+
+async def save_version(store: Store, device: str, version: int) -> None:
+    """Writes a deleted document's version to its key. A full namespace does not: deleting must free space."""
+    put = cache.Put(value=b"%d" % version, ttl_ms=DELETED_MS)
     try:
-        await store.ask(cache.Operation(key=DELETED_PREFIX + document.device.encode(), put=put))
+        await store.ask(cache.Operation(key=DELETED_PREFIX + device.encode(), put=put))
     except HoldfastError as error:
         if error.reason not in FULL:
             raise
 
 
-async def deleted_version(store: Store, device: str) -> int:
-    """Returns the last version of a deleted document, as saved by `keep_version`, or 0 if there is none."""
-    value, _ = await store.read(DELETED_PREFIX + device.encode())
+async def saved_version(store: Store, device: str) -> int:
+    """Returns the version that `save_version` has written, or 0 if there is none."""
+    return version_in((await store.read(DELETED_PREFIX + device.encode()))[0])
+
+
+def version_in(value: bytes) -> int:
     return int(value[:10]) if value.isdigit() else 0

@@ -11,12 +11,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from enum import Enum, auto
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.inputs import Inputs
-from holdfast._shared.documents.store import FULL, Found, deleted_version
+from holdfast._shared.documents.store import FULL, Found
 from holdfast._shared.revised import ending_with
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
@@ -42,6 +41,7 @@ class Attempt(NamedTuple):
         in_session: Whether a session records its write.
         recorded: The revision of an earlier attempt's write, if the session has recorded one.
         answer: What `Write.answer` gave for that attempt. It is None below feature level 8.
+        kept_version: The last version of the device's deleted document, or 0 if the shard knows none.
     """
 
     inputs: Inputs
@@ -51,6 +51,7 @@ class Attempt(NamedTuple):
     in_session: bool = False
     recorded: int | None = None
     answer: Any = None
+    kept_version: int = 0
 
 
 class Draft(NamedTuple):
@@ -102,9 +103,9 @@ class Write(ABC):
         """Returns the response that a session keeps for a retry. It is needed before the write."""
         return self.response(draft)
 
-    def deleted_version(self, inputs: Inputs) -> int:
+    def deleted_version(self, attempt: Attempt) -> int:
         """Returns the last version of the device's deleted document, or 0 if none is known."""
-        return inputs.fetched(self, partial(deleted_version, inputs.store, self.request.device))
+        return attempt.inputs.deleted_version(self, self.request.device, attempt.kept_version)
 
 
 def decide(write: Write, found: Found, attempt: Attempt) -> Draft:
@@ -118,6 +119,8 @@ def decide(write: Write, found: Found, attempt: Attempt) -> Draft:
         removal = operation.delete
         removal.if_revision = found.revision
         removal.removes, removal.leaves_tombstone = store.has_queues, store.has_tombstones
+        if found.revision and (store.has_answers or attempt.inputs.rules.is_adopted):
+            removal.kept_version = document.version
     else:
         swap = operation.compare_and_set  # faster than arguments
         swap.revision, swap.value = found.revision, document.encoded()

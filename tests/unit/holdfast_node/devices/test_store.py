@@ -4,11 +4,11 @@ import asyncio
 import json
 from types import SimpleNamespace
 
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import schema
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inputs import Inputs
 from holdfast_node.devices.forwarding import Routes
-from holdfast_node.devices.schemas import Schemas
 from holdfast_node.devices.store import ClusterStore, Shared
 
 RULES = json.dumps({"properties": {"a": {"items": {"allOf": [{"minimum": 0}] * 999}}}})
@@ -19,15 +19,14 @@ def test_costly_checks_do_not_share_a_pass_of_the_loop():
     passes = []
 
     async def update(shared, call):
-        inputs = Inputs(ClusterStore(shared, "fleet", call, Home(0)))
+        inputs = Inputs(ClusterStore(shared, "fleet", call, Home(0), DeviceRules(RULES, is_adopted=True)))
         await inputs.supply(lambda: schema.check(inputs.schema(), {"a": [1] * 100}))
         passes.append("check")
         asyncio.get_running_loop().call_soon(passes.append, "other work")
 
     async def batch():
-        context, schemas = SimpleNamespace(now=lambda: 0.0), Schemas(lambda: 0.0)
-        schemas.put("fleet", RULES, 0.0)
-        shared = Shared(Routes(context, None, None, None), schemas, asyncio.Lock(), set(), {})
+        context = SimpleNamespace(now=lambda: 0.0)
+        shared = Shared(Routes(context, None, None, None), None, asyncio.Lock(), set(), {})
         caller = SimpleNamespace(cleared=lambda namespace, _clearance: namespace)
         call = SimpleNamespace(caller=caller, clearance=None, is_admitted=False, began=0.0, deadline=600.0)
         await asyncio.gather(*(update(shared, call) for _ in range(3)))

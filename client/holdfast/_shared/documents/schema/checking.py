@@ -208,6 +208,11 @@ async def prepare(text: str, pause: Pause) -> None:
     await _stored(text).finish(pause)
 
 
+def is_ready(text: str) -> bool:
+    """Returns whether `check` can run without compiling the schema."""
+    return _stored(text).is_ready
+
+
 def is_slow(text: str) -> bool:
     """Returns whether this schema's last validation was so slow that other work should run first."""
     return _stored(text).steps > SLOW_STEPS

@@ -1,0 +1,219 @@
+"""Keeps the rules of a namespace, its schema and its bridge's mark, in line with their two keys.
+
+The placement group stores the rules, and each shard has them in its policy. The keys are their portable form,
+which dumps, mirrors and releases below feature level 8 use. The leader of a key's shard reports when the two
+disagree, and the placement leader settles that.
+
+Invariants:
+- A key that exists becomes the rule. Deleting a key changes no rule, and only SetSchema removes a schema.
+- A namespace that has a mirror gets its missing keys back.
+- The rules are adopted only after the shards have the versions of their deleted devices.
+
+See docs/internals/devices.md#rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Final, Protocol
+
+from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.documents import methods
+from holdfast._shared.documents.store import SCHEMA_KEY, has_mark, schema_in, stored_schema
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast.errors import ConditionFailedError, HoldfastError
+from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
+from holdfast_node.cache.policy import Role
+from holdfast_node.devices import versions
+from holdfast_node.devices.store import ClusterStore
+from holdfast_node.feature_levels import RULES_LEVEL
+from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.cluster import Namespace
+from holdfast_node.placement.commands import SetNamespace
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.rpc.placement.admin import check_not_restoring
+from holdfast_node.rpc.placement.confirmation import confirm_settings
+from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
+from holdfast_node.shard.shard import Shard
+
+OLDER_CACHE_S: Final = 0.55
+"""A little more than the time for which nodes of 0.6.0 and earlier use a schema that they have read."""
+RETRY_S: Final = 1.0
+
+log = logging.getLogger(__name__)
+
+
+class Stores(Protocol):
+    """The part of the Devices service that the keeper uses."""
+
+    def store(self, namespace: str, call: Call) -> ClusterStore: ...
+    def own_store(self, namespace: str) -> ClusterStore: ...
+    def in_task(self, work: Coroutine[Any, Any, Any], done: Callable[[Any], None]) -> None: ...
+
+
+def at(shard: Shard, place_of: Callable[[bytes], bytes]) -> DeviceRules:
+    """Returns the rules that a shard's leader applies. Its own keys count even before they are settled."""
+    rules, get, places = shard.state.policy.device_rules, shard.state.pages.get, shard.entry.range
+    if (place := place_of(SCHEMA_KEY)) in places and (record := get(place)):
+        text = schema_in(record[HEADER_BYTES:])
+        rules = rules if text == rules.schema else rules._replace(schema=text)
+    if not rules.keeps_versions and (place := place_of(DELETED_PREFIX)) in places and get(place):
+        rules = rules._replace(keeps_versions=True)
+    return rules
+
+
+def _keys_of(rules: DeviceRules) -> dict[bytes, bytes]:
+    """Returns the keys that express the rules, with their values."""
+    keys = {SCHEMA_KEY: rules.schema.encode()} if rules.schema else {}
+    return keys | {DELETED_PREFIX: b""} if rules.keeps_versions else keys
+
+
+def _takes_device_writes(space: Namespace) -> bool:
+    is_read_only = space.mirror.is_copy or space.mirror.role == Role.SUPERSEDED
+    return not (space.eviction.evicts or is_read_only or space.name == JOBS_NAMESPACE)
+
+
+def _has_mirror(space: Namespace) -> bool:
+    return any(each.is_of_mirror for each in space.consumers)
+
+
+class RuleKeeper:
+    """Serves SetSchema and GetSchema, and settles the rules. Its methods raise HoldfastError."""
+
+    def __init__(self, context: NodeContext, core: NodeCore, leader: LeaderCalls, stores: Stores) -> None:
+        self._context, self._core, self._leader, self._stores = context, core, leader, stores
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._settling: set[str] = set()
+        core.agent.unsettled_rules, core.settle_rules = self._unsettled, self._start_settling
+
+    async def get_schema(self, store: ClusterStore, request: Any) -> pb.DevicesGetSchemaResponse:
+        """The placement leader knows the latest rules. Without it, this node's own will do."""
+
+        async def at_leader(leading: Leading, _: Any) -> pb.DevicesGetSchemaResponse:
+            space = leading.state.namespaces.get(request.namespace)
+            return pb.DevicesGetSchemaResponse(schema=space.device_rules.schema if space else "")
+
+        text = await stored_schema(store)
+        if text is None and self._context.feature_level >= RULES_LEVEL and not store.age_ms:
+            answer: pb.DevicesGetSchemaResponse | None = await self._leader.if_led(
+                at_leader, request, store.call
+            )
+            text = answer.schema if answer is not None else store.rules.schema
+        return pb.DevicesGetSchemaResponse(schema=text)
+
+    async def set_schema(self, request: pb.DevicesSetSchemaRequest, call: Call) -> Any:
+        """Returns once the schema binds every later write."""
+        if self._context.feature_level < RULES_LEVEL:
+            response = await methods.set_schema(self._stores.store(request.namespace, call), request)
+            await asyncio.sleep(OLDER_CACHE_S)
+            if self._context.feature_level < RULES_LEVEL:
+                return response
+        return await self._leader.at_leader(self._set_schema, request, call)
+
+    async def _set_schema(self, leading: Leading, request: pb.DevicesSetSchemaRequest) -> Any:
+        store = self._stores.store(request.namespace, leading.call)
+        async with self._changing(store) as change:
+            response = await methods.set_schema(store, request)
+            try:
+                await change(schema=request.schema)
+            except HoldfastError as failure:
+                raise failure.under(Outcome.UNKNOWN) from None  # the key may yet become the rule
+        await confirm_settings(leading, request.namespace, self._context.now)
+        return response
+
+    @asynccontextmanager
+    async def _changing(self, store: ClusterStore) -> AsyncIterator[Callable[..., Coroutine[Any, Any, None]]]:
+        """Keeps other changes of a namespace's rules out, and yields the function that stores new ones."""
+        name, lock = store.namespace, self._locks[store.namespace]
+        await store.wait_for(lock)
+        try:
+            leading, space = await self._current(store)
+            group = leading.controller.replica.group
+            term = group.term
+
+            async def change(**rules: Any) -> None:
+                latest = leading.state.namespaces.get(name)
+                if group.term != term or latest is None or latest.home != space.home:
+                    raise self._leader.not_leading()  # what was read of the keys may be outdated
+                check_not_restoring(leading, name)
+                if (changed := space.device_rules._replace(**rules)) != space.device_rules:
+                    await self._leader.propose(
+                        leading, SetNamespace(name, device_rules=changed), dry_run=False
+                    )
+
+            yield change
+        finally:
+            lock.release()
+
+    async def _current(self, store: ClusterStore) -> tuple[Leading, Namespace]:
+        if (leading := await self._leader.confirmed(store.call)) is None:
+            raise self._leader.not_leading()
+        if (space := leading.state.namespaces.get(store.namespace)) is None:
+            raise self._context.routing.unknown_namespace(store.namespace)
+        return leading, space
+
+    # ---- settling ----
+
+    def _unsettled(self) -> tuple[str, ...]:
+        spaces = self._core.namespaces.values() if self._context.feature_level >= RULES_LEVEL else ()
+        return tuple(space.name for space in spaces if _takes_device_writes(space) and self._disagrees(space))
+
+    def _disagrees(self, space: Namespace) -> bool:
+        """Returns whether a shard that this node leads has one of the keys, and the rules need to change."""
+        rules, routing = space.device_rules, self._context.routing
+        place_of = units.placed if (units := routing.hashed_by(space.name)) else bytes
+        for key in (SCHEMA_KEY, DELETED_PREFIX):
+            shard = routing.locate(space.name, place_of(key))
+            if isinstance(shard, HoldfastError) or not shard.group.is_leader:
+                continue
+            is_missing = (
+                _has_mirror(space) and key in _keys_of(rules) and not shard.state.pages.get(place_of(key))
+            )
+            if is_missing or not rules.is_adopted or at(shard, place_of) != rules:
+                return True
+        return False
+
+    def _start_settling(self, namespace: str) -> None:
+        if namespace not in self._settling:
+            self._settling.add(namespace)
+            self._stores.in_task(self._try_settling(namespace), lambda _: self._settling.remove(namespace))
+
+    async def _try_settling(self, namespace: str) -> None:
+        try:
+            await self._settle(namespace)
+        except HoldfastError as failure:  # the next report asks again
+            log.debug("devices.rules_unsettled namespace=%s problem=%r", namespace, str(failure))
+            await asyncio.sleep(RETRY_S)
+
+    async def _settle(self, name: str) -> None:
+        leading, before = await self._current(self._stores.own_store(name))
+        if not _takes_device_writes(before):
+            return
+        if not before.device_rules.is_adopted:
+            # After this, every delete leaves its version in its own shard.
+            await confirm_settings(leading, name, self._context.now)
+            await versions.adopt_copies(self._stores.own_store, name)
+        store = self._stores.own_store(name)
+        async with self._changing(store) as change:
+            space = leading.state.namespaces[name]
+            if (space.home, space.device_rules.is_adopted) != (before.home, before.device_rules.is_adopted):
+                return
+            text, is_marked = await stored_schema(store), await has_mark(store)
+            rules = space.device_rules
+            rules = DeviceRules(
+                rules.schema if text is None else text, rules.keeps_versions or is_marked, True
+            )
+            await change(**rules._asdict())
+            for key, value in _keys_of(rules).items() if _has_mirror(space) else ():
+                with suppress(ConditionFailedError):
+                    await store.ask(cache.Operation(key=key, put=cache.Put(value=value, if_absent=True)))

@@ -1,0 +1,90 @@
+"""Moves the versions of deleted devices between their shards and the keys below DELETED_PREFIX.
+
+A write uses the version in its own shard's tombstone. The key is its copy, which backups and mirrors carry.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from itertools import islice
+from typing import Any, Final
+
+from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.documents.store import save_version, version_in
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import cache_pb2 as cache
+
+from holdfast_node.devices.store import ClusterStore
+from holdfast_node.node.node import NodeCore
+
+WAIT_S: Final = 0.5
+"""The longest that a delete waits for its copy."""
+AT_ONCE: Final = 256
+RETRY_S: Final = 1.0
+BACKLOG_MAX: Final = 500_000
+"""The most copies that wait for each namespace, at about 100 bytes each."""
+
+OwnStore = Callable[[str], ClusterStore]
+InTask = Callable[[Coroutine[Any, Any, Any], Callable[[Any], None]], None]
+
+
+class VersionCopies:
+    """Writes the copies. Those whose shard is down wait in this process until it is back."""
+
+    def __init__(self, core: NodeCore, own_store: OwnStore, in_task: InTask) -> None:
+        self._core, self._own_store, self._in_task = core, own_store, in_task
+        self._backlogs: dict[tuple[str, int], dict[str, int]] = {}  # by namespace and home
+
+    async def write(self, store: ClusterStore, device: str, version: int) -> None:
+        """This is `Store.copy_version`."""
+        place = store.namespace, store.home.number
+        if place not in self._backlogs:
+            with suppress(TimeoutError, HoldfastError):
+                async with asyncio.timeout(min(WAIT_S, (store.call.deadline - store.call.began) / 4)):
+                    return await save_version(store, device, version)
+        if place not in self._backlogs:
+            self._backlogs[place] = {}
+            self._in_task(self._catch_up(*place), lambda _: None)
+        if len(self._backlogs[place]) < BACKLOG_MAX:
+            self._backlogs[place][device] = version
+        return None
+
+    async def _catch_up(self, namespace: str, home: int) -> None:
+        backlog = self._backlogs[namespace, home]
+        while backlog and namespace in self._core.namespaces:
+            if (store := self._own_store(namespace)).home.number != home:
+                break
+            batch = {device: backlog.pop(device) for device in list(islice(backlog, AT_ONCE))}
+            saving = (save_version(store, *each) for each in batch.items())
+            failures = await asyncio.gather(*saving, return_exceptions=True)
+            for (device, version), failure in zip(batch.items(), failures, strict=True):
+                if failure:
+                    backlog.setdefault(device, version)
+            await asyncio.sleep(RETRY_S * any(failures))
+        del self._backlogs[namespace, home]
+
+
+async def adopt_copies(own_store: OwnStore, namespace: str) -> None:
+    """Gives each shard the versions of its deleted devices, as the copies have them."""
+    start = b""
+    while True:
+        store = own_store(namespace)
+        scan: Any = {"range": {"prefix": DELETED_PREFIX}, "limit": AT_ONCE, "from": start}
+        page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+        adopting = (_adopt(store, item.key.removeprefix(DELETED_PREFIX), item.value) for item in page.items)
+        for failure in filter(None, await asyncio.gather(*adopting, return_exceptions=True)):
+            raise failure
+        if not (start := page.next):
+            return
+
+
+async def _adopt(store: ClusterStore, device: bytes, value: bytes) -> None:
+    if not device or device.startswith(b"\xff") or not (version := version_in(value)):  # keys of the bridge
+        return
+    try:
+        await store.ask(cache.Operation(key=device, delete=cache.Delete(if_revision=0, kept_version=version)))
+    except HoldfastError as failure:
+        if failure.reason is not Reason.CONDITION_FAILED:  # or the device has a document again
+            raise
