@@ -60,6 +60,9 @@ class Keys:
     def now_ms(self):
         return 1_000_000 + int(1000 * asyncio.get_running_loop().time())
 
+    async def take_turn(self):
+        await asyncio.sleep(0)
+
     async def read(self, key):
         found = await self.ask(cache_pb2.Operation(sequence=1, key=key, get={}))
         return found.value, found.revision

@@ -15,6 +15,13 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.DeviceRecord.Receipt outcome": 8,
     "messages holdfast.v1.DeviceRecord.Receipt version": 8,
     "messages holdfast.v1.Operation answer": 8,
+    "messages holdfast.v1.Delete kept_version": 8,
+    "messages holdfast.v1.DeviceRules": 8,
+    "messages holdfast_node.v1.NamespaceMetadata device_rules": 8,
+    "messages holdfast_node.v1.PlacementNamespace device_rules": 8,
+    "messages holdfast_node.v1.PlacementSetNamespace device_rules": 8,
+    "messages holdfast_node.v1.Policy device_rules": 8,
+    "messages holdfast_node.v1.Report unsettled_rules": 8,
 }
 """What was added since the latest release -> the level from which nodes store or send it.
 

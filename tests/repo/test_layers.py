@@ -197,6 +197,7 @@ STOPS_AT = {
         "holdfast._watch_relay",
         "holdfast._admin.*",
         "holdfast.admin.*",
+        "holdfast._shared.device_rules",
         "holdfast._shared.documents.*",
         "holdfast.devices.*",
         "holdfast.changes.*",

@@ -90,7 +90,7 @@ class Consumer(NamedTuple):
 
     @property
     def is_of_mirror(self) -> bool:
-        return self.starts_over and self.name.startswith("mirror-")
+        return self.copies and self.name.startswith("mirror-")
 
     def wants(self, place: bytes) -> bool:
         return place.startswith(self.prefix, self.hash_bytes)

@@ -431,8 +431,8 @@ class State:
             if record is not None and not 0 < HEADER.unpack_from(record)[2] <= hide_expired_at
         )
 
-    def tombstone(self, key: bytes) -> tombstones.Tombstone:
-        return tombstones.of(self._space, key)
+    def tombstone(self, key: bytes, now_ms: int = 0) -> tombstones.Tombstone:
+        return tombstones.of(self._space, key, now_ms)
 
     def is_due(self, ops: Sequence[Op], due_ms: int) -> bool:
         """Returns whether these reads may see a key whose deadline is at or before `due_ms`."""

@@ -109,7 +109,7 @@ class RuleKeeper:
                 at_leader, request, store.call
             )
             text = answer.schema if answer is not None else store.rules.schema
-        return pb.DevicesGetSchemaResponse(schema=text)
+        return pb.DevicesGetSchemaResponse(schema=text or "")
 
     async def set_schema(self, request: pb.DevicesSetSchemaRequest, call: Call) -> Any:
         """Returns once the schema binds every later write."""
@@ -217,3 +217,6 @@ class RuleKeeper:
             for key, value in _keys_of(rules).items() if _has_mirror(space) else ():
                 with suppress(ConditionFailedError):
                     await store.ask(cache.Operation(key=key, put=cache.Put(value=value, if_absent=True)))
+        if not before.device_rules.is_adopted:
+            await confirm_settings(leading._replace(call=store.call), name, self._context.now)
+            log.info("devices.rules_adopted namespace=%s", name)

@@ -315,6 +315,7 @@ class DevicesService:
     async def _serve(self, store: ClusterStore, method: str, request: Any) -> Any:
         mirror = self.mirror_of(request.namespace)
         await store.make_way(request.ByteSize())
+        response: Any
         if method == "Get" and (request.level or request.bound_ms):
             response = await levels.get(store, request, levels.options_of(request, self._context), mirror)
         elif method == "GetSchema":

@@ -340,7 +340,9 @@ class DeviceWriter:
         """Returns what the shard has for the device now."""
         state, op = call.part.shard.state, call.op
         stored = get_result(state.pages.get(op.key), state.stamp_ms, state.stamp_ms)
-        is_deleted, kept_version, _ = state.tombstone(op.key) if stored.value is None else (False, 0, 0)
+        is_deleted, kept_version = False, 0
+        if stored.value is None:
+            is_deleted, kept_version, _ = state.tombstone(op.key, call.part.shard.time_ms())
         found = Found(stored.value or b"", stored.revision, is_deleted, call.age_ms or 0)
         earlier = (
             state.sessions.result_of(call.part.batch.session, op, call.check, state.stamp_ms)

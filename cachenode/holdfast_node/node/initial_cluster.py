@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from holdfast._shared.device_rules import DeviceRules
 from holdfast.shardmap import ShardMap
 
 from holdfast_node.cache.policy import Eviction
@@ -18,6 +19,7 @@ from holdfast_node.feature_levels import (
     EVICTION_LEVEL,
     FIRST_RIGHTS_LEVEL,
     LEASES_LEVEL,
+    RULES_LEVEL,
     VERSIONS_LEVEL,
 )
 from holdfast_node.node.data_directory import DataDirectory
@@ -77,6 +79,7 @@ def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
             eviction_policy=entry.eviction if entry.eviction in POLICIES and level >= EVICTION_LEVEL else "",
             home=int(level >= VERSIONS_LEVEL),  # the incarnation makes it unique across clusters
             leases=entry.leases and level >= LEASES_LEVEL,
+            device_rules=DeviceRules(is_adopted=entry.eviction == "noevict" and level >= RULES_LEVEL),
         )
         for entry in config.namespaces
     )

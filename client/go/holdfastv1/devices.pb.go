@@ -3529,8 +3529,8 @@ type DevicesSetSchemaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. The call takes half a second, after which
-	// all nodes use the new schema.
+	// The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. When the call has succeeded, the
+	// schema binds all later writes. From feature level 8, it needs the placement group and all shards of the namespace.
 	Schema        string `protobuf:"bytes,2,opt,name=schema,proto3" json:"schema,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

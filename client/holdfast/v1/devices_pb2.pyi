@@ -1863,8 +1863,8 @@ class DevicesSetSchemaRequest(_message.Message):
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     schema: _builtins.str
-    """The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. The call takes half a second, after which
-    all nodes use the new schema.
+    """The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. When the call has succeeded, the
+    schema binds all later writes. From feature level 8, it needs the placement group and all shards of the namespace.
     """
     def __init__(
         self,

@@ -42,16 +42,17 @@ class Tombstone(NamedTuple):
 _NOTHING: Final = Tombstone()
 
 
-def of(space: Keyspace, key: bytes) -> Tombstone:
+def of(space: Keyspace, key: bytes, now_ms: int) -> Tombstone:
     if (record := space.tombstones.get(key)) is None:
         return _NOTHING
     has_only_version, version, stamp_ms = HEADER.unpack(record)
-    return Tombstone(not has_only_version, version * (space.stamp_ms < stamp_ms + DELETED_MS), stamp_ms)
+    return Tombstone(not has_only_version, version * (now_ms < stamp_ms + DELETED_MS), stamp_ms)
 
 
 def add(space: Keyspace, key: bytes, version: int, *, is_deleted: bool) -> bool:
     """Records a deletion, a version or both. Returns whether the deletion is news."""
-    tombstones, old, now_ms = space.tombstones, of(space, key), space.stamp_ms or 1
+    tombstones, now_ms = space.tombstones, space.stamp_ms or 1
+    old = of(space, key, now_ms)
     version, stamp_ms = (old.version, old.stamp_ms) if old.version > version else (version, now_ms)
     tombstones.set(key, HEADER.pack(not (is_deleted or old.is_deleted), version, stamp_ms))
     may_spare = (
@@ -61,7 +62,7 @@ def add(space: Keyspace, key: bytes, version: int, *, is_deleted: bool) -> bool:
         if tombstones.byte_count <= limits.TOMBSTONES_BYTES_MAX:
             break
         (oldest,) = tombstones.deadlines.due_keys(now_ms, 1)
-        if may_spare and of(space, oldest).version:
+        if may_spare and of(space, oldest, now_ms).version:
             break
         tombstones.remove(oldest)
     return is_deleted and not old.is_deleted

@@ -99,7 +99,7 @@ def test_syncs_that_write_need_no_read_and_each_gets_its_own_document(run: Run) 
             '{"d":1}',
             *[Reason.UNKNOWN_NAMESPACE] * 3,
         ]
-        assert node.reads == [1, 1, 1]  # the version of a deleted "new", and a proof for each large value
+        assert node.reads == [1, 1]  # a proof for each large value
 
     run(scenario)
 
@@ -107,14 +107,13 @@ def test_syncs_that_write_need_no_read_and_each_gets_its_own_document(run: Run) 
 def test_calls_for_one_device_take_turns_and_leave_no_state(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only the first reads, for the version of a deleted document."""
     monkeypatch.setattr(devices_service, "FOLLOWERS_MAX", 4)
 
     async def scenario(node: Node) -> None:
         found = await asyncio.gather(*(node.sync("d", {name: 1}) for name in "abcdefg"))
 
         assert [each is Reason.BUSY for each in found] == [False] * 5 + [True] * 2
-        assert sum(node.reads) == 1
+        assert node.reads == []
         assert [*(await node.client.devices.get("d")).reported] == [*"abcde"]
         assert (node.service.writer._lines, node.service._queued_writes, node.service._followers) == (
             {},

@@ -106,7 +106,7 @@ def test_a_call_behind_others_for_its_device_keeps_its_deadline(tmp_path: Path, 
         node.context.feature_level = DEVICES_LEVEL
         service = DevicesService(
             node.context,
-            SimpleNamespace(namespaces={}, metadata_listeners=set()),
+            SimpleNamespace(namespaces={}, metadata_listeners=set(), agent=SimpleNamespace()),
             node.gateway,
             node.channels,
         )

@@ -145,6 +145,7 @@ def test_every_stored_field_has_its_number() -> None:
 
 
 GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
+    "Policy.device_rules": (21, 11),
     "Event.author": (6, 9),
     "Event.stamp_ms": (7, 4),
     "Run.author": (4, 9),

@@ -21,7 +21,7 @@ def after_deleting(keys, *, leaves_tombstone=True):
 
 
 def remembered(state):
-    return list(filter(state.has_tombstone, KEYS))
+    return [key for key in KEYS if state.tombstone(key).is_deleted]
 
 
 def test_tombstones_are_no_keys_but_outlive_a_snapshot_a_split_and_a_merge():
