@@ -62,12 +62,12 @@ def spec_of(request: Any, call: Call, context: NodeContext) -> RequestSpec:
     if context.feature_level < ANSWERS_LEVEL:
         why = f"needs feature level {ANSWERS_LEVEL} for devices: finish the upgrade, or set request_id"
         raise messages.invalid(IDEMPOTENCY_KEY, why)
+    # Any attempt may be a retry that has overtaken the first, so it is recorded like one.
+    if isinstance(request, pb.DevicesUpdateRequest | pb.DevicesSyncRequest):
+        request.first_attempt = False
+    elif isinstance(request, pb.DevicesImportRequest):
+        request.waited_ms = max(request.waited_ms, 1)
     if not isinstance(request, pb.DevicesSyncRequest):
-        # Any attempt may be a retry that has overtaken the first, so it is recorded like one.
-        if isinstance(request, pb.DevicesUpdateRequest):
-            request.first_attempt = False
-        elif isinstance(request, pb.DevicesImportRequest):
-            request.waited_ms = max(request.waited_ms, 1)
         spec = RequestSpec(request.namespace, operation_of(request))
         return with_idempotency_key(spec, call, context, request.device.encode())
     if not request.request_id:
