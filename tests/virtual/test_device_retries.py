@@ -15,7 +15,7 @@ from holdfast_node.devices import writer
 from holdfast_node.devices.writer import DeviceWriter
 
 from tests.virtual.devices import SPACE, Stream, call, fleet
-from tests.virtual.scenarios import paused, with_cluster
+from tests.virtual.scenarios import paused, slow_disks, with_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -195,3 +195,32 @@ async def test_the_retry_by_a_node_tells_that_the_document_was_created(cluster, 
     assert (updated.created, updated.version) == (True, 1)
     assert (imported.result, imported.version) == (imported.RESULT_CREATED, 1)
     assert len(answered) == 2
+
+
+async def racing_deletes(clients):
+    return sorted(await asyncio.gather(*(client.devices.delete("lamp") for client in clients)))
+
+
+@with_cluster(1)
+async def test_of_two_deletes_that_begin_without_a_connection_only_one_finds_the_document(cluster):
+    clients = [await fleet(cluster), await cluster.client(SPACE)]
+    for client in clients:
+        await client.devices.update("lamp", {"a": 1})
+    await cluster.nodes[1].stop()
+    cluster.nodes[1].start()
+
+    with slow_disks(cluster.nodes[1], seconds=0.2):
+        assert await racing_deletes(clients) == [False, True]
+
+
+@with_cluster(1, settings="initial_level = 7")
+async def test_clients_that_connected_before_the_upgrade_get_its_promises(cluster):
+    clients = [await fleet(cluster), await cluster.client(SPACE)]
+    await asyncio.gather(*(client.devices.get("lamp") for client in clients))
+    await cluster.hear_of(1)
+    await cluster.ask("FinalizeUpgrade")
+    for client in clients:
+        await client.devices.update("lamp", {"a": 1})
+
+    with slow_disks(cluster.nodes[1], seconds=0.05):
+        assert await racing_deletes(clients) == [False, True]

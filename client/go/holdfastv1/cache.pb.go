@@ -6061,7 +6061,10 @@ type StreamResponse struct {
 	ClockMs uint64 `protobuf:"varint,6,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	// Sent with an unprompted `pong` while a rate limit holds up a namespace that you have used. Results may then take
 	// another 0.75 s, which a cache must not mistake for an outage.
-	Throttled     bool `protobuf:"varint,7,opt,name=throttled,proto3" json:"throttled,omitempty"`
+	Throttled bool `protobuf:"varint,7,opt,name=throttled,proto3" json:"throttled,omitempty"`
+	// Sent in a session with an unprompted `pong` when Welcome.feature_level has risen, and otherwise 0. Nodes of 0.6.0 and
+	// earlier do not send it.
+	FeatureLevel  uint32 `protobuf:"varint,8,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6143,6 +6146,13 @@ func (x *StreamResponse) GetThrottled() bool {
 		return x.Throttled
 	}
 	return false
+}
+
+func (x *StreamResponse) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
 }
 
 // The server's first message in a session.
@@ -8767,7 +8777,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\vtraceparent\x18\x02 \x01(\fR\vtraceparent\x12\x1e\n" +
 	"\n" +
 	"tracestate\x18\x03 \x01(\fR\n" +
-	"tracestate\"\x8c\x02\n" +
+	"tracestate\"\xb1\x02\n" +
 	"\x0eStreamResponse\x12.\n" +
 	"\awelcome\x18\x01 \x01(\v2\x14.holdfast.v1.WelcomeR\awelcome\x12.\n" +
 	"\aanswers\x18\x02 \x03(\v2\x14.holdfast.v1.AnswersR\aanswers\x12\x18\n" +
@@ -8775,7 +8785,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x04pong\x18\x04 \x01(\bR\x04pong\x123\n" +
 	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12\x19\n" +
 	"\bclock_ms\x18\x06 \x01(\x04R\aclockMs\x12\x1c\n" +
-	"\tthrottled\x18\a \x01(\bR\tthrottled\"\xd9\x04\n" +
+	"\tthrottled\x18\a \x01(\bR\tthrottled\x12#\n" +
+	"\rfeature_level\x18\b \x01(\rR\ffeatureLevel\"\xd9\x04\n" +
 	"\aWelcome\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +

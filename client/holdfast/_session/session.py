@@ -141,6 +141,7 @@ class Session:
         self._name = name
         self._never_evicts_until: dict[str, float] = {}
         self.has_queues = False  # whether the cluster's feature level supports change queues
+        self.feature_level = 0  # the highest that a node has stated, because it never falls
         self._stored: dict[str, tuple[bytes, ...]] = {}
         self._stored_epoch = 0
         self._dialer = DirectDialer(self.channels)
@@ -749,6 +750,7 @@ class Session:
         for stamp in welcome.stamps:
             self._group_clocks.learn(stamp.group, stamp.stamp_ms, now_ms)
         self.router.is_restricted = welcome.restricted
+        self.on_feature_level(welcome.feature_level)
         if welcome.HasField("stored"):
             self.on_stored(welcome.stored)
         self._failures.connected(stream.address)
@@ -773,6 +775,9 @@ class Session:
             for each in stored.prefixes:
                 prefixes[each.namespace] = (*prefixes.get(each.namespace, ()), each.prefix)
             self.has_queues, self._stored, self._stored_epoch = True, prefixes, stored.epoch
+
+    def on_feature_level(self, level: int) -> None:
+        self.feature_level = max(self.feature_level, level)
 
     def on_throttled(self, pause_ms: float) -> None:
         """Records that a rate limit is delaying calls, so that `heard_ms` does not report silence."""
@@ -968,6 +973,7 @@ class Session:
         self._group_clocks = GroupClocks(wall_ahead_ms())
         self._never_evicts_until.clear()
         self.has_queues, self._stored, self._stored_epoch = False, {}, 0
+        self.feature_level = welcome.feature_level
         if welcome.HasField("stored"):
             self.on_stored(welcome.stored)
         self.router.forget_map()

@@ -113,7 +113,7 @@ class RemoteDevices:
         return self._is_recorded() and not self._is_hidden(request)
 
     def _is_recorded(self) -> bool:
-        return any(stream.feature_level >= ANSWERS_LEVEL for stream in self._session.streams.ready())
+        return self._session.feature_level >= ANSWERS_LEVEL
 
     def _is_hidden(self, request: Any) -> bool:
         """Returns whether the caller may not see the device's shard, and so cannot route to it."""

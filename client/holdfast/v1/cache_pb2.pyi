@@ -3023,6 +3023,7 @@ class StreamResponse(_message.Message):
     STORED_FIELD_NUMBER: _builtins.int
     CLOCK_MS_FIELD_NUMBER: _builtins.int
     THROTTLED_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     goodbye: _builtins.bool
     """The node is about to shut down, so send new operations to another node. Operations that you have already sent still
     get their results.
@@ -3036,6 +3037,10 @@ class StreamResponse(_message.Message):
     throttled: _builtins.bool
     """Sent with an unprompted `pong` while a rate limit holds up a namespace that you have used. Results may then take
     another 0.75 s, which a cache must not mistake for an outage.
+    """
+    feature_level: _builtins.int
+    """Sent in a session with an unprompted `pong` when Welcome.feature_level has risen, and otherwise 0. Nodes of 0.6.0 and
+    earlier do not send it.
     """
     @_builtins.property
     def welcome(self) -> Global___Welcome:
@@ -3059,10 +3064,11 @@ class StreamResponse(_message.Message):
         stored: Global___StoredPrefixes | None = ...,
         clock_ms: _builtins.int = ...,
         throttled: _builtins.bool = ...,
+        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "clock_ms", b"clock_ms", "goodbye", b"goodbye", "pong", b"pong", "stored", b"stored", "throttled", b"throttled", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "clock_ms", b"clock_ms", "feature_level", b"feature_level", "goodbye", b"goodbye", "pong", b"pong", "stored", b"stored", "throttled", b"throttled", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -98,6 +98,8 @@ class CacheService:
         if (news := (stored, self._context.feature_level)) != self._announced:
             self._context.stored, self._announced = stored, news
             self.tell_stored()
+            for stream in self._streams:
+                stream.tell_level()
 
     def tell_stored(self) -> None:
         """Tells each stream's client which key prefixes consumers store in databases, if that changed."""

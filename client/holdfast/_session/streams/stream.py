@@ -63,6 +63,9 @@ class StreamListener(Protocol):
     def on_stored(self, stored: Any) -> None:
         """Handles the node's announcement of the key prefixes that consumers now write to a database."""
 
+    def on_feature_level(self, level: int) -> None:
+        """Handles the node's announcement that the cluster's feature level has risen."""
+
     def on_throttled(self, pause_ms: float) -> None:
         """Records that a rate limit is delaying calls at the node, after a pause of `pause_ms`."""
 
@@ -340,6 +343,8 @@ class NodeStream(Link):
                 self._listener.on_throttled(0)
             if response.HasField("stored"):
                 self._listener.on_stored(response.stored)
+            if response.feature_level:
+                self._listener.on_feature_level(response.feature_level)
         elif self._is_unresponsive:
             self._is_unresponsive = False
             self._listener.on_responsive(self)

@@ -209,13 +209,14 @@ export class Link {
   }
 
   private onResponse(message: Buffer): void {
-    const { welcome, answers, goodbye, pong, stored, throttled } = decodeResponse(message);
+    const { welcome, answers, goodbye, pong, stored, throttled, featureLevel } = decodeResponse(message);
     if (welcome && this.state === "connecting") this.onWelcome(welcome);
     if (pong && this.askedAt !== undefined) {
       this.liveness.noteRoundTrip(performance.now() - this.askedAt);
       this.askedAt = undefined;
     }
     if (stored && this.state !== "ended") this.listener.onStored(stored);
+    this.featureLevel = Math.max(this.featureLevel, featureLevel);
     if (throttled) this.listener.onThrottled();
     if (answers.length) this.listener.onAnswers(this, answers);
     if (goodbye) this.retire();

@@ -228,6 +228,7 @@ final class Connection {
             return;
         }
         liveness.heard(now, response.getPong());
+        featureLevel = Math.max(featureLevel, response.getFeatureLevel());
         if (response.hasStored() || response.getThrottled()) events.announced(response);
         for (var answers : response.getAnswersList()) events.answered(this, answers, now);
         if (response.getGoodbye()) events.saidGoodbye(this);
