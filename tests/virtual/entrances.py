@@ -8,19 +8,26 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import copy
 import itertools
 import json
+from collections.abc import Awaitable, Callable
 from contextlib import contextmanager
+from functools import partial
 from typing import NamedTuple
 from urllib.parse import quote
 
 import grpc
+import holdfast
+from google.protobuf import json_format
+from holdfast._admin.clients import call_devices
 from holdfast._shared import system
 from holdfast._shared.protocol.wire import ERROR_METADATA
 from holdfast.errors import Reason
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import devices_pb2, types_pb2
 
+from tests.virtual.devices import DEVICE_PORT
 from tests.virtual.stubs import Stubs, error_in
 
 NAMESPACE = "fleet"
@@ -54,6 +61,30 @@ class Options(NamedTuple):
         return round(1000 * self.timeout_s)
 
 
+PUT = "put"
+UPDATE, ROW, SYNC, IMPORT, DELETE = DEVICE_WRITES = "update", "row", "sync", "import", "delete"
+_METHODS = {UPDATE: "Update", ROW: "Update", SYNC: "Sync", IMPORT: "Import", DELETE: "Delete"}
+
+Attempt = Callable[..., Awaitable]
+"""Sends a write, each time with the same identity. Returns the response, or for a put its revision.
+
+With `is_retry=True`, the request says that it is not the first attempt, where the protocol asks for that.
+"""
+
+
+def _device_request(kind: str, device: str, value: str):
+    """A write of the field `mode`. It has no request id, so only its entrance can recognise a retry."""
+    mode = json.dumps({"mode": value})
+    fields = {
+        UPDATE: {"desired": mode, "first_attempt": True},
+        ROW: {"row": {"version": 1, "desired": mode}, "first_attempt": True},
+        SYNC: {"reported": mode, "first_attempt": True},
+        IMPORT: {"document": {"desired": {"json": mode}}, "overwrite": True},
+        DELETE: {},
+    }
+    return getattr(devices_pb2, f"Devices{_METHODS[kind]}Request")(device=device, **fields[kind])
+
+
 @contextmanager
 def _as_node_error():
     try:
@@ -70,8 +101,18 @@ def _checked(result: pb.Result) -> pb.Result:
     return result
 
 
+async def _revision_of(putting: Awaitable[pb.PutResponse]) -> int:
+    return (await putting).revision
+
+
 class Entrance:
-    """One client of one node. Subclasses implement `_put` and `_get`."""
+    """One client of one node. Subclasses implement `_put` and `_get`.
+
+    Attributes:
+        has_keys: whether each write from `prepare` has an idempotency key.
+    """
+
+    has_keys = False
 
     def __init__(self, address: str, api_token: str = "") -> None:
         self.address = address
@@ -95,6 +136,31 @@ class Entrance:
         with _as_node_error():
             return await self._get(key, Options(**options))
 
+    def prepare(self, kind: str, key: str, value: str = "1", **options) -> Attempt:
+        """Makes a write of a key or a device that can be sent more than once. Attempts raise NodeError."""
+        send = self._prepare(kind, key, value, Options(**options))
+
+        async def attempt(*, is_retry: bool = False):
+            with _as_node_error():
+                return await send(is_retry)
+
+        return attempt
+
+    def _prepare(self, kind, key, value, options):
+        """Unary calls and HTTP repeat the same bytes."""
+        identity = (("idempotency-key", system.random_bytes(16).hex()),) if self.has_keys else ()
+        if kind == PUT:
+            request = pb.PutRequest(key={"namespace": options.namespace, "key_text": key}, value_text=value)
+            call = partial(self._call_method, "Cache", "Put", request, options, identity)
+            return lambda _: _revision_of(call())
+        request = _device_request(kind, key, value)
+        request.namespace = options.namespace
+        return lambda _: self._call_method("Devices", _METHODS[kind], request, options, identity)
+
+    async def _call_method(self, service, method, request, options, identity):
+        stub = getattr(self.stubs, service.lower())
+        return await getattr(stub, method)(request, metadata=(*self._headers(options), *identity))
+
     def _headers(self, options: Options):
         return (("grpc-timeout", f"{options.timeout_ms}m"), *self.metadata)
 
@@ -110,6 +176,25 @@ class Unary(Entrance):
         request = pb.GetRequest(key=name, get={"level": options.level}, token=options.token)
         response = await self.stubs.cache.Get(request, metadata=self._headers(options))
         return response.item.value.decode() if response.found else None
+
+
+class KeyedUnary(Unary):
+    has_keys = True
+
+
+class DevicePort(Entrance):
+    """It serves only devices."""
+
+    def __init__(self, address: str, api_token: str = "") -> None:
+        super().__init__(f"{address.partition(':')[0]}:{DEVICE_PORT}", api_token)
+
+    async def open(self) -> None:
+        request = devices_pb2.DevicesGetRequest(namespace=NAMESPACE, device="connects")
+        await self.stubs.devices.Get(request, metadata=self.metadata)
+
+
+class KeyedDevicePort(DevicePort):
+    has_keys = True
 
 
 class Batch(Entrance):
@@ -165,14 +250,26 @@ class Http(Entrance):
         status, _, body = await self._request("GET", key, f"level={level}", b"", options)
         return None if status == 404 else body.decode()
 
+    async def _call_method(self, service, method, request, options, identity):
+        headers = {"content-type": "application/json", **dict(identity)}
+        body = json_format.MessageToJson(request).encode()
+        _, _, answer = await self._exchange(
+            "POST", f"/holdfast.v1.{service}/{method}", headers, body, options
+        )
+        response = pb.PutResponse if service == "Cache" else getattr(devices_pb2, f"Devices{method}Response")
+        return json_format.Parse(answer, response())
+
     async def _request(self, verb, key, query, body, options):
+        path = f"/v1/namespaces/{quote(options.namespace)}/keys/{quote(key)}?{query}"
+        return await self._exchange(verb, path, {}, body, options)
+
+    async def _exchange(self, verb, path, headers, body, options):
         host, port = self.address.split(":")
-        headers = {"host": host, "connection": "close", "content-length": len(body), **dict(self.metadata)}
+        headers |= {"host": host, "connection": "close", "content-length": len(body), **dict(self.metadata)}
         if options.timeout_s != TIMEOUT_S:
             headers["connect-timeout-ms"] = options.timeout_ms
         if options.token is not NO_TOKEN:
             headers["holdfast-session-token"] = base64.b64encode(options.token.SerializeToString()).decode()
-        path = f"/v1/namespaces/{quote(options.namespace)}/keys/{quote(key)}?{query}"
         lines = [f"{verb} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
         reader, writer = await asyncio.open_connection(host, int(port))
         try:
@@ -181,6 +278,10 @@ class Http(Entrance):
             return _parsed_response(await reader.read())
         finally:
             writer.close()
+
+
+class KeyedHttp(Http):
+    has_keys = True
 
 
 def _parsed_response(response: bytes) -> tuple[int, dict[str, str], bytes]:
@@ -265,6 +366,24 @@ class BareStream(Entrance):
         _checked(result)
         return types_pb2.Token(entries=[entry])
 
+    def _prepare(self, kind, key, value, options):
+        field = "put" if kind == PUT else f"{_METHODS[kind].lower()}_device"
+        if kind == PUT:
+            first = self._operation({"key": key.encode(), "put": {"value": value.encode()}})
+        else:
+            first = self._operation({field: _device_request(kind, key, value)})
+        if first.not_after_ms:
+            first.not_after_ms = system.wall_ms() + options.timeout_ms
+        retry = copy.deepcopy(first)
+        if hasattr(getattr(retry, field), "waited_ms"):
+            getattr(retry, field).waited_ms = 1
+
+        async def send(is_retry: bool):
+            ((result, _),) = await self._exchange([retry if is_retry else first], options)
+            return _checked(result).revision if kind == PUT else getattr(_checked(result), field)
+
+        return send
+
     async def _get(self, key, options):
         fields = {"key": key.encode(), "get": {"level": options.level}}
         ((result, _),) = await self._exchange([self._operation(fields)], options)
@@ -297,6 +416,37 @@ class Session(ForwardedSession):
         return answered
 
 
+class Sdk(Entrance):
+    """The Python SDK. It chooses its nodes and repeats its requests itself, so each attempt is a new call."""
+
+    async def open(self) -> None:
+        self._client = await holdfast.connect(self.address, namespace=NAMESPACE)
+        await self._client.get("connects")
+
+    async def aclose(self) -> None:
+        await self._client.aclose()
+        await super().aclose()
+
+    def _prepare(self, kind, key, value, options):
+        return lambda _: self._write(kind, key, value, options.timeout_s)
+
+    async def _write(self, kind, key, value, timeout_s):
+        """Returns the result in the form of a response."""
+        devices, mode = self._client.devices, {"mode": value}
+        if kind == PUT:
+            return (await self._client.put(key, value, timeout_s=timeout_s)).revision
+        if kind == SYNC:
+            return await devices.sync(key, None, mode, timeout_s=timeout_s)
+        if kind == IMPORT:  # as `holdfast device import` does
+            return await call_devices(self._client, _device_request(kind, key, value), timeout_s)
+        if kind == DELETE:
+            return devices_pb2.DevicesDeleteResponse(deleted=await devices.delete(key, timeout_s=timeout_s))
+        updated = await devices.update(key, mode, row_version=1 if kind == ROW else None, timeout_s=timeout_s)
+        return devices_pb2.DevicesUpdateResponse(
+            revision=updated, version=updated.version, created=updated.created, superseded=updated.superseded
+        )
+
+
 ENTRANCES: dict[str, type[Entrance]] = {
     "unary": Unary,
     "batch": Batch,
@@ -307,3 +457,13 @@ ENTRANCES: dict[str, type[Entrance]] = {
     "device": Device,
 }
 STREAMS = ("bare stream", "session", "forwarded session")
+SESSIONS = STREAMS[1:]
+KEYED: dict[str, type[Entrance]] = {
+    "unary with a key": KeyedUnary,
+    "HTTP with a key": KeyedHttp,
+    "device port with a key": KeyedDevicePort,
+}
+SDK = "SDK"
+EVERY_ENTRANCE = ENTRANCES | KEYED | {"device port": DevicePort, SDK: Sdk}
+FOR_DEVICES = ("unary", "HTTP", "device port", *STREAMS, *KEYED)
+"""The entrances of one node that offer every kind of device write."""

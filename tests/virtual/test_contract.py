@@ -1,7 +1,8 @@
 """The table of promises: each holds at every entrance, at a leader, a follower and a node without a replica.
 
 A test is a row of the table. It knows only the public API, so it holds for any request path inside the node.
-Its failure lists the cells that have broken the promise.
+Its failure lists the cells that have broken the promise. A row about writes has cells for a put, and for each
+kind of device write.
 """
 
 from __future__ import annotations
@@ -14,42 +15,73 @@ from typing import NamedTuple
 
 import holdfast
 import pytest
-from holdfast.v1 import access_pb2, types_pb2
+from holdfast.v1 import access_pb2, devices_pb2, types_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.access_pb2_grpc import AccessStub
+from holdfast_chaos.cluster.links import CLIENTS
 from holdfast_node import limits
 
+from tests.virtual.devices import WITH_DEVICE_PORT
 from tests.virtual.entrances import (
+    DELETE,
+    DEVICE_WRITES,
     ENTRANCES,
+    EVERY_ENTRANCE,
+    FOR_DEVICES,
+    IMPORT,
+    KEYED,
     LINEARIZABLE,
     NAMESPACE,
+    PUT,
+    SDK,
     SESSION,
+    SESSIONS,
     STREAMS,
+    SYNC,
+    Attempt,
     Entrance,
     NodeError,
 )
 from tests.virtual.scenarios import nodes_of, paused, slow_disks, with_cluster
+from tests.virtual.stubs import Stubs
 from tests.virtual.world import until
 
 pytestmark = pytest.mark.slow
 
 LEADER, FOLLOWER, NO_REPLICA = POSITIONS = "leader", "follower", "no replica"
 OK = "ok"
+WRITES = PUT, *DEVICE_WRITES
 SETTLED_S = 8.0
 """By then every write that a node has started has taken effect, or never will."""
 
-with_four_nodes = with_cluster(4, settings='[web]\nmode = "on"\n')
+with_four_nodes = with_cluster(4, settings=f'{WITH_DEVICE_PORT}\n[web]\nmode = "on"\n')
 
 
 class Cell(NamedTuple):
-    """An entrance at one position. Its keys are its own."""
+    """An entrance at one position, and a kind of write. Its keys are its own."""
 
     name: str
     position: str
     entrance: Entrance
+    kind: str = PUT
 
     def key(self, suffix: object = "") -> str:
-        return f"{self.name}-{self.position}-{suffix}".replace(" ", "-")
+        return f"{self.name}-{self.position}-{self.kind}-{suffix}".replace(" ", "-")
+
+    def prepare(self, **options) -> Attempt:
+        return self.entrance.prepare(self.kind, self.key(), **options)
+
+    def write(self, **options) -> Awaitable:
+        return self.entrance.put(self.key(), **options) if self.kind == PUT else self.prepare(**options)()
+
+
+class Stored(NamedTuple):
+    """What a reader sees of a key or a device. value, revision: of the key, or of `desired`."""
+
+    value: str
+    reported: str
+    revision: int
+    version: int
 
 
 class Table:
@@ -67,6 +99,9 @@ class Table:
         leader, self.third, follower = sorted(nodes_of(shard))  # the first two are in the placement group
         (outsider,) = cluster.nodes.keys() - set(nodes_of(shard))
         self.nodes = {LEADER: leader, FOLLOWER: follower, NO_REPLICA: outsider}
+        self._stubs = Stubs(cluster.nodes[self.third].spec.address)  # no fault reaches the management network
+        cluster.at_end.push_async_callback(self._stubs.channel.close)
+        self._given: set[tuple[bytes, int]] = set()
 
     @classmethod
     async def create(cls, cluster, **settings) -> Table:
@@ -84,23 +119,75 @@ class Table:
     async def cells(
         self, names: Iterable[str] = ENTRANCES, positions: Iterable[str] = POSITIONS, api_token: str = ""
     ) -> list[Cell]:
-        cells = []
-        for name, position in itertools.product(names, positions):
-            entrance = ENTRANCES[name](self.node(position).address, api_token)
-            self.cluster.at_end.push_async_callback(entrance.aclose)
-            await entrance.open()
-            cells.append(Cell(name, position, entrance))
+        return [await self._cell(*each, PUT, api_token) for each in itertools.product(names, positions)]
+
+    async def _cell(self, name: str, position: str, kind: str, api_token: str = "") -> Cell:
+        entrance = EVERY_ENTRANCE[name](self.node(position).address, api_token)
+        self.cluster.at_end.push_async_callback(entrance.aclose)
+        await entrance.open()
+        return Cell(name, position, entrance, kind)
+
+    async def write_cells(
+        self, names: Iterable[str], positions: Iterable[str] = POSITIONS, kinds: Iterable[str] = WRITES
+    ) -> list[Cell]:
+        """Each cell's key or device exists, so that a delete has an effect too."""
+        wanted = itertools.product(names, positions, kinds)
+        opening = (self._cell(*each) for each in wanted if each[2] != PUT or "device port" not in each[0])
+        cells = await asyncio.gather(*opening)
+        await asyncio.gather(*(self.replace(cell, "given") for cell in cells))
+        self._given = {(item.key, item.revision) for item in await self._items()}
         return cells
 
-    async def check_nothing_is_stored(self, cells: list[Cell]) -> None:
-        """Looks for the keys of these cells, once nothing is under way any more."""
-        await asyncio.sleep(SETTLED_S)
-        page = await self.cluster.stubs(self.third).cache.Scan(
-            pb.ScanRequest(namespace=NAMESPACE, scan={"limit": 1000})
+    async def all_cells(self, positions: Iterable[str] = POSITIONS) -> list[Cell]:
+        """A put at each entrance, and each kind of device write at each entrance that has it."""
+        return await self.cells(positions=positions) + await self.write_cells(
+            FOR_DEVICES, positions, DEVICE_WRITES
         )
 
+    async def replace(self, cell: Cell, value: str) -> None:
+        """As another client, overwrites the cell's key, or deletes its device and creates it again."""
+        if cell.kind == PUT:
+            await self._stubs.put(cell.key(), value, namespace=NAMESPACE)
+            return
+        device = {"namespace": NAMESPACE, "device": cell.key()}
+        if value != "given":
+            await self._stubs.devices.Delete(devices_pb2.DevicesDeleteRequest(**device))
+        await self._stubs.devices.Update(
+            devices_pb2.DevicesUpdateRequest(**device, desired=f'{{"mode":"{value}"}}')
+        )
+
+    async def overwrite(self, cell: Cell) -> None:
+        """As another client, changes all that the cell's write may set."""
+        if cell.kind == PUT:
+            await self._stubs.put(cell.key(), "newer", namespace=NAMESPACE)
+            return
+        mode = '{"mode":"newer"}'
+        request = devices_pb2.DevicesUpdateRequest(
+            namespace=NAMESPACE, device=cell.key(), desired=mode, reported=mode
+        )
+        await self._stubs.devices.Update(request)
+
+    async def stored(self, cell: Cell) -> Stored:
+        if cell.kind == PUT:
+            item = (await self._stubs.get(cell.key(), namespace=NAMESPACE)).item
+            return Stored(item.value.decode(), "", item.revision, 0)
+        request = devices_pb2.DevicesGetRequest(namespace=NAMESPACE, device=cell.key())
+        document = (await self._stubs.devices.Get(request)).document
+        return Stored(
+            document.desired.json, document.reported.json, document.desired.revision, document.version
+        )
+
+    async def _items(self) -> list[pb.KeyValue]:
+        request = pb.ScanRequest(namespace=NAMESPACE, scan={"limit": 1000})
+        return list((await self._stubs.cache.Scan(request)).page.items)
+
+    async def check_nothing_is_stored(self, cells: list[Cell]) -> None:
+        """Looks for changes to the keys of these cells, once nothing is under way any more."""
+        await asyncio.sleep(SETTLED_S)
+        changed = self._given ^ {(item.key, item.revision) for item in await self._items()}
+
         async def count(cell: Cell) -> int:
-            return sum(item.key.decode().startswith(cell.key()) for item in page.page.items)
+            return sum(key.decode().startswith(cell.key()) for key, _ in changed)
 
         await check(cells, count, 0)
 
@@ -123,7 +210,7 @@ async def check(cells: list[Cell], observe: Callable[[Cell], Awaitable[object]],
     """Observes all cells at the same time."""
     observed = await asyncio.gather(*map(observe, cells))
     broken = {
-        (cell.name, cell.position): found
+        (cell.name, cell.position, cell.kind): found
         for cell, found in zip(cells, observed, strict=True)
         if found != expected
     }
@@ -230,15 +317,15 @@ def frozen(table: Table, position: str):
 async def test_a_write_that_has_timed_out_during_a_freeze_does_not_start(cluster, position):
     """Its caller stays connected, as behind a proxy, and is told that the write had no effect."""
     table = await Table.create(cluster)
-    cells = await table.cells(positions=[position])
+    cells = await table.all_cells([position])
 
     with frozen(table, position):
-        tasks = await sent(cell.entrance.put(cell.key(), timeout_s=1) for cell in cells)
+        tasks = await sent(cell.write(timeout_s=1) for cell in cells)
         await asyncio.sleep(1.5)
 
     await check(cells, dict(zip(cells, tasks, strict=True)).get, "STOPPED refused")
     await table.check_nothing_is_stored(cells)
-    await check(cells, lambda cell: outcome_of(cell.entrance.put(cell.key(), timeout_s=1)), OK)
+    await check(cells, lambda cell: outcome_of(cell.write(timeout_s=1)), OK)
 
 
 @pytest.mark.parametrize("position", POSITIONS)
@@ -251,25 +338,27 @@ async def test_a_write_that_was_cancelled_during_a_freeze_does_not_start(cluster
     """
     table = await Table.create(cluster)
     cells = await table.cells(positions=[position])
+    of_devices = await table.write_cells(FOR_DEVICES, [position], DEVICE_WRITES) if writes == 1 else []
 
     with frozen(table, position):
         calls = (
             cell.entrance.put(cell.key(number), "v" * size) for cell in cells for number in range(writes)
         )
-        await give_up(await sent(calls))
+        await give_up(await sent([*calls, *(cell.write() for cell in of_devices)]))
         await asyncio.sleep(0.5)
 
-    await table.check_nothing_is_stored(cells)
+    await table.check_nothing_is_stored(cells + of_devices)
 
 
 @pytest.mark.parametrize("position", POSITIONS)
 @with_four_nodes
 async def test_a_call_outlasts_a_freeze_that_is_shorter_than_its_timeout(cluster, position):
+    """An idempotency key shortens the timeout."""
     table = await Table.create(cluster)
-    cells = await table.cells(positions=[position])
+    cells = [cell for cell in await table.all_cells([position]) if cell.name not in KEYED]
 
     with frozen(table, position):
-        tasks = await sent(cell.entrance.put(cell.key(), timeout_s=30) for cell in cells)
+        tasks = await sent(cell.write(timeout_s=30) for cell in cells)
         await asyncio.sleep(12)
 
     await check(cells, dict(zip(cells, tasks, strict=True)).get, OK)
@@ -325,12 +414,12 @@ async def test_a_write_that_was_cancelled_in_the_queue_of_a_rate_limit_does_not_
 @with_four_nodes
 async def test_a_write_that_was_cancelled_during_an_election_does_not_start(cluster):
     table = await Table.create(cluster)
-    cells = await table.cells(positions=[FOLLOWER, NO_REPLICA])
+    cells = await table.all_cells([FOLLOWER, NO_REPLICA])
 
     with slow_disks(table.node(FOLLOWER), cluster.nodes[table.third], seconds=0.3):
         table.node(LEADER).kill()
         await asyncio.sleep(0.05)
-        await give_up(await sent(cell.entrance.put(cell.key()) for cell in cells))
+        await give_up(await sent(cell.write() for cell in cells))
 
     await table.check_nothing_is_stored(cells)
 
@@ -378,6 +467,119 @@ async def test_operations_behind_a_stuck_one_time_out_although_their_stream_is_b
             await asyncio.sleep(0.1)
 
         assert all(task.done() for task in stuck)
+
+
+# ---- repeated and delayed requests ----
+
+WITH_IDENTITY = *SESSIONS, *KEYED
+"""The entrances at which a stub's write counts once. Elsewhere a repeated put counts twice too."""
+GIVEN_VERSION = 1
+
+
+def is_answer_for(cell: Cell, answer, stored: Stored) -> bool:
+    """Returns whether a write has the answer that fits what a reader saw just after it."""
+    if cell.kind == PUT:
+        return answer == stored.revision
+    if cell.kind == DELETE:
+        return answer.deleted and not stored.version
+    if cell.kind == SYNC:  # a retry gets the present settings
+        return stored.reported == '{"mode":"1"}'
+    is_own = (
+        answer.result == answer.RESULT_REPLACED if cell.kind == IMPORT else answer.revision == stored.revision
+    )
+    return is_own and answer.version == stored.version == GIVEN_VERSION + 1
+
+
+@with_four_nodes
+async def test_a_repeated_write_gets_its_first_answer_and_spares_what_has_replaced_its_work(cluster):
+    """The exception is a sync, whose idempotency key is kept in the document, and so is deleted with it."""
+    table = await Table.create(cluster)
+
+    async def observe(cell: Cell) -> dict[str, bool]:
+        attempt = cell.prepare()
+        first, written = await attempt(), await table.stored(cell)
+        is_kept_in_document = cell.kind == SYNC and cell.name in KEYED
+        await (table.overwrite(cell) if is_kept_in_document else table.replace(cell, "newer"))
+        newer, again = await table.stored(cell), await attempt(is_retry=True)
+        return {
+            "its own answer": is_answer_for(cell, first, written),
+            "the same answer": again == first or cell.kind == SYNC,
+            "no effect": await table.stored(cell) == newer,
+        }
+
+    expected = {"its own answer": True, "the same answer": True, "no effect": True}
+    await check(await table.write_cells(WITH_IDENTITY), observe, expected)
+
+
+@with_four_nodes
+async def test_a_first_attempt_that_arrives_after_its_retry_overwrites_nothing(cluster):
+    """The retry changes nothing, because an equal write has come before it. It must still leave a record."""
+    table = await Table.create(cluster)
+
+    async def observe(cell: Cell) -> bool:
+        await cell.prepare()()
+        attempt = cell.prepare()
+        await attempt(is_retry=True)
+        await table.overwrite(cell)
+        newer = await table.stored(cell)
+        await attempt()
+        return await table.stored(cell) == newer
+
+    await check(await table.write_cells(WITH_IDENTITY), observe, True)
+
+
+@with_four_nodes
+async def test_a_write_of_the_sdk_whose_answers_are_lost_counts_once_and_gets_its_own_answer(cluster):
+    table = await Table.create(cluster)
+    cells = await table.write_cells([SDK], [LEADER])
+    given = [await table.stored(cell) for cell in cells]
+    cluster.links.cut((node, CLIENTS) for node in cluster.nodes)
+    tasks = {cell: asyncio.create_task(cell.prepare()()) for cell in cells}
+
+    async def have_all_written() -> bool:
+        return all([await table.stored(cell) != before for cell, before in zip(cells, given, strict=True)])
+
+    await until(have_all_written, "the first attempts have taken effect")
+    written = {cell: await table.stored(cell) for cell in cells}
+    await asyncio.gather(*(table.replace(cell, "newer") for cell in cells))
+    newer = {cell: await table.stored(cell) for cell in cells}
+    cluster.world.network.reset(table.nodes[LEADER])
+    cluster.links.heal()
+
+    async def observe(cell: Cell) -> tuple[bool, bool]:
+        return is_answer_for(cell, await tasks[cell], written[cell]), await table.stored(cell) == newer[cell]
+
+    await check(cells, observe, (True, True))
+
+
+@with_four_nodes
+async def test_a_write_that_the_network_delays_beyond_its_deadline_has_no_effect(cluster):
+    """Only a session states a deadline by the shard's clock."""
+    table = await Table.create(cluster)
+    cells = await table.write_cells([SDK], [LEADER]) + await table.write_cells(SESSIONS)
+    for node in cluster.nodes:
+        cluster.links(CLIENTS, node).change(delay_s=3)
+
+    outcomes = await asyncio.gather(*(outcome_of(cell.prepare(timeout_s=0.1)()) for cell in cells))
+
+    assert OK not in outcomes
+    await table.check_nothing_is_stored(cells)
+
+
+@with_four_nodes
+async def test_a_write_that_is_held_up_between_nodes_beyond_its_timeout_has_no_effect(cluster):
+    table = await Table.create(cluster)
+    cells = await table.all_cells([FOLLOWER, NO_REPLICA])
+    await asyncio.sleep(1)
+    for position in (FOLLOWER, NO_REPLICA):
+        cluster.links.cut((table.nodes[position], other) for other in cluster.nodes)
+
+    outcomes = await asyncio.gather(*(outcome_of(cell.write(timeout_s=0.1)) for cell in cells))
+    await asyncio.sleep(0.1)
+    cluster.links.heal()
+
+    assert OK not in outcomes
+    await table.check_nothing_is_stored(cells)
 
 
 # ---- backpressure ----
