@@ -132,9 +132,9 @@ chaos.all = $(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECON
 chaos.hosts = $(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
   --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --in-flight 60 \
   $(if $(OUT),--out $(OUT)) $(ARGS)
-#- SCENARIO=upgrade: upgrade from the latest release (or RELEASE=0.2.0), roll back, upgrade and finalize, under load; no call may fail
+#- SCENARIO=upgrade: upgrade from the latest release (or RELEASE=0.2.0), roll back, upgrade and finalize; no call may fail: WORKLOAD=counter
 chaos.upgrade = $(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
-  --in-order --no-errors --deadline 5 --workload counter --rate 300 --leases $(if $(OUT),--out $(OUT)) $(ARGS)
+  --in-order --no-errors --deadline 5 --workload $(or $(WORKLOAD),counter) --rate 300 --leases $(if $(OUT),--out $(OUT)) $(ARGS)
 #- SCENARIO=cache: test Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
 chaos.cache = $(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
 #- SCENARIO=fleet: test device documents under the same faults plus shard moves, on four nodes: CHAOS_SECONDS=90

@@ -28,7 +28,7 @@ from holdfast_chaos.checkers import (
     values,
     watches,
 )
-from holdfast_chaos.checkers.services import cache, fleet, locks
+from holdfast_chaos.checkers.services import cache, device_writes, fleet, locks
 from holdfast_chaos.checkers.watch_notes import changes_of, gone, stuck, watches_of
 from holdfast_chaos.history.operation import FOREVER, Operation, notes, pair
 from holdfast_chaos.history.record import Event, Header, Record
@@ -103,6 +103,10 @@ def _clocks(case: Case) -> ttl.Clocks:
     return ttl.Clocks(ttl.Span(f.begin_ns, f.healed_ns) for f in faults if f.name in WRONG_CLOCKS)
 
 
+def _level_8_since(case: Case) -> float:
+    return device_writes.level_8_since(case.notes, began_with_release=bool(case.setting("release", "")))
+
+
 def _availability(case: Case) -> CheckResult:
     wanted = availability.Demands(**{"nemeses": case.header.nemeses, **case.setting("demands", {})})
     return availability.check(case.operations, case.notes, wanted)
@@ -146,7 +150,14 @@ CHECKERS: Final[dict[str, Checker]] = {
     "availability": Checker(
         _availability, "Each fault takes effect, enough is answered, and the cluster recovers in time."
     ),
-    "fleet": Checker(lambda case: fleet.check(case.notes), "Devices get exactly the changes they missed."),
+    "fleet": Checker(
+        lambda case: fleet.check(case.notes, _level_8_since(case)),
+        "Devices get exactly the changes they missed.",
+    ),
+    "device writes": Checker(
+        lambda case: device_writes.check(case.notes, _level_8_since(case)),
+        "A device's write counts once and returns its own version, also across deletes.",
+    ),
     "cache": Checker(lambda case: cache.check(case.notes), "No read returns a row that was invalidated."),
     "calls": Checker(lambda case: calls.check(case.operations), "No call fails or has an unknown outcome."),
     "leases": Checker(lambda case: leases.check(case.operations), "Read leases have served some reads."),
@@ -169,7 +180,7 @@ WORKLOADS: Final[dict[str, tuple[str, ...]]] = {
     "watch": ("watch", "values", "guarantees"),
     "ttl": ("ttl", "locks", "linearizability", "values", "guarantees"),
     "txn": ("units", "values", "guarantees"),
-    "fleet": ("fleet", "linearizability", "values", "guarantees"),
+    "fleet": ("fleet", "device writes", "linearizability", "values", "guarantees"),
     "cache": ("cache", "linearizability", "values", "guarantees"),
     "device": ("linearizability", "values", "guarantees"),
 }

@@ -182,6 +182,7 @@ def header_of(options: RunOptions, plan: Sequence[fault_schedule.Planned]) -> He
         "has_end": True,
         "no_errors": options.no_errors,
         "leases": options.leases,
+        "release": options.release,
     }
     begun = {fault.name for fault in plan}
     # A nemesis that does not fit into the plan is not required to fire. The command line warns about it.

@@ -124,16 +124,11 @@ class History:
 
 
 class DeviceHistory(History):
-    """Each key is a device with one setting, and has the revision of `desired`. Some writes are deletes.
-
-    A device is deleted at most once. After a lost answer a client takes a missing document for its own work,
-    so two racing deletes could both report success.
-    """
+    """Each key is a device with one setting, and has the revision of `desired`. Some writes are deletes."""
 
     def __init__(self) -> None:
         super().__init__()
         self._writes = itertools.count(1)
-        self._deleted: set[str] = set()
 
     async def call_in_turn(self, session: str, ask: Ask) -> None:
         await super().call_in_turn(session, partial(_ask_about_device, ask))
@@ -141,9 +136,8 @@ class DeviceHistory(History):
     async def _write(
         self, process: int, session: str, ask: Ask, key: str, value: str, expect: int | None
     ) -> bool:
-        if next(self._writes) % DELETE_EVERY or key in self._deleted:
+        if next(self._writes) % DELETE_EVERY:
             return await super()._write(process, session, ask, key, value, expect)
-        self._deleted.add(key)
         self._recorder.write(process, Type.INVOKE, "delete", key=key, session=session)
         try:
             has_existed = await ask("delete", key=key)

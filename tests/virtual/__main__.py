@@ -50,17 +50,22 @@ _nemeses = click.option(
     "--nemesis", "nemeses", multiple=True, type=click.Choice(list(faults.NEMESES)),
     help="Only this kind of fault; may be repeated. Default: each seed chooses.",
 )  # fmt: skip
+_workload = click.option(
+    "--workload", type=click.Choice(sorted({*schedule.WORKLOADS, schedule.FLEET})),
+    help="Only this workload; `fleet` writes device documents. Default: each seed chooses one of keys.",
+)  # fmt: skip
 
 
 @main.command()
 @_nemeses
+@_workload
 @click.option("--seeds", type=Seeds(), default="100", show_default=True, help="N, or FIRST:END.")
 @click.option("--jobs", type=int, default=2, show_default=True, help="Processes.")
-def run(nemeses: tuple[str, ...], seeds: range, jobs: int) -> None:
+def run(nemeses: tuple[str, ...], workload: str | None, seeds: range, jobs: int) -> None:
     """Runs a range of seeds. Fails unless all are valid."""
     counts: Counter[str] = Counter()
     failed = []
-    schedules = [schedule.options_of(seed, nemeses) for seed in seeds]
+    schedules = [schedule.options_of(seed, nemeses, workload) for seed in seeds]
     with ProcessPoolExecutor(jobs, initializer=gc.freeze) as pool:
         for ran, summary in enumerate(pool.map(summarize, schedules), 1):
             counts += summary.counts
@@ -74,17 +79,19 @@ def run(nemeses: tuple[str, ...], seeds: range, jobs: int) -> None:
     click.echo(f"{len(seeds) - len(failed)} passed, {len(failed)} failed")
     if failed:
         only = "".join(f" --nemesis {name}" for name in nemeses)
+        only += f" --workload {workload}" if workload else ""
         click.echo(f"To see one in full: python -m tests.virtual replay --seed {failed[0]}{only}")
         sys.exit(1)
 
 
 @main.command()
 @_nemeses
+@_workload
 @click.option("--seeds", type=Seeds(), required=True, help="N, or FIRST:END.")
-def find(nemeses: tuple[str, ...], seeds: range) -> None:
+def find(nemeses: tuple[str, ...], workload: str | None, seeds: range) -> None:
     """Runs seeds until one is not valid, in this process, which may have a planted bug. Fails if all are."""
     for seed in seeds:
-        if problem := summarize(schedule.options_of(seed, nemeses)).problem:
+        if problem := summarize(schedule.options_of(seed, nemeses, workload)).problem:
             click.echo(f"seed {seed}: {problem}")
             return
     sys.exit(1)
@@ -92,10 +99,11 @@ def find(nemeses: tuple[str, ...], seeds: range) -> None:
 
 @main.command()
 @_nemeses
+@_workload
 @click.option("--seed", type=int, required=True)
-def replay(nemeses: tuple[str, ...], seed: int) -> None:
+def replay(nemeses: tuple[str, ...], workload: str | None, seed: int) -> None:
     """Runs one seed, and prints the log of all its processes. Fails unless it is valid."""
-    options = schedule.options_of(seed, nemeses)
+    options = schedule.options_of(seed, nemeses, workload)
     click.echo(schedule.describe(options))
     report = schedule.run(options, click.echo)
     click.echo("\n".join([*report.findings, f"{report.verdict.value}, with the digest {report.digest:x}"]))

@@ -24,7 +24,7 @@ from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 from tests.virtual.cluster import VirtualCluster
-from tests.virtual.entrances import ENTRANCES, NodeError
+from tests.virtual.entrances import ENTRANCES, Device, NodeError
 from tests.virtual.faults import FaultLog
 from tests.virtual.stubs import StubChannel
 
@@ -51,7 +51,9 @@ def demand(holds: object, otherwise: str) -> None:
 
 
 class Users:
-    def __init__(self, cluster: VirtualCluster, faults: FaultLog) -> None:
+    def __init__(self, cluster: VirtualCluster, faults: FaultLog, *, has_devices: bool = False) -> None:
+        """has_devices: whether the default namespace can hold devices, because it does not evict."""
+        self._has_devices = has_devices
         self._cluster = cluster
         self._world = cluster.world
         self._faults = faults
@@ -115,7 +117,7 @@ class Users:
     # ---- impatient callers, who give a write up and then write a newer value elsewhere ----
 
     async def _give_up_writes(self, rng: random.Random) -> None:
-        kinds = [kind for name, kind in ENTRANCES.items() if name != "device"]  # their namespace evicts
+        kinds = [kind for name, kind in ENTRANCES.items() if name != "device" or self._has_devices]
         async with self._connect() as client, asyncio.TaskGroup() as tasks:
             for number in itertools.count():
                 await asyncio.sleep(rng.uniform(0.1, 0.4))
@@ -138,9 +140,8 @@ class Users:
                 if rng.random() < 0.5:
                     writing.cancel()
                 await asyncio.sleep(UNNOTICED_S)
-                await client.put(key, "new")
-                await asyncio.sleep(2.0)
-                self._judge_abandoned((await client.get(key)).value, type(entrance).__name__, began)
+                overwrite = _overwrite_device if isinstance(entrance, Device) else _overwrite_key
+                self._judge_abandoned(await overwrite(client, key), type(entrance).__name__, began)
 
     def _judge_abandoned(self, value: bytes, entrance: str, began: float) -> None:
         """A network that delays a request, or a wrong clock, can still make it late."""
@@ -255,6 +256,19 @@ class _Script:
 async def _write_impatiently(entrance, key: str) -> None:
     with suppress(NodeError, grpc.RpcError, OSError):
         await entrance.put(key, "old", namespace="default", timeout_s=IMPATIENT_S)
+
+
+async def _overwrite_key(client: holdfast.Client, key: str) -> bytes:
+    """Returns the value that the key has a while later."""
+    await client.put(key, "new")
+    await asyncio.sleep(2.0)
+    return (await client.get(key)).value
+
+
+async def _overwrite_device(client: holdfast.Client, name: str) -> bytes:
+    await client.devices.update(name, {"mode": "new"})
+    await asyncio.sleep(2.0)
+    return (await client.devices.get(name)).desired["mode"].encode()
 
 
 async def snapshot_of(client: holdfast.Client, prefix: str) -> dict[bytes, int]:

@@ -7,6 +7,7 @@ promises.py.
 
 from __future__ import annotations
 
+import asyncio
 import random
 import zlib
 from collections import Counter
@@ -27,8 +28,9 @@ from holdfast_chaos.history.record_file import RecordFile, load
 from holdfast_chaos.nemesis.registry import NEEDS_A_SPARE, fitting
 from holdfast_chaos.plan import keyspace
 from holdfast_chaos.record_check import check_record
-from holdfast_chaos.verdict import CheckResult, Verdict, conclude, overall
+from holdfast_chaos.verdict import CheckResult, Verdict, conclude, label_of, overall
 from holdfast_chaos.workloads import unary_calls
+from holdfast_chaos.workloads.fleet_users import FleetUsers
 from holdfast_chaos.workloads.recorder import Recorder
 from holdfast_chaos.workloads.replica_monitor import ReplicaMonitor
 from holdfast_raft.simulation.world import QUICK
@@ -38,6 +40,8 @@ from tests.virtual.cluster import running
 from tests.virtual.stubs import StubChannel
 
 WORKLOADS = ("register", "session", "watch", "watch", "counter", "append", "txn", "bank", "device")
+FLEET = "fleet"
+"""The workload of device documents. No seed chooses it."""
 DISKS = (QUICK, QUICK, (0.002, 0.02), (0.08, 0.16))
 """The seconds of a sync. On the slowest, as on a busy machine, clients have to wait for an election."""
 FAULTS = 3
@@ -64,16 +68,16 @@ class Report(NamedTuple):
         ]
 
 
-def options_of(seed: int, nemeses: tuple[str, ...] = ()) -> runner.RunOptions:
-    """nemeses: in place of those that the seed chooses."""
+def options_of(seed: int, nemeses: tuple[str, ...] = (), workload: str | None = None) -> runner.RunOptions:
+    """nemeses, workload: in place of those that the seed chooses."""
     rng = random.Random(f"schedule {seed}")
     nodes = rng.choice((3, 3, 3, 3, 3, 4, 4, 5))
     if NEEDS_A_SPARE.intersection(nemeses):
         nodes = max(nodes, 4)
-    workload = rng.choice(WORKLOADS)
+    own_workload = rng.choice(WORKLOADS)
     chosen = tuple(rng.sample(fitting(faults.NEMESES, nodes), FAULTS))
     return runner.RunOptions(
-        workload=workload,
+        workload=workload or own_workload,
         nemeses=nemeses or chosen,
         nodes=nodes,
         seconds=7.0,
@@ -112,15 +116,18 @@ async def _scenario(place: world.VirtualWorld, options: runner.RunOptions) -> Re
         await cluster.admin.pause_planner()
         if options.leases:
             await cluster.admin.use_leases()
+        if has_devices := options.workload == FLEET:
+            await cluster.admin.stop_eviction()
         fault_log = faults.FaultLog(place)
-        users = promises.Users(cluster, fault_log)
+        users = promises.Users(cluster, fault_log, has_devices=has_devices)
         with RecordFile(path, runner.header_of(options, plan)) as file:
             recorder = Recorder(file)
+            fleet = [FleetUsers(cluster.endpoints, recorder, place.rng_of(FLEET))] if has_devices else []
             parts = runner.Parts(
                 nemeses={name: fault_log.recorded(name) for name in options.nemeses},
                 connect=_connect,
                 monitor=_Monitor(cluster, recorder, poll_s=2.0),
-                users=users,
+                users=_Together(users, *fleet) if fleet else users,
                 labels_every_s=1.0,
                 watchers=2,
             )
@@ -129,6 +136,9 @@ async def _scenario(place: world.VirtualWorld, options: runner.RunOptions) -> Re
     counts = _counts(record) + Counter({f"times judged: {rule}": n for rule, n in promised.figures.items()})
     digest = zlib.crc32(b"%d" % place.digest + path.read_bytes())
     results = [_for_a_short_run(result, record, options) for result in check_record(record)]
+    for result in results:
+        if result.checker == "device writes":
+            counts.update({f"device writes: {label_of(name)}": n for name, n in result.figures.items()})
     return Report((*results, promised), digest, counts)
 
 
@@ -159,6 +169,16 @@ async def _connect(endpoints: str, *, name: str, **options) -> holdfast.Client:
     if name.endswith("4"):
         return await unary_calls.connect(endpoints, new_channel=StubChannel, **options)
     return await holdfast.connect(endpoints, name=name, **options)
+
+
+class _Together:
+    def __init__(self, *users: runner.Users) -> None:
+        self._users = users
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            for each in self._users:
+                tasks.create_task(each.run())
 
 
 class _Monitor(ReplicaMonitor):

@@ -34,6 +34,14 @@ def test_a_schedule_is_valid(seed):
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("seed", [1, 2, 16])
+def test_a_schedule_with_devices_is_valid(seed):
+    report = schedule.run(schedule.options_of(seed, workload=schedule.FLEET))
+
+    assert report.verdict is Verdict.VALID, "\n".join(report.findings)
+
+
+@pytest.mark.extended
 def test_a_seed_gives_the_same_run_in_another_process():
     """The digest covers the time of every event. This process has run other tests, and hashes differently."""
     report = schedule.run(schedule.options_of(0))

@@ -17,6 +17,7 @@ from holdfast.devices import Changes, Devices
 
 from holdfast_chaos.checkers.services.fleet import CHANGES, IDLE, READ, UPDATE, merge
 from holdfast_chaos.plan.keyspace import PARTS, PREFIXES
+from holdfast_chaos.workloads.device_writers import DeviceWriters
 from holdfast_chaos.workloads.recorder import Recorder
 
 DEVICES: Final = [f"{PREFIXES['fleet']}{part}.{n}-device" for part in range(PARTS) for n in (1, 3, 5, 9)]
@@ -52,10 +53,13 @@ class FleetUsers:
     async def run(self) -> None:
         """Runs every device and its operator until the task is cancelled."""
         async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
+            clients = []
             for _ in range(CLIENTS):
                 client = await stack.enter_async_context(holdfast.connect(self._endpoints, timeout_s=30))
                 client.timeout_s = 3
-                self._services.append(client.devices)
+                clients.append(client)
+            self._services = [client.devices for client in clients]
+            tasks.create_task(DeviceWriters(clients, self._recorder, self._rng).run())
             for number, name in enumerate(DEVICES):
                 tasks.create_task(self._operate(name))
                 tasks.create_task(self._live(_Device(name), only_watches=not number % 4))
