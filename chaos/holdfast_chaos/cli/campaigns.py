@@ -26,7 +26,7 @@ from holdfast_chaos.cli.results import (
     print_findings,
     worst_status,
 )
-from holdfast_chaos.cluster import host_network
+from holdfast_chaos.cluster import host_network, releases
 from holdfast_chaos.cluster.node_process import NodeEndedError
 from holdfast_chaos.fleets import mqtt_judge, mqtt_run, rollout_judge, rollout_run, zoo_judge, zoo_run
 from holdfast_chaos.fleets.stage import Programs
@@ -256,6 +256,12 @@ def rollout_command(out: Path | None, program: str, worker_program: str, **facts
     help="How many seconds to measure the latency of deltas. The restarts take additional time.",
 )  # fmt: skip
 @click.option("--patient", is_flag=True, help="For a busy machine: check the data, but not the latency.")
+@click.option(
+    "--release",
+    default="",
+    metavar="VERSION",
+    help="Begin with this version or commit, then upgrade the nodes, but not the bridge, and finalize.",
+)
 @_job_options
 def mqtt_command(out: Path | None, program: str, worker_program: str, patient: bool, **facts: Any) -> None:
     """Measures how fast deltas reach MQTT devices, and checks that restarts lose no change.
@@ -266,9 +272,13 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
     Examples:
       # 1000 devices
       python -m holdfast_chaos mqtt
+      # Upgrade the nodes under a bridge of the latest release
+      python -m holdfast_chaos mqtt --release latest --patient
     """  # noqa: D301 - \b is click's, not Python's
     if mosquitto.PROGRAM is None:
         raise click.UsageError(mosquitto.MISSING)
+    if facts["release"] and not releases.exists(facts["release"]):
+        raise click.UsageError(releases.why_missing(facts["release"]))
     folder = new_folder(out)
     seen = _run_fleet(mqtt_run.run, mqtt_run.Options(**facts), folder, program, worker_program)
     _end_with(mqtt_judge.judge(seen, math.inf if patient else mqtt_judge.P99_MS), folder)

@@ -16,6 +16,8 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 QUIET: Final = "none"
 """The fault name for changes made without a fault. Only these count towards the p99."""
 FAULTS: Final = ("broker stopped", "broker killed", "bridge killed", "leader killed", "all killed")
+UPGRADE: Final = ("node 1 upgraded", "node 2 upgraded", "node 3 upgraded", "finalized")
+"""The steps that precede the faults if the run begins with an earlier release."""
 P99_MS: Final = 100.0
 
 
@@ -47,6 +49,7 @@ class Observed:
     """The observations from one MQTT run.
 
     Attributes:
+        faults: The faults and steps during which the run must have made changes.
         down_ms: For each fault, the times at which the processes were killed and were running again.
         reported: The reported value in each document at the end of the run.
         failures: The steps of the run that failed.
@@ -54,6 +57,7 @@ class Observed:
 
     changes: list[Change] = field(default_factory=list)
     taken: dict[str, list[AppliedValue]] = field(default_factory=lambda: defaultdict(list))
+    faults: tuple[str, ...] = field(default=FAULTS, kw_only=True)
     down_ms: dict[str, tuple[float, float]] = field(default_factory=dict)
     reported: dict[str, int] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
@@ -70,7 +74,9 @@ def judge(seen: Observed, p99_ms: float = P99_MS) -> CheckResult:
     for change in seen.changes:
         delays[change.fault].append(seen.delay_ms(change))
     tried = {change.fault for change in seen.changes if _meets_its_fault(change, seen)}
-    missing = [Finding("too little", f"no change during: {f}") for f in (QUIET, *FAULTS) if f not in tried]
+    missing = [
+        Finding("too little", f"no change during: {f}") for f in (QUIET, *seen.faults) if f not in tried
+    ]
     violations = list(_findings(seen))
     stats: dict[str, object] = {"devices": len(seen.taken), "changes": len(seen.changes)}
     if quiet := sorted(delays.pop(QUIET, ())):

@@ -3,6 +3,9 @@
 A delta contains all fields that differ, so a later change would repair a lost one. Each device therefore gets
 at most one change per round, and the next round waits until all changes have arrived. A `get` would also
 repair the loss, so every second device sends none when it reconnects.
+
+A run that begins with an earlier release upgrades the nodes and finalizes before the faults. The bridge stays
+at that release throughout.
 """
 
 from __future__ import annotations
@@ -20,8 +23,11 @@ from holdfast.devices import Changes
 from holdfast_cli.tools.dev.mosquitto import HOST, Mosquitto
 from holdfast_cli.tools.fleet.firmware import Firmware
 
-from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, AppliedValue, Change, Observed
+from holdfast_chaos.cluster.node_process import START_WITHIN_S, NodeEndedError
+from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, UPGRADE, AppliedValue, Change, Observed
 from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
+from holdfast_chaos.nemesis.fault_context import FaultContext
+from holdfast_chaos.nemesis.maintenance.upgrades import finalize
 from holdfast_chaos.workloads.tasks import now_ms
 
 FIELD: Final = "number"
@@ -38,14 +44,17 @@ class Options(NamedTuple):
     seed: int
     devices: int
     seconds: float
+    release: str = ""
 
 
 async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> Observed:
     """Performs an MQTT run, writes its logs to `folder`, and returns the observations."""
-    seen = Observed()
+    seen = Observed(faults=(*UPGRADE, *FAULTS) if options.release else FAULTS)
     with Mosquitto(folder / "broker") as broker:
         destinations = {"default": {"broker": broker.url}}
-        async with staged(folder, programs, seen.failures, workers=1, destinations=destinations) as stage:
+        async with staged(
+            folder, programs, seen.failures, workers=1, destinations=destinations, release=options.release
+        ) as stage:
             await _Run(options, stage, broker, seen, say).perform()
     return seen
 
@@ -75,8 +84,8 @@ class _Run:
             await self._settled()
             self._say(f"{len(connections)} devices are connected")
             await self._round(QUIET, partial(asyncio.sleep, self._options.seconds))
-            for fault in FAULTS:
-                await self._round(fault, partial(self._inject, fault))
+            for fault in self._seen.faults:
+                await self._round(fault, partial(self._upgrade if fault in UPGRADE else self._inject, fault))
             self._seen.reported = {
                 document.name: document.reported[FIELD] async for document in devices.list()
             }
@@ -115,6 +124,19 @@ class _Run:
         self._seen.changes += [each._replace(due_ms=now_ms()) for each in made]
         await self._settled()
         self._say(f"{len(made)} changes with the fault: {fault}")
+
+    async def _upgrade(self, step: str) -> None:
+        cluster, began_ms = self._stage.cluster, now_ms()
+        if node := cluster.nodes.get(UPGRADE.index(step) + 1):
+            if status := await asyncio.to_thread(node.stop, START_WITHIN_S):
+                raise NodeEndedError(f"node {node.number} stopped with status {status}")
+            node.release = {}
+            node.start()
+            await node.ready()
+            await cluster.lead_all(node.number)
+        else:
+            await finalize(FaultContext(cluster, self._rng, [], 0, self._say))
+        self._seen.down_ms[step] = began_ms, now_ms()
 
     async def _inject(self, fault: str) -> None:
         stage, broker = self._stage, self._broker

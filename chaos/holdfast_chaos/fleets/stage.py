@@ -37,8 +37,8 @@ class Programs(NamedTuple):
 class _DirectCluster(Cluster):
     """A cluster without proxies, which would compete with the devices for the harness's event loop."""
 
-    def __init__(self, home: Path, program: tuple[str, ...]) -> None:
-        super().__init__(home, program=program)
+    def __init__(self, home: Path, program: tuple[str, ...], release: str) -> None:
+        super().__init__(home, program=program, release=release)
         self.proxies.clear()
 
     def _node_specs(self, count: int) -> tuple[layout.NodeSpec, ...]:
@@ -84,13 +84,16 @@ async def staged(
     *,
     workers: int,
     destinations: Mapping[str, Mapping[str, str]],
+    release: str = "",
 ) -> AsyncIterator[Stage]:
     """Starts a cluster with workers and a client, and stops them when the block ends.
+
+    With `release`, the nodes and the workers start as that version or commit.
 
     If a step inside the block fails, its error is appended to `failures` instead of being raised.
     """
     async with AsyncExitStack() as stack:
-        cluster = await stack.enter_async_context(_DirectCluster(folder, programs.node))
+        cluster = await stack.enter_async_context(_DirectCluster(folder, programs.node, release))
         await cluster.start(init=True)
         environment = {"HOLDFAST_ENDPOINTS": cluster.endpoints}
         started = [
@@ -98,6 +101,7 @@ async def staged(
             for number in range(1, workers + 1)
         ]
         for worker in started:
+            worker.release = cluster.release
             worker.start()
             stack.callback(worker.kill)
         create = f"namespace create {NAMESPACE} --hashed --noevict --shards 3 --timeout 30s"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, AppliedValue, Change, Observed, judge
+from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, UPGRADE, AppliedValue, Change, Observed, judge
 
 pytestmark = pytest.mark.extended
 
@@ -35,6 +35,13 @@ def observed(taken, reported=6):
 def test_each_rule_can_fail(taken, reported, rules):
     """A delta may be repeated, and may be slow during a fault."""
     assert [finding.rule for finding in judge(observed(taken, reported)).findings] == rules
+
+
+def test_an_upgrade_without_changes_during_its_steps_proves_nothing():
+    seen = observed(IN_TIME)
+    seen.faults = (*UPGRADE, *FAULTS)
+
+    assert judge(seen).verdict == "void"
 
 
 def test_a_run_that_proves_nothing_does_not_pass():
