@@ -175,3 +175,27 @@ func TestARetriedDeviceDeleteKeepsItsIdentityAndTrustsTheAnswer(t *testing.T) {
 		equal(t, "the result", <-existed, false)
 	})
 }
+
+func TestADeviceDeleteTrustsTheAnswerOnceTheNodeHasAnnouncedTheUpgrade(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(func(n *fakeNode) {
+			n.welcome.TakesDevices, n.welcome.WritesDevices, n.welcome.FeatureLevel = true, true, 8
+		})
+		cluster.change(func(n *fakeNode) { n.welcome.FeatureLevel = 7 }, 1)
+		client := cluster.connect(1)
+		existed := make(chan bool)
+		go func() {
+			must(client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: map[string]int{"level": 8}}))
+			existed <- must(client.DeleteDevice(t.Context(), "lamp"))
+		}()
+		update := cluster.next()
+		cluster.change(func(n *fakeNode) { n.welcome.FeatureLevel = 8 })
+		update.send(&pb.StreamResponse{Pong: true, FeatureLevel: 8})
+		update.answer(&pb.Answers{}, &pb.Result{UpdateDevice: &pb.DevicesUpdateResponse{}})
+		found := &pb.DevicesGetResponse{Document: &pb.DeviceDocument{CreatedMs: 17}}
+		cluster.next().answer(&pb.Answers{}, &pb.Result{GetDevice: found})
+		cluster.next().breakOff()
+		cluster.next().answer(&pb.Answers{}, &pb.Result{DeleteDevice: &pb.DevicesDeleteResponse{}})
+		equal(t, "the result", <-existed, false)
+	})
+}

@@ -72,6 +72,22 @@ test("a retried delete keeps its identity, and trusts the answer that its sessio
   assert.equal(await deleted, false);
 });
 
+test("a retried delete trusts its answer once the node has announced the upgrade", async (context) => {
+  const { client, node } = await startWithDeviceFrames(context);
+  Object.assign(node.welcome, { writesDevices: true, featureLevel: 7 });
+  const earlier = client.devices.get("d");
+  const read = await node.frames.take();
+  node.welcome.featureLevel = 8;
+  read.stream.write({ pong: true, featureLevel: 8 });
+  read.answer([{ getDevice: {} }]);
+  await earlier;
+  const deleted = client.devices.delete("d");
+  (await node.frames.take()).answer([{ getDevice: { document: { createdMs: 42 } } }]);
+  (await node.frames.take()).lose();
+  (await node.frames.take()).answer([{ deleteDevice: {} }]);
+  assert.equal(await deleted, false);
+});
+
 test("an update is refused if its row could be ignored, or its size could end the stream", async (context) => {
   const { client } = await startWithDeviceFrames(context);
   for (const [desired, options] of [
