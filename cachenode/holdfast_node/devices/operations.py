@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import logging
 import zlib
 from typing import Any
@@ -55,7 +54,7 @@ def check(field: str, request: Any, batch: Batch, *, is_recorded: bool) -> None:
 
 def check_of(field: str, request: Any) -> int:
     """Returns a checksum of a request that is the same for all its attempts."""
-    same = copy.copy(request)
+    (same := type(request)()).CopyFrom(request)
     for name in _OF_ONE_ATTEMPT:
         if hasattr(same, name):
             same.ClearField(name)

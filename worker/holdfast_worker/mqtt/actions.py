@@ -29,7 +29,7 @@ from holdfast_worker.mqtt.shadows import Rejected, Request
 from holdfast_worker.mqtt.topics import Address, Settings
 from holdfast_worker.run import RetryError, Run
 
-CALLS_AT_ONCE: Final = 128
+CALLS_AT_ONCE: Final = 512
 """The maximum number of concurrent calls to the cluster.
 
 More would delay the renewal of leases on the same event loop.

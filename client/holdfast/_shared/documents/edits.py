@@ -50,7 +50,8 @@ class Edit:
             for path in self._replaced:
                 if path[0] == name:
                     patch = patches.replacing({name: before}, {name: patch}, path)[name]
-            after = patches.merged({} if self._replace else before, patch)
+            named = before if self._replace else {key: old for key, old in before.items() if key in patch}
+            after = patches.merged({} if self._replace else named, patch)
             if (
                 name == "desired"
                 and document.version
@@ -65,7 +66,7 @@ class Edit:
                 document.make_known()
             if name == "desired" and is_marked:
                 self._take_over(document, before, untried)
-            if changed := patches.difference(before, after):
+            if changed := patches.difference(named, after):
                 setattr(changes, name, patches.dumps(changed))
                 has_changed = True
         return has_changed
