@@ -149,7 +149,7 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
     if space is None:
         policy = max(policies, default=Policy())
         space = Namespace(name, eviction=Eviction.NOEVICT, limits=Limits(*policy.limit))
-        space = space._replace(mirror=newest.mirror, consumers=newest.consumers)
+        space = _with_shared_settings(space, newest)
         if not policy.limit.bytes:  # otherwise the shard's budget is only its share of the limit
             space = space._replace(budget_bytes=policy.budget_bytes)
     elif newest.epoch > max(known.state.epoch, known.metadata.map.epoch):
@@ -159,9 +159,14 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
     return space._replace(unit_parts=units.parts, unit_separator=units.separator, hashed=units.hashed)
 
 
+def _with_shared_settings(space: Namespace, policy: Policy) -> Namespace:
+    """Applies the settings that each shard has exactly as its namespace does."""
+    return space._replace(consumers=policy.consumers, mirror=policy.mirror, device_rules=policy.device_rules)
+
+
 def _with_policy(space: Namespace, policy: Policy) -> Namespace:
     """Applies the settings that are in a shard's log but that no survivor has received as metadata."""
-    space = space._replace(eviction=policy.eviction, consumers=policy.consumers, mirror=policy.mirror)
+    space = _with_shared_settings(space, policy)._replace(eviction=policy.eviction)
     if policy.mirror.is_copy:  # its shards have neither the budget nor the limits of their namespace
         return space
     limits = space.limits._replace(bytes=policy.limit.bytes, keys=policy.limit.keys)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 
 import pytest
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
@@ -163,6 +164,15 @@ def test_a_recovery_keeps_settings_that_only_a_shard_has_learned(epoch):
 
     expected = (9000, Eviction.NOEVICT, 0, consumers) if epoch > 5 else (1000, Eviction.CLOCK, 1000, ())
     assert (space.budget_bytes, space.eviction, space.limits.keys, space.consumers) == expected
+
+
+@pytest.mark.parametrize("name", ["default", "new"])
+def test_a_recovery_keeps_rules_for_devices_that_only_a_shard_has_learned(name):
+    """The metadata has older rules, or lacks the namespace."""
+    rules = DeviceRules('{"type":"object"}', keeps_versions=True, is_adopted=True)
+    policy = policy_message(Policy(epoch=6, device_rules=rules))
+    outcome = outcome_of(survey(1, held(shard(9, namespace=name), policy=policy), epoch=5))
+    assert new_cluster(outcome, ATTEMPT, 1).state.namespaces[name].device_rules == rules
 
 
 def test_new_revisions_are_above_all_old_ones_if_the_clock_is_behind():
