@@ -196,6 +196,24 @@ async def test_deleted_versions_last_their_time_however_many_tombstones_there_ar
     assert (await client.devices.update("lamp1", {"level": 1})).version == 1
 
 
+@with_cluster(1)
+async def test_a_promoted_mirror_keeps_all_deleted_versions_however_many_there_are(cluster, monkeypatch):
+    monkeypatch.setattr(limits, "TOMBSTONES_BYTES_MAX", 500)
+    pair = await pair_in(cluster, hashed=True, shards=1, eviction="noevict")
+    names = [f"lamp{number}" for number in range(30)]
+    await mark(pair.source)
+    for name in names:
+        await pair.source.devices.update(name, {"level": 1})
+        await pair.source.devices.delete(name)
+    await pair.follow()
+    await pair.round()
+
+    await pair.call("Promote")
+    await cluster.logs(1, "devices.rules_adopted")
+
+    assert {(await pair.mirror.devices.update(name, {"level": 1})).version for name in names} == {2}
+
+
 @with_cluster()
 async def test_deleting_a_device_that_is_not_cached_wakes_its_watch(cluster):
     client = await fleet(cluster)

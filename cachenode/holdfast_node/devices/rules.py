@@ -200,6 +200,10 @@ class RuleKeeper:
         if not _takes_device_writes(before):
             return
         if not before.device_rules.is_adopted:
+            store = self._stores.own_store(name)
+            async with self._changing(store) as change:
+                if await has_mark(store):  # without it, the shards would drop versions beyond their limit
+                    await change(keeps_versions=True)
             # After this, every delete leaves its version in its own shard.
             await confirm_settings(leading, name, self._context.now)
             await versions.adopt_copies(self._stores.own_store, name)
