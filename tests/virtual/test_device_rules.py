@@ -214,6 +214,22 @@ async def test_a_promoted_mirror_keeps_all_deleted_versions_however_many_there_a
     assert {(await pair.mirror.devices.update(name, {"level": 1})).version for name in names} == {2}
 
 
+@with_cluster(1)
+async def test_adopting_the_rules_does_not_count_against_the_rate_of_the_namespace(cluster):
+    pair = await pair_in(cluster, hashed=True, shards=1, eviction="noevict")
+    await mark(pair.source)
+    await asyncio.gather(*(pair.source.put(DELETED_PREFIX + b"lamp%d" % n, b"5") for n in range(900)))
+    await pair.follow()
+    await pair.round()
+    await cluster.ask("SetNamespace", name=pair.mirror.namespace, limits={"operations_per_s": 50})
+
+    await pair.call("Promote")
+
+    await cluster.logs(1, "devices.rules_adopted")
+    async with asyncio.timeout(1):
+        assert (await pair.mirror.devices.update("lamp899", {"level": 1})).version == 6
+
+
 @with_cluster()
 async def test_deleting_a_device_that_is_not_cached_wakes_its_watch(cluster):
     client = await fleet(cluster)

@@ -21,8 +21,6 @@ from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_node.access.authorizer import NODE
-from holdfast_node.access.identity import Holder
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices import levels, operations, repeats
 from holdfast_node.devices.fleet_watch import watch_fleet
@@ -45,7 +43,7 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
 from holdfast_node.requests.admission import Queue, Ticket
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.caller import Caller, Credentials
+from holdfast_node.requests.caller import OWN_CREDENTIALS, Caller
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
@@ -335,7 +333,7 @@ class DevicesService:
     def own_store(self, namespace: str) -> ClusterStore:
         """Returns access to a namespace's keys for work that the node does by itself."""
         context = self._context
-        caller = Caller(context.authorizer, Credentials(holder=Holder(NODE)), context.is_node_proof)
+        caller = Caller(context.authorizer, OWN_CREDENTIALS, context.is_node_proof)
         return self.store(namespace, Call(caller, context.now(), OWN_CALL_S))
 
     def home(self, namespace: str) -> Home:

@@ -121,7 +121,8 @@ class Arrivals:
             return
         first = requests[0]
         call, tenants = first.call, context.tenants
-        tenant = tenants.consumers if first.op.kind in QUEUE_KINDS else tenants.of(first.spec.namespace)
+        is_unlimited = first.op.kind in QUEUE_KINDS or call.caller.is_own
+        tenant = tenants.consumers if is_unlimited else tenants.of(first.spec.namespace)
         size_bytes = sum([request.size_bytes for request in requests])
         if self._reserve(tenant, call, len(requests), size_bytes) is not None:
             requests = self._reserve_each(tenant, requests)

@@ -66,6 +66,10 @@ class Credentials(NamedTuple):
     evidence: str = ""
 
 
+OWN_CREDENTIALS: Final = Credentials(holder=Holder(NODE))
+"""Those of work that the node does by itself. No call from a port has this object."""
+
+
 class Clearance(NamedTuple):
     """A check that a caller has passed under this version of the permissions.
 
@@ -126,6 +130,11 @@ class Caller:
     def is_local(self) -> bool:
         """Whether the call came through the Unix socket, whose permissions are not in the access table."""
         return self._credentials.is_local
+
+    @property
+    def is_own(self) -> bool:
+        """Whether this node works by itself, which counts against no namespace's rates."""
+        return self._credentials is OWN_CREDENTIALS
 
     @property
     def keys(self) -> tuple[str, ...]:
@@ -245,7 +254,7 @@ class Caller:
     def batch_key(self) -> tuple[object, ...]:
         """A key that is equal for callers that pass and fail the same checks. It can raise like `claim`."""
         checked_by = self._clearance and self._clearance.version
-        return *self.claim, self._is_cleared, checked_by, self.is_node, self.is_local
+        return *self.claim, self._is_cleared, checked_by, self.is_node, self.is_local, self.is_own
 
     def is_audited_like(self, other: Caller, namespace: str) -> bool:
         """Returns whether the audit log would record the same for both callers' writes.

@@ -61,7 +61,7 @@ class Tenants:
 
     Attributes:
         strangers: The tenant for requests that will be refused.
-        consumers: The tenant for Take and Confirm calls. It has no limits, never waits, and is never active.
+        consumers: The tenant for Take, Confirm and the node's own work. It never waits, and is never active.
         is_shared: Whether several namespaces are active.
         report_soon: Makes the node send a report.
     """
