@@ -9,6 +9,8 @@ import holdfast
 import pytest
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents.store import SCHEMA_KEY
+from holdfast.v1 import recovery_pb2
+from holdfast.v1.recovery_pb2_grpc import RecoveryStub
 from holdfast_node import limits
 from holdfast_node.cache.keyspace import tombstones
 
@@ -228,6 +230,30 @@ async def test_adopting_the_rules_does_not_count_against_the_rate_of_the_namespa
     await cluster.logs(1, "devices.rules_adopted")
     async with asyncio.timeout(1):
         assert (await pair.mirror.devices.update("lamp899", {"level": 1})).version == 6
+
+
+@with_cluster()
+async def test_a_recovery_gives_a_lost_shard_its_deleted_versions_from_their_copies(cluster):
+    client = await two_shards(cluster, replicas=1)
+    await client.devices.set_schema(SCHEMA)
+    await mark(client)
+    await client.devices.update("lamp", {"level": 1})
+    await client.devices.delete("lamp")
+    survivor = (await cluster.shards(SPACE))[1].replicas[0].node
+    lost = cluster.others(survivor)
+    for node in lost:
+        node.kill()
+    await asyncio.sleep(5)
+
+    stub = RecoveryStub(cluster.stubs(survivor).channel)
+    plan = (await stub.GetRecoveryPlan(recovery_pb2.GetRecoveryPlanRequest(), timeout=30)).plan
+    request = recovery_pb2.ApplyRecoveryRequest(id=plan.id, off=[node.id for node in lost])
+    await stub.ApplyRecovery(request, timeout=40)
+    await asyncio.sleep(10)
+
+    client = await cluster.client(SPACE, endpoints=cluster.nodes[survivor].address)
+    assert await is_bound(client)
+    assert (await client.devices.update("lamp", {"level": 1})).version == 2
 
 
 @with_cluster()

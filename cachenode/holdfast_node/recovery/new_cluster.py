@@ -155,7 +155,8 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
     elif newest.epoch > max(known.state.epoch, known.metadata.map.epoch):
         space = _with_policy(space, newest)
     units = entry.units or Units(space.unit_parts, space.unit_separator, hashed=False)
-    space = space._replace(mirror=space.mirror.after_loss())
+    rules = space.device_rules._replace(is_adopted=False)  # a rebuilt shard may lack deleted versions
+    space = space._replace(mirror=space.mirror.after_loss(), device_rules=rules)
     return space._replace(unit_parts=units.parts, unit_separator=units.separator, hashed=units.hashed)
 
 

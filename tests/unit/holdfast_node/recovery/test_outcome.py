@@ -168,9 +168,9 @@ def test_a_recovery_keeps_settings_that_only_a_shard_has_learned(epoch):
 
 @pytest.mark.parametrize("name", ["default", "new"])
 def test_a_recovery_keeps_rules_for_devices_that_only_a_shard_has_learned(name):
-    """The metadata has older rules, or lacks the namespace."""
-    rules = DeviceRules('{"type":"object"}', keeps_versions=True, is_adopted=True)
-    policy = policy_message(Policy(epoch=6, device_rules=rules))
+    """The metadata has older rules, or lacks the namespace. Either way they have to be adopted again."""
+    rules = DeviceRules('{"type":"object"}', keeps_versions=True)
+    policy = policy_message(Policy(epoch=6, device_rules=rules._replace(is_adopted=True)))
     outcome = outcome_of(survey(1, held(shard(9, namespace=name), policy=policy), epoch=5))
     assert new_cluster(outcome, ATTEMPT, 1).state.namespaces[name].device_rules == rules
 
