@@ -8,6 +8,7 @@ import holdfast
 import pytest
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 
+from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import command
 from tests.release import released
@@ -36,7 +37,7 @@ def assert_rules(client, names):
         assert client.devices.update(name, {"level": 1}).version == 3
 
 
-def test_rules_and_deleted_versions_outlast_the_upgrade_and_a_restore_under_another_name(tmp_path):
+def test_rules_and_deleted_versions_outlast_the_upgrade_a_restore_and_a_dump(tmp_path):
     released.require(RELEASE)
     with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
         today = cluster.environment
@@ -51,6 +52,7 @@ def test_rules_and_deleted_versions_outlast_the_upgrade_and_a_restore_under_anot
                 client.devices.update(name, {"level": 2})
                 client.devices.delete(name)
         command(cluster, f"backup create {tmp_path}/released")
+        Holdfast(cluster.endpoints).shell(f"holdfast scan -n fleet -o json > {tmp_path}/fleet.jsonl")
         cluster.nodes[1].stop()
         cluster.environment = today
         cluster.start()
@@ -75,4 +77,9 @@ def test_rules_and_deleted_versions_outlast_the_upgrade_and_a_restore_under_anot
             assert client.devices.update(NAMES[4], {"level": 1}).version == 5
             with pytest.raises(holdfast.InvalidError, match="maximum of 100"):
                 client.devices.update(NAMES[4], {"level": 500})
+
+        command(cluster, "namespace create loaded --noevict --replicas 1")
+        command(cluster, f"load -n loaded {tmp_path}/fleet.jsonl")
+        with connect(cluster, "loaded") as client:
+            assert_rules(client, NAMES)
         verified(cluster)

@@ -13,6 +13,7 @@ from holdfast.v1 import recovery_pb2
 from holdfast.v1.recovery_pb2_grpc import RecoveryStub
 from holdfast_node import limits
 from holdfast_node.cache.keyspace import tombstones
+from holdfast_node.placement import namespaces
 
 from tests.virtual.devices import SPACE, fleet
 from tests.virtual.mirrors import pair_in
@@ -70,6 +71,7 @@ async def test_a_device_is_written_while_the_shard_with_the_keys_of_the_rules_is
 
     with paused(cluster.nodes[other]):
         await asyncio.sleep(30)
+        assert await client.devices.get_schema() == SCHEMA
         assert await is_bound(client)
         assert await returns_at(client) == 1
 
@@ -271,3 +273,15 @@ async def test_deleting_a_device_that_is_not_cached_wakes_its_watch(cluster):
         changes = await anext(watch)
     assert (changes.full, changes.patch) == (True, {})
     await watch.aclose()
+
+
+@with_cluster(1)
+async def test_a_schema_beyond_the_total_size_is_refused_and_changes_nothing(cluster, monkeypatch):
+    monkeypatch.setattr(namespaces, "SCHEMAS_BYTES_MAX", 100)
+    client = await fleet(cluster)
+    await client.devices.set_schema(SCHEMA)
+
+    with pytest.raises(holdfast.InvalidError, match="schemas of all namespaces"):
+        await client.devices.set_schema({"description": "long" * 30})
+
+    assert await is_bound(client)

@@ -16,17 +16,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, Protocol
+from weakref import WeakValueDictionary
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.store import SCHEMA_KEY, has_mark, schema_in, stored_schema
 from holdfast._shared.job_keys import JOBS_NAMESPACE
-from holdfast.errors import ConditionFailedError, HoldfastError
+from holdfast.errors import ConditionFailedError, HoldfastError, NoQuorumError, Reason
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
@@ -48,7 +48,10 @@ from holdfast_node.shard.shard import Shard
 
 OLDER_CACHE_S: Final = 0.55
 """A little more than the time for which nodes of 0.6.0 and earlier use a schema that they have read."""
-RETRY_S: Final = 1.0
+RETRY_S, WARN_EVERY = 1.0, 60
+"""The pause after a failure to settle, and the number of failures in a row that cause a warning."""
+KEY_WAIT_S: Final = 0.5
+"""How long GetSchema waits for the key, if the rule can answer too."""
 
 log = logging.getLogger(__name__)
 
@@ -92,7 +95,7 @@ class RuleKeeper:
 
     def __init__(self, context: NodeContext, core: NodeCore, leader: LeaderCalls, stores: Stores) -> None:
         self._context, self._core, self._leader, self._stores = context, core, leader, stores
-        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._settling: set[str] = set()
         core.agent.unsettled_rules, core.settle_rules = self._unsettled, self._start_settling
 
@@ -103,7 +106,13 @@ class RuleKeeper:
             space = leading.state.namespaces.get(request.namespace)
             return pb.DevicesGetSchemaResponse(schema=space.device_rules.schema if space else "")
 
-        text = await stored_schema(store)
+        if store.rules.is_adopted:
+            text = None
+            with suppress(TimeoutError, NoQuorumError):
+                async with asyncio.timeout(KEY_WAIT_S):
+                    text = await stored_schema(store)
+        else:
+            text = await stored_schema(store)
         if text is None and self._context.feature_level >= RULES_LEVEL and not store.age_ms:
             answer: pb.DevicesGetSchemaResponse | None = await self._leader.if_led(
                 at_leader, request, store.call
@@ -123,6 +132,7 @@ class RuleKeeper:
     async def _set_schema(self, leading: Leading, request: pb.DevicesSetSchemaRequest) -> Any:
         store = self._stores.store(request.namespace, leading.call)
         async with self._changing(store) as change:
+            await change(schema=request.schema, dry_run=True)
             response = await methods.set_schema(store, request)
             try:
                 await change(schema=request.schema)
@@ -134,22 +144,20 @@ class RuleKeeper:
     @asynccontextmanager
     async def _changing(self, store: ClusterStore) -> AsyncIterator[Callable[..., Coroutine[Any, Any, None]]]:
         """Keeps other changes of a namespace's rules out, and yields the function that stores new ones."""
-        name, lock = store.namespace, self._locks[store.namespace]
+        name, lock = store.namespace, self._locks.setdefault(store.namespace, asyncio.Lock())
         await store.wait_for(lock)
         try:
             leading, space = await self._current(store)
             group = leading.controller.replica.group
             term = group.term
 
-            async def change(**rules: Any) -> None:
+            async def change(*, dry_run: bool = False, **rules: Any) -> None:
                 latest = leading.state.namespaces.get(name)
                 if group.term != term or latest is None or latest.home != space.home:
                     raise self._leader.not_leading()  # what was read of the keys may be outdated
                 check_not_restoring(leading, name)
                 if (changed := space.device_rules._replace(**rules)) != space.device_rules:
-                    await self._leader.propose(
-                        leading, SetNamespace(name, device_rules=changed), dry_run=False
-                    )
+                    await self._leader.propose(leading, SetNamespace(name, device_rules=changed), dry_run)
 
             yield change
         finally:
@@ -189,11 +197,17 @@ class RuleKeeper:
             self._stores.in_task(self._try_settling(namespace), lambda _: self._settling.remove(namespace))
 
     async def _try_settling(self, namespace: str) -> None:
-        try:
-            await self._settle(namespace)
-        except HoldfastError as failure:  # the next report asks again
-            log.debug("devices.rules_unsettled namespace=%s problem=%r", namespace, str(failure))
+        """It tries for a while, so that a lasting failure is logged only once a minute."""
+        for attempts_left in reversed(range(WARN_EVERY)):
+            try:
+                return await self._settle(namespace)
+            except HoldfastError as failure:
+                if failure.reason in (Reason.NOT_LEADER, Reason.UNKNOWN_NAMESPACE):
+                    break
+                if not attempts_left:  # the next report asks again
+                    log.warning("devices.rules_unsettled namespace=%s problem=%r", namespace, str(failure))
             await asyncio.sleep(RETRY_S)
+        return None
 
     async def _settle(self, name: str) -> None:
         leading, before = await self._current(self._stores.own_store(name))

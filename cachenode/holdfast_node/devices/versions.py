@@ -12,8 +12,8 @@ from itertools import islice
 from typing import Any, Final
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
-from holdfast._shared.documents.store import save_version, version_in
-from holdfast.errors import HoldfastError, Reason
+from holdfast._shared.documents.store import adopt_version, save_version
+from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as cache
 
 from holdfast_node.devices.store import ClusterStore
@@ -73,18 +73,8 @@ async def adopt_copies(own_store: OwnStore, namespace: str) -> None:
         store = own_store(namespace)
         scan: Any = {"range": {"prefix": DELETED_PREFIX}, "limit": AT_ONCE, "from": start}
         page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
-        adopting = (_adopt(store, item.key.removeprefix(DELETED_PREFIX), item.value) for item in page.items)
+        adopting = (adopt_version(item.key, item.value, store.ask) for item in page.items)
         for failure in filter(None, await asyncio.gather(*adopting, return_exceptions=True)):
             raise failure
         if not (start := page.next):
             return
-
-
-async def _adopt(store: ClusterStore, device: bytes, value: bytes) -> None:
-    if not device or device.startswith(b"\xff") or not (version := version_in(value)):  # keys of the bridge
-        return
-    try:
-        await store.ask(cache.Operation(key=device, delete=cache.Delete(if_revision=0, kept_version=version)))
-    except HoldfastError as failure:
-        if failure.reason is not Reason.CONDITION_FAILED:  # or the device has a document again
-            raise

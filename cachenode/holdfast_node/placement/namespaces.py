@@ -29,6 +29,8 @@ from holdfast_node.placement.plan import Part
 
 REPLICAS_MAX = 7
 NAMESPACES_MAX = 256
+SCHEMAS_BYTES_MAX = 8 * MIB
+"""The size of all schemas together. They are in the metadata, which must fit into one message."""
 # The same limits as in the configuration.
 _BOUNDS = {"budget_bytes": (MIB, BUDGET_BYTES_MAX), "replicas": (1, REPLICAS_MAX), "unit_parts": (0, 16)}
 
@@ -90,9 +92,21 @@ def creation_refusal(content: Content, namespace: Namespace, parts: Sequence[Par
         return _invalid("namespace.name", f"there are {NAMESPACES_MAX} namespaces, which is the limit")
     return (
         shard_count_refusal(content, len(parts))
+        or _schemas_refusal(content, namespace)
         or tiling_refusal(namespace, parts, b"", b"")
         or _replicas_refusal(content, parts)
     )
+
+
+def _schemas_refusal(content: Content, namespace: Namespace) -> Refusal | None:
+    spaces = {**content.namespaces, namespace.name: namespace}.values()
+    size = sum(len(each.device_rules.schema.encode()) for each in spaces)
+    if size <= SCHEMAS_BYTES_MAX:
+        return None
+    message = (
+        f"the schemas of all namespaces would have {size} bytes, at most {SCHEMAS_BYTES_MAX} are allowed"
+    )
+    return _invalid("schema", message)
 
 
 def shard_count_refusal(content: Content, more: int) -> Refusal | None:
@@ -185,7 +199,9 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     changed = current._replace(limits=current.limits._replace(**limits), consumers=consumers, **wanted)
     if changed.mirror.is_copy:  # its source's rules arrive as keys
         changed = changed._replace(device_rules=NO_RULES)
-    refusal = namespace_refusal(changed) or _mirror_refusal(current, changed)
+    refusal = (
+        namespace_refusal(changed) or _schemas_refusal(content, changed) or _mirror_refusal(current, changed)
+    )
     if refusal is not None:
         return refusal
     if changed == current:

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, deque
 from typing import Final
 
-from holdfast._admin.clients import put_items
+from holdfast._admin.clients import adopt_versions, put_items
 from holdfast._shared.retry import is_transient
 from holdfast._shared.text_files import TextFileError
 from holdfast.client import Client
@@ -110,6 +110,7 @@ class Loader:
         alive = [row for row in rows if row.expires_ms is None or row.expires_ms > now]
         self.counts["expired"] += len(rows) - len(alive)
         rows = alive
+        await adopt_versions(client, [(row.key, row.value) for row in rows])
         try:
             if rows:
                 await put_items(client, [(row.key, (row.value, ttl_now_ms(row))) for row in rows])

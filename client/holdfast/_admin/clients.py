@@ -13,7 +13,10 @@ from holdfast._bulk.many import put_all
 from holdfast._session import unary
 from holdfast._session.binding import Binding
 from holdfast._session.session import Session
+from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.device_rules import RULES_LEVEL
 from holdfast._shared.documents.home import Home, home_of
+from holdfast._shared.documents.store import adopt_version
 from holdfast._shared.following import Origin
 from holdfast._shared.protocol import wire
 from holdfast._shared.system import elapsed_ms
@@ -139,6 +142,18 @@ def client_of(
 async def put_items(client: Client, items: Sequence[tuple[bytes, tuple[bytes, int]]]) -> None:
     """Writes validated `(key, (value, ttl_ms))` items like `put_many`, but each with its own TTL."""
     await put_all(client._backend, client.namespace, items, client.timeout_s)
+
+
+async def adopt_versions(client: Client, items: Sequence[tuple[bytes, bytes]]) -> None:
+    """Lets deleted devices continue from the versions that a dump has among these keys and values."""
+
+    def send(operation: Operation) -> Awaitable[wire.Result]:
+        kind = wire._kind(wire.TAG_DELETE, operation.delete.SerializeToString())
+        return client._write(operation.key, kind, None)
+
+    saved = [item for item in items if item[0].startswith(DELETED_PREFIX)]
+    if saved and cast("Session", client._backend).feature_level >= RULES_LEVEL:
+        await asyncio.gather(*(adopt_version(key, value, send) for key, value in saved))
 
 
 def increment(client: Client, key: bytes, summand: Increment) -> Awaitable[wire.Result]:

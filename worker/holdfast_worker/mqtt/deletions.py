@@ -18,6 +18,7 @@ from typing import Final
 from holdfast import Client, Level
 from holdfast._admin.clients import call_devices, cluster_of, has_tombstone
 from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.device_rules import RULES_LEVEL
 from holdfast._shared.documents.document import Document
 from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
@@ -89,14 +90,19 @@ class Deletions:
         """Calls `announce` if a kept version or a tombstone shows that a document was deleted on purpose.
 
         Either is enough, because a new document removes the tombstone and a full namespace keeps no version.
+        The tombstone comes first, because it is in the device's own shard.
         """
-        client, key = self._client, device.encode()
-        kept = await client.get(DELETED_PREFIX + key, level=Level.LINEARIZABLE)
-        if kept.value == b"%d" % version or 0 < cluster_of(client).feature_level < TOMBSTONES_LEVEL:
+        client, key, level = self._client, device.encode(), cluster_of(self._client).feature_level
+        is_deleted = not 0 < level < TOMBSTONES_LEVEL and await has_tombstone(client, key)
+        is_kept = (is_deleted and level >= RULES_LEVEL) or 0 < level < TOMBSTONES_LEVEL
+        if (
+            is_kept
+            or (await client.get(DELETED_PREFIX + key, level=Level.LINEARIZABLE)).value == b"%d" % version
+        ):
             self._lost_versions.pop(device, None)
-            announce()
-        elif await has_tombstone(client, key):
-            announce()
+        elif not is_deleted:
+            return
+        announce()
 
     async def _raise_version(self, device: str, resend: Callable[[str], Awaitable[object]]) -> None:
         """Raises a new document's version above the lost document's.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
@@ -9,7 +11,7 @@ from holdfast._shared.device_rules import DELETED_MS, DeviceRules
 from holdfast._shared.documents import connections, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1.devices_pb2 import DeviceConnection, DeviceDocument
 
@@ -171,8 +173,17 @@ async def save_version(store: Store, device: str, version: int) -> None:
 
 async def saved_version(store: Store, device: str) -> int:
     """Returns the version that `save_version` has written, or 0 if there is none."""
-    return version_in((await store.read(DELETED_PREFIX + device.encode()))[0])
+    return _version_in((await store.read(DELETED_PREFIX + device.encode()))[0])
 
 
-def version_in(value: bytes) -> int:
+async def adopt_version(key: bytes, value: bytes, send: Callable[[cache.Operation], Awaitable[Any]]) -> None:
+    """Gives a device's shard the version that `save_version` has written. Other keys are ignored."""
+    device, version = key.removeprefix(DELETED_PREFIX), _version_in(value)
+    if not version or device in (key, b"") or device.startswith(b"\xff"):
+        return
+    with suppress(ConditionFailedError):  # the device has a document again
+        await send(cache.Operation(key=device, delete=cache.Delete(if_revision=0, kept_version=version)))
+
+
+def _version_in(value: bytes) -> int:
     return int(value[:10]) if value.isdigit() else 0
