@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
-from holdfast._shared.documents import confirmation, flat, intents, marks, patches
+from holdfast._shared.documents import confirmation, intents, marks, patches
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast._shared.documents.stored import DEFLATE_BYTES, StoredDocument
@@ -216,13 +216,14 @@ class Document(StoredDocument):
         replace: bool,
         again: Collection[patches.Path] = (),
         times_ms: Mapping[patches.Path, int] | None = None,
+        section: Section | None = None,
     ) -> bool:
-        """Patches a section like `Section.patch`, and increments the version if anything changed."""
-        is_plain = not (replace or again or times_ms)
-        has_changed = flat.patch(name, self._stored[name], patch, self._age_ms) if is_plain else None
-        if has_changed is None:
-            section = self.section(name)
-            has_changed = section.patch(patch, self.now_ms, replace=replace, again=again, times_ms=times_ms)
+        """Patches a section like `Section.patch`, and increments the version if anything changed.
+
+        A caller that has just decoded the section can pass it as `section`.
+        """
+        section = section or self.section(name)
+        has_changed = section.patch(patch, self.now_ms, replace=replace, again=again, times_ms=times_ms)
         if has_changed:
             self._count_change(is_hidden=name == "labels")
         return has_changed
@@ -355,9 +356,7 @@ class Document(StoredDocument):
         revision = self._revision_at(name, since, point)
         if revision < 0 and name == "desired" and self.record.is_partial and self._is_mixed(since):
             return self._overlay(since.removesuffix(MIXED), point)
-        if text := flat.changes_since(self._stored[name], revision):
-            fields["patch"] = text
-        elif (patch := self.section(name).changes_since(revision)) is not None:
+        if (patch := self.section(name).changes_since(revision)) is not None:
             fields["patch"] = patches.dumps(patch)
         else:
             fields["patch"], fields["full"] = self._stored[name].json or "{}", True

@@ -46,27 +46,22 @@ class Edit:
         is_marked, has_changed = bool(document.record.marks), False
         untried = confirmation.untried(document.record) if is_marked else []
         for name in reversed(self._given):  # a report comes first, as it shows whether the device has drifted
-            patch, before, again = self._given[name], document.values(name), {}
+            section = document.section(name)
+            patch, before, again = self._given[name], section.values, {}
             for path in self._replaced:
                 if path[0] == name:
                     patch = patches.replacing({name: before}, {name: patch}, path)[name]
-            named = before if self._replace else {key: old for key, old in before.items() if key in patch}
-            after = patches.merged({} if self._replace else named, patch)
-            if (
-                name == "desired"
-                and document.version
-                and (again := self._sent_again(before, after, document))
-            ):
+            if name == "desired" and document.version and (again := self._sent_again(before, document)):
                 resent: Json = {}
                 for path, value in again.items():
                     patches.put(resent, path, value)
                 changes.resent, has_changed = patches.dumps(resent), True
-            document.patch(name, patch, replace=self._replace, again=again)
+            document.patch(name, patch, replace=self._replace, again=again, section=section)
             if name == "desired" and not self._from_device and (self._replace or (name,) in self._replaced):
                 document.make_known()
             if name == "desired" and is_marked:
                 self._take_over(document, before, untried)
-            if changed := patches.difference(named, after):
+            if changed := patches.difference(before, section.values):
                 setattr(changes, name, patches.dumps(changed))
                 has_changed = True
         return has_changed
@@ -99,7 +94,7 @@ class Edit:
         ]
         return given + [path[1:] for path in self._replaced if path[0] == "desired"]
 
-    def _sent_again(self, before: Json, after: Json, document: Document) -> dict[Path, object]:
+    def _sent_again(self, before: Json, document: Document) -> dict[Path, object]:
         """Returns the fields and deletions that change nothing, but must be resent to the device."""
         if not (self._resend or document.record.reported.json):
             return {}
@@ -107,7 +102,6 @@ class Edit:
             path: value
             for path, value in patches.fields(self._given["desired"]).items()
             if patches.is_identical(patches.at(before, path), value)
-            and patches.is_identical(patches.at(after, path), value)
         }
         if self._resend or not same:
             return same

@@ -236,11 +236,12 @@ def difference(before: Json, after: Json) -> Json:
     """Returns the patch that turns `before` into `after`."""
     patch: Json = {name: None for name in before if name not in after}
     for name, new in after.items():
-        old = before.get(name)
+        if (old := before.get(name)) is new:
+            continue
         if type(old) is type(new) is dict:
             if inner := difference(old, new):
                 patch[name] = inner
-        elif old is not new and not is_identical(old, new):
+        elif not is_identical(old, new):
             patch[name] = new
     return patch
 

@@ -40,7 +40,7 @@ class Patching(Write):
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         request, is_new = self.request, not document.key_revision
         receipt = None
-        if self.content and request.request_id:
+        if self.content:
             # After a restart, a device may use an id again.
             receipt = document.receipt(request.request_id, f"{self.content}{request.sequence or ''}")
         self.earlier = earlier_attempt(document, receipt, request.waited_ms, attempt)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import operator
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping
-from itertools import accumulate, pairwise
+from itertools import accumulate, count, pairwise
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import patches
@@ -27,7 +27,7 @@ TRAIL_MIN: Final = 8
 TRAIL_MAX: Final = {"desired": UNCONFIRMED_MAX, "reported": TRAIL_MIN, "labels": TRAIL_MIN}
 DELETED_BYTES_MAX: Final = 16 << 10
 PENDING: Final = 1 << 64
-"""The revision of a change that is not written yet."""
+"""The revision of a change that is not written yet. It is stored as 0."""
 
 
 class Stamp(NamedTuple):
@@ -89,6 +89,14 @@ def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, r
     return result
 
 
+def _may_remove(tree: Tree, patch: Json) -> bool:
+    """Returns False if a patch only sets fields, none of which is or was an object."""
+    for name, given in patch.items():
+        if given is None or type(given) is dict or type(tree.get(name)) is dict:
+            return True
+    return False
+
+
 def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
     """Returns the paths of the fields that `before` has and `after` no longer has, in order."""
     paths: list[Path] = []
@@ -100,23 +108,6 @@ def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
         elif type(new) is not int:
             paths.append((*above, name))
     return paths
-
-
-def store_stamps(
-    stored: DeviceRecord.Section, used: list[int], revisions: list[int], times_ms: list[int]
-) -> None:
-    """Writes the field stamps (revision and time) to a stored section, dropping unused ones but the last.
-
-    `used` holds each field's index into `revisions` and `times_ms`.
-    """
-    kept = {*used, len(revisions) - 1}
-    if len(kept) < len(revisions):
-        order, places = sorted(kept), [0] * len(revisions)
-        for place, index in enumerate(order):
-            places[index] = place
-        used = [places[index] for index in used]
-        revisions, times_ms = [revisions[index] for index in order], [times_ms[index] for index in order]
-    stored.stamps[:], stored.revisions[:], stored.times_ms[:] = used, revisions, times_ms
 
 
 class Section:
@@ -137,7 +128,11 @@ class Section:
         self._tree = _tree(self.values, indexes := iter(used))
         deleted = stored.deleted
         self._deleted = {tuple(path): next(indexes) for path in patches.loads(deleted)} if deleted else {}
-        self._trail = list(accumulate(stored.trail[:], operator.sub))  # newest first
+
+    @property
+    def _trail(self) -> list[int]:
+        """Newest first. It is stored as the newest revision, and then the step down to each earlier one."""
+        return list(accumulate(self._stored.trail[:], operator.sub))
 
     def stamps(self) -> dict[Path, Stamp]:
         """Returns the revision and time at which each field was last set, by path and in order."""
@@ -213,7 +208,7 @@ class Section:
             else:
                 self._deleted.pop(path, None)  # the newest deletions come last
                 self._deleted[path] = index
-        self._trail.insert(0, self._revisions[-1] if index else 0)
+        last = self._revisions[-1] if index else 0
         if times_ms:
             self._backdate(tree, index, times_ms, now_ms)
         used = _indexes(tree)
@@ -222,11 +217,14 @@ class Section:
         if self._deleted:
             present = patches.fields(tree)
             self._deleted = {path: at for path, at in self._deleted.items() if path not in present}
-        for path in _lost(self._tree, tree):
+        for path in _lost(self._tree, tree) if replace or _may_remove(self._tree, patch) else ():
             self._deleted[path] = index
         self._revisions.append(PENDING)
         self._times_ms.append(now_ms - self._created_ms)
         self.values, self._tree = values, tree
+        if trail := self._stored.trail:
+            trail[0] = last - trail[0]
+        trail.insert(0, last)
         self._store(used, TRAIL_MAX[self._name])
         return True
 
@@ -250,18 +248,23 @@ class Section:
 
         `used` holds the stamp index of each field.
         """
-        stored, revisions, trail = self._stored, self._revisions, self._trail[:trail_max]
+        stored, revisions, times_ms = self._stored, self._revisions, self._times_ms
+        del stored.trail[trail_max:]
         if self._deleted:
             floor = self._forgotten_at()
-            trail = [revision for revision in trail if revision >= floor]
+            trail = [revision for revision in self._trail if revision >= floor]
+            del stored.trail[len(trail) :]
             self._deleted = {
                 path: index for path, index in self._deleted.items() if trail and revisions[index] > trail[-1]
             }
             used = [*used, *self._deleted.values()]
-        self._trail = trail
         stored.deleted = patches.dumps(list(self._deleted)) if self._deleted else ""
-        store_stamps(stored, used, [0 if each == PENDING else each for each in revisions], self._times_ms)
-        stored.trail[:] = [*trail[:1], *map(operator.sub, trail, trail[1:])]
+        kept = sorted({*used, len(revisions) - 1})  # the last stamp has the section's revision
+        if len(kept) < len(revisions):
+            used = list(map(dict(zip(kept, count(), strict=False)).__getitem__, used))
+            times_ms = [times_ms[index] for index in kept]
+        stored.stamps[:], stored.times_ms[:] = used, times_ms
+        stored.revisions[:] = [revisions[index] % PENDING for index in kept]
 
     def _forgotten_at(self) -> int:
         """Returns the revision of the newest deletion that does not fit in `DELETED_BYTES_MAX`, or 0."""

@@ -48,12 +48,15 @@ class Update(Patching):
             self._patches, self._replace, self._paths, request.resend, from_device=request.from_device
         )
         self._is_conditional = request.HasField("if_revision") or request.HasField("if_version")
-        # Stored receipts have the checksum of this text, so its form must not change.
-        self.content = f"{self.texts} {request.replace} {expected_revision(request)}"
+        self.content = self._content() if request.request_id else ""
+
+    def _content(self) -> str:
+        """Stored receipts have the checksum of this text, so its form must not change."""
+        request = self.request
+        text = f"{self.texts} {request.replace} {expected_revision(request)}"
         if request.resend or self._paths:
-            self.content += f" {request.resend} {self._paths}"
-        if row is not None:
-            self.content += f" {row.version}"
+            text += f" {request.resend} {self._paths}"
+        return text if self._row is None else f"{text} {self._row.version}"
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         self._attempt = attempt
@@ -97,15 +100,11 @@ class Update(Patching):
         receipt.version, receipt.outcome = document.version, int(self._response.superseded)
 
     def answer(self, draft: Draft) -> pb.DevicesUpdateResponse:
-        """Its revision is encoded like that of a receipt."""
-        answer, document = pb.DevicesUpdateResponse(), draft.document
-        if self._response.ByteSize() <= ANSWER_BYTES_MAX:
-            answer.CopyFrom(self._response)
-        else:
-            answer.created, answer.superseded, answer.repeated = (
-                self._response.created,
-                self._response.superseded,
-                True,
+        """Its revision is encoded like that of a receipt. Encode it before `response` changes that."""
+        answer, document = self._response, draft.document
+        if answer.ByteSize() > ANSWER_BYTES_MAX:
+            answer = pb.DevicesUpdateResponse(
+                created=answer.created, superseded=answer.superseded, repeated=True
             )
         answer.version = document.version
         answer.revision = 0 if self._has_changed else document.revision(*self.texts) + 1
