@@ -90,6 +90,27 @@ def _has_mirror(space: Namespace) -> bool:
     return any(each.is_of_mirror for each in space.consumers)
 
 
+class _Change:
+    """A change of a namespace's rules by the placement leader, which reads or writes the keys meanwhile."""
+
+    def __init__(self, leader: LeaderCalls, leading: Leading, space: Namespace) -> None:
+        self._leader, self.leading, self.space = leader, leading, space
+        self._term = leading.controller.replica.group.term
+
+    async def propose(self, rules: DeviceRules, *, dry_run: bool = False) -> None:
+        leading, name = self.leading, self.space.name
+        latest = leading.state.namespaces.get(name)
+        if (
+            leading.controller.replica.group.term != self._term
+            or not latest
+            or latest.home != self.space.home
+        ):
+            raise self._leader.not_leading()  # what it knows of the keys may be outdated
+        check_not_restoring(leading, name)
+        if rules != self.space.device_rules:
+            await self._leader.propose(leading, SetNamespace(name, device_rules=rules), dry_run)
+
+
 class RuleKeeper:
     """Serves SetSchema and GetSchema, and settles the rules. Its methods raise HoldfastError."""
 
@@ -132,34 +153,23 @@ class RuleKeeper:
     async def _set_schema(self, leading: Leading, request: pb.DevicesSetSchemaRequest) -> Any:
         store = self._stores.store(request.namespace, leading.call)
         async with self._changing(store) as change:
-            await change(schema=request.schema, dry_run=True)
+            rules = change.space.device_rules._replace(schema=request.schema)
+            await change.propose(rules, dry_run=True)
             response = await methods.set_schema(store, request)
             try:
-                await change(schema=request.schema)
+                await change.propose(rules)
             except HoldfastError as failure:
                 raise failure.under(Outcome.UNKNOWN) from None  # the key may yet become the rule
         await confirm_settings(leading, request.namespace, self._context.now)
         return response
 
     @asynccontextmanager
-    async def _changing(self, store: ClusterStore) -> AsyncIterator[Callable[..., Coroutine[Any, Any, None]]]:
-        """Keeps other changes of a namespace's rules out, and yields the function that stores new ones."""
-        name, lock = store.namespace, self._locks.setdefault(store.namespace, asyncio.Lock())
+    async def _changing(self, store: ClusterStore) -> AsyncIterator[_Change]:
+        """Keeps other changes of a namespace's rules out."""
+        lock = self._locks.setdefault(store.namespace, asyncio.Lock())
         await store.wait_for(lock)
         try:
-            leading, space = await self._current(store)
-            group = leading.controller.replica.group
-            term = group.term
-
-            async def change(*, dry_run: bool = False, **rules: Any) -> None:
-                latest = leading.state.namespaces.get(name)
-                if group.term != term or latest is None or latest.home != space.home:
-                    raise self._leader.not_leading()  # what was read of the keys may be outdated
-                check_not_restoring(leading, name)
-                if (changed := space.device_rules._replace(**rules)) != space.device_rules:
-                    await self._leader.propose(leading, SetNamespace(name, device_rules=changed), dry_run)
-
-            yield change
+            yield _Change(self._leader, *await self._current(store))
         finally:
             lock.release()
 
@@ -210,31 +220,29 @@ class RuleKeeper:
         return None
 
     async def _settle(self, name: str) -> None:
-        leading, before = await self._current(self._stores.own_store(name))
+        _, before = await self._current(self._stores.own_store(name))
         if not _takes_device_writes(before):
             return
         if not before.device_rules.is_adopted:
-            store = self._stores.own_store(name)
-            async with self._changing(store) as change:
-                if await has_mark(store):  # without it, the shards would drop versions beyond their limit
-                    await change(keeps_versions=True)
-            # After this, every delete leaves its version in its own shard.
-            await confirm_settings(leading, name, self._context.now)
-            await versions.adopt_copies(self._stores.own_store, name)
-        store = self._stores.own_store(name)
-        async with self._changing(store) as change:
-            space = leading.state.namespaces[name]
-            if (space.home, space.device_rules.is_adopted) != (before.home, before.device_rules.is_adopted):
-                return
-            text, is_marked = await stored_schema(store), await has_mark(store)
-            rules = space.device_rules
-            rules = DeviceRules(
-                rules.schema if text is None else text, rules.keeps_versions or is_marked, True
-            )
-            await change(**rules._asdict())
+            await self._adopt_versions(name)
+        async with self._changing(store := self._stores.own_store(name)) as change:
+            space, rules = change.space, change.space.device_rules
+            if (space.home, rules.is_adopted) != (before.home, before.device_rules.is_adopted):
+                return  # it has been restored or recovered meanwhile
+            text, keeps_versions = await stored_schema(store), rules.keeps_versions or await has_mark(store)
+            rules = DeviceRules(rules.schema if text is None else text, keeps_versions, is_adopted=True)
+            await change.propose(rules)
             for key, value in _keys_of(rules).items() if _has_mirror(space) else ():
                 with suppress(ConditionFailedError):
                     await store.ask(cache.Operation(key=key, put=cache.Put(value=value, if_absent=True)))
         if not before.device_rules.is_adopted:
-            await confirm_settings(leading._replace(call=store.call), name, self._context.now)
+            await confirm_settings(change.leading, name, self._context.now)
             log.info("devices.rules_adopted namespace=%s", name)
+
+    async def _adopt_versions(self, name: str) -> None:
+        async with self._changing(store := self._stores.own_store(name)) as change:
+            if await has_mark(store):  # without it, the shards would drop versions beyond their limit
+                await change.propose(change.space.device_rules._replace(keeps_versions=True))
+        # After this, every delete leaves its version in its own shard.
+        await confirm_settings(change.leading, name, self._context.now)
+        await versions.adopt_copies(self._stores.own_store, name)
