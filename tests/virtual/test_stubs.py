@@ -96,6 +96,7 @@ async def test_an_idempotency_key_that_cannot_be_honoured_is_refused(cluster, co
         to_devices(devices_pb2.DevicesSetSchemaRequest(schema="{}"), once="x"),
     ]
     problems = [await error_of(each) for each in calls]
+    assert "set the schema without it" in problems[-1].message
     contexts[0].feature_level = 7
     problems.append(await error_of(to_devices(update, once="x")))
 

@@ -33,7 +33,9 @@ def applied(metadata: Metadata, name: str, method: Method, data: bytes) -> bytes
         _check_text(IDEMPOTENCY_KEY, metadata.idempotency_key, limits.IDEMPOTENCY_KEY_BYTES_MAX)
         if method.takes_stream:
             raise invalid(IDEMPOTENCY_KEY, f"cannot make {name} safe to retry: send it only with unary calls")
-        if not name.startswith(("Cache/", "Watch/", "Devices/")) or name == "Devices/SetSchema":
+        if name == "Devices/SetSchema":
+            raise invalid(IDEMPOTENCY_KEY, f"cannot make {name} safe to retry: set the schema without it")
+        if not name.startswith(("Cache/", "Watch/", "Devices/")):
             raise invalid(
                 IDEMPOTENCY_KEY,
                 f"cannot make {name} safe to retry: send it only with calls for keys and devices",
