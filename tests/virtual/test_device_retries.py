@@ -163,6 +163,19 @@ async def test_an_idempotency_key_is_recorded_even_if_its_write_changes_nothing(
 
 
 @with_cluster(1)
+async def test_a_delete_that_has_found_nothing_spares_a_later_document(cluster):
+    client, stub = await fleet(cluster), cluster.stubs(1).devices
+    request = pb.DevicesDeleteRequest(namespace=SPACE, device="lamp", if_version=1)
+
+    first = await stub.Delete(request, metadata=[("idempotency-key", "once")])
+    assert not (await client.devices.sync("lamp", "5.abcdef")).full, "it leaves no tombstone"
+    again = await stub.Delete(request, metadata=[("idempotency-key", "once")])
+
+    assert (first.deleted, again) == (False, first)
+    assert (await call(stub, "Get", "lamp")).document.version == 1
+
+
+@with_cluster(1)
 async def test_a_session_whose_values_are_full_still_keeps_answers(cluster, monkeypatch):
     await fleet(cluster)
     monkeypatch.setattr(sessions, "REPEAT_SESSION_VALUE_BYTES_MAX", 0)

@@ -39,14 +39,21 @@ class Delete(Write):
         if request.uncached:
             return self._delete_uncached(document, attempt.inputs) if has_tombstones else Effect.NONE
         if not document.key_revision:  # a device that is not cached may have settings and a row
-            is_for_any = not (self._is_conditional or request.created_ms)
-            return Effect.REMOVE if has_tombstones and is_for_any else Effect.NONE
+            return self._delete_missing(attempt)
         if request.created_ms not in (0, document.record.created_ms):
             return Effect.NONE
         check_revision(document, ["desired"], expected_revision(request))
         check_version(document, request)
         self._response.deleted, self._response.version = True, document.version
         return self._remove(document, attempt.inputs)
+
+    def _delete_missing(self, attempt: Attempt) -> Effect:
+        store = attempt.inputs.store
+        if self.request.created_ms:
+            return Effect.NONE
+        if self._is_conditional:  # another attempt may arrive when a new document meets the condition
+            return Effect.RECORD if attempt.in_session and store.has_answers else Effect.NONE
+        return Effect.REMOVE if store.has_tombstones else Effect.NONE
 
     def _remove(self, document: Document, inputs: Inputs) -> Effect:
         if document.key_revision and document.version:

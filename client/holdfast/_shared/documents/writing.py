@@ -24,12 +24,17 @@ _NO_WRITES: Final = (*FULL, Reason.READ_ONLY)
 
 
 class Effect(Enum):
-    """What a request does to its document. A full cluster or a mirror may skip an OPTIONAL write."""
+    """What a request does to its document.
+
+    A full cluster or a mirror may skip an OPTIONAL write. RECORD leaves a missing document as it is, but by a
+    write, so that the session remembers the request.
+    """
 
     NONE = auto()
     OPTIONAL = auto()
     STORE = auto()
     REMOVE = auto()
+    RECORD = auto()
 
 
 class Attempt(NamedTuple):
@@ -115,7 +120,9 @@ def decide(write: Write, found: Found, attempt: Attempt) -> Draft:
     if (effect := write.apply(document, attempt)) is Effect.NONE:
         return Draft(found, document, effect, None)
     operation = cache.Operation(key=document.device.encode())
-    if effect is Effect.REMOVE:
+    if effect is Effect.RECORD:
+        operation.delete.if_revision = 0
+    elif effect is Effect.REMOVE:
         removal = operation.delete
         removal.if_revision = found.revision
         removal.removes, removal.leaves_tombstone = store.has_queues, store.has_tombstones
