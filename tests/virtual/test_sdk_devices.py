@@ -24,6 +24,7 @@ async def fleet(cluster, **settings) -> holdfast.Client:
 def make_nodes_older(client: holdfast.Client, *, takes_devices=False) -> None:
     for stream in client._backend.streams.ready():
         stream.takes_devices, stream.writes_devices, stream.feature_level = takes_devices, False, 7
+    client._backend.feature_level = 7
 
 
 @with_cluster(1)
