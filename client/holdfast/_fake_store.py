@@ -50,6 +50,7 @@ class FakeStore:
 
     def __init__(self) -> None:
         self.keys: dict[bytes, Record] = {}
+        self.tombstones: set[bytes] = set()  # the devices whose documents were deleted
         self.revision = 0
         self.events: list[Event] = []  # in the order of their revisions
         self._due_ms = 0.0  # no key expires earlier, so most operations need not check every key
@@ -71,6 +72,8 @@ class FakeStore:
                 after = dict[bytes, Record | None]()
                 self._step(operation, after, result, now_ms)
                 self._commit(after, result, now_ms)
+                if operation.delete.leaves_tombstone:
+                    self._leave_tombstone(operation.key, result)
         except Refused as refused:
             failed = wire.Result(sequence=operation.sequence, revision=refused.revision)
             failed.error.reason = int(refused.reason)  # type: ignore[assignment]
@@ -132,12 +135,20 @@ class FakeStore:
                     self.events.append(Event(EventKind.DELETED, key, None, self.revision, previous, 0))
                 continue
             self.keys[key] = record
+            self.tombstones.discard(key)
             self._due_ms = min(self._due_ms, record.deadline_ms or self._due_ms)
             is_touch = record.revision != self.revision
             kind = EventKind.TOUCHED if is_touch else EventKind.PUT
             value = None if is_touch else record.value
             self.events.append(Event(kind, key, value, self.revision, previous, record.deadline_ms))
         self.expire(now_ms)
+
+    def _leave_tombstone(self, key: bytes, result: wire.Result) -> None:
+        """A new tombstone is an event even if the key was absent."""
+        if key not in self.tombstones and not result.deleted:
+            result.revision = self.revision = self.revision + 1
+            self.events.append(Event(EventKind.DELETED, key, None, self.revision, None, 0))
+        self.tombstones.add(key)
 
     # ---- ranges and transactions ----
 

@@ -121,7 +121,6 @@ class FakeBackend:
         self.now_ms = now_ms
         self.created_ms: dict[bytes, int] = {}  # when each device's latest document was created
         self.device_rules = NO_RULES  # they outlive the schema's key
-        self.tombstones: set[bytes] = set()  # the devices whose documents were deleted
         self.injections: dict[str, deque[Injection]] = {method: deque() for method in METHODS}
         self.watches = FakeWatches(self.store)
         self.queues = FakeChanges(self, namespace)

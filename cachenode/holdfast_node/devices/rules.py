@@ -142,7 +142,7 @@ class RuleKeeper:
         return pb.DevicesGetSchemaResponse(schema=text or "")
 
     async def set_schema(self, request: pb.DevicesSetSchemaRequest, call: Call) -> Any:
-        """Returns once the schema binds every later write."""
+        """Returns once the schema binds every later write, and so does the mark of a bridge."""
         if self._context.feature_level < RULES_LEVEL:
             response = await methods.set_schema(self._stores.store(request.namespace, call), request)
             await asyncio.sleep(OLDER_CACHE_S)
@@ -153,7 +153,10 @@ class RuleKeeper:
     async def _set_schema(self, leading: Leading, request: pb.DevicesSetSchemaRequest) -> Any:
         store = self._stores.store(request.namespace, leading.call)
         async with self._changing(store) as change:
-            rules = change.space.device_rules._replace(schema=request.schema)
+            rules = change.space.device_rules
+            rules = DeviceRules(
+                request.schema, rules.keeps_versions or await has_mark(store), rules.is_adopted
+            )
             await change.propose(rules, dry_run=True)
             response = await methods.set_schema(store, request)
             try:

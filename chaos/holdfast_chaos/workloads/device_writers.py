@@ -10,6 +10,7 @@ import asyncio
 import itertools
 import random
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import holdfast
@@ -25,6 +26,7 @@ CALLS: Final = 6
 MIX: Final = (UPDATE, UPDATE, UPDATE, REPORT, DELETE, DELETE, GET, GET)
 BEAT_S, SPREAD_S = 0.2, 0.004
 """Calls begin on a common beat, so that they race although they are few."""
+RETRY_S: Final = 0.2
 TIMEOUT_S: Final = 30.0  # longer than a fault, so that few outcomes are unknown
 
 
@@ -37,11 +39,19 @@ class DeviceWriters:
 
     async def run(self) -> None:
         """Writes to one device in each part of the key space, until the task is cancelled."""
-        # As an MQTT bridge does, so that versions continue across a delete.
-        await self._clients[0].put(DELETED_PREFIX, b"", timeout_s=TIMEOUT_S)
+        await self._keep_versions()
         async with asyncio.TaskGroup() as tasks:
             for part in range(PARTS):
                 tasks.create_task(self._write_in(part))
+
+    async def _keep_versions(self) -> None:
+        """Makes versions continue across a delete, as an MQTT bridge does, and waits until that holds."""
+        while True:
+            with suppress(holdfast.HoldfastError):
+                await self._clients[0].put(DELETED_PREFIX, b"", timeout_s=TIMEOUT_S)
+                await self._clients[0].devices.set_schema(None, timeout_s=TIMEOUT_S)
+                return
+            await asyncio.sleep(RETRY_S)
 
     async def _write_in(self, part: int) -> None:
         for number in itertools.count():

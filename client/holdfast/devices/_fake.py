@@ -120,7 +120,7 @@ class FakeDevices:
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
         result = await self.ask(pb.Operation(sequence=1, key=key, get=pb.Get()))
-        self.found_tombstone = not result.revision and key in self._backend.tombstones
+        self.found_tombstone = not result.revision and key in self._backend.store.tombstones
         return result.value, result.revision
 
     async def ask(self, operation: wire.OperationMessage) -> wire.Result:
@@ -136,9 +136,6 @@ class FakeDevices:
         created_ms = self._backend.created_ms
         if operation.HasField("compare_and_set") and not operation.compare_and_set.revision:
             created_ms[operation.key] = self.now_ms
-            self._backend.tombstones.discard(operation.key)
-        elif operation.delete.leaves_tombstone:
-            self._backend.tombstones.add(operation.key)
         self.now_ms = max(1, self._backend.now_ms, created_ms.get(operation.key, 0) + (not result.revision))
         return result
 
