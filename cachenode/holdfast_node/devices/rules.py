@@ -18,6 +18,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
+from functools import lru_cache
 from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
@@ -28,6 +29,7 @@ from holdfast._shared.documents.store import SCHEMA_KEY, has_mark, schema_in, st
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import ConditionFailedError, HoldfastError, NoQuorumError, Reason
 from holdfast.types import Outcome
+from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
 
@@ -64,13 +66,20 @@ class Stores(Protocol):
     def in_task(self, work: Coroutine[Any, Any, Any], done: Callable[[Any], None]) -> None: ...
 
 
-def at(shard: Shard, place_of: Callable[[bytes], bytes]) -> DeviceRules:
+@lru_cache
+def _places(units: Units | None) -> dict[bytes, bytes]:
+    """Returns the place of each key, in a namespace that is hashed by these units."""
+    return {key: units.placed(key) if units else key for key in (SCHEMA_KEY, DELETED_PREFIX)}
+
+
+def at(shard: Shard, units: Units | None) -> DeviceRules:
     """Returns the rules that a shard's leader applies. Its own keys count even before they are settled."""
     rules, get, places = shard.state.policy.device_rules, shard.state.pages.get, shard.entry.range
-    if (place := place_of(SCHEMA_KEY)) in places and (record := get(place)):
+    schema_place, mark_place = _places(units).values()
+    if schema_place in places and (record := get(schema_place)):
         text = schema_in(record[HEADER_BYTES:])
         rules = rules if text == rules.schema else rules._replace(schema=text)
-    if not rules.keeps_versions and (place := place_of(DELETED_PREFIX)) in places and get(place):
+    if not rules.keeps_versions and mark_place in places and get(mark_place):
         rules = rules._replace(keeps_versions=True)
     return rules
 
@@ -192,15 +201,12 @@ class RuleKeeper:
     def _disagrees(self, space: Namespace) -> bool:
         """Returns whether a shard that this node leads has one of the keys, and the rules need to change."""
         rules, routing = space.device_rules, self._context.routing
-        place_of = units.placed if (units := routing.hashed_by(space.name)) else bytes
-        for key in (SCHEMA_KEY, DELETED_PREFIX):
-            shard = routing.locate(space.name, place_of(key))
+        for key, place in _places(units := routing.hashed_by(space.name)).items():
+            shard = routing.locate(space.name, place)
             if isinstance(shard, HoldfastError) or not shard.group.is_leader:
                 continue
-            is_missing = (
-                _has_mirror(space) and key in _keys_of(rules) and not shard.state.pages.get(place_of(key))
-            )
-            if is_missing or not rules.is_adopted or at(shard, place_of) != rules:
+            is_missing = _has_mirror(space) and key in _keys_of(rules) and not shard.state.pages.get(place)
+            if is_missing or not rules.is_adopted or at(shard, units) != rules:
                 return True
         return False
 

@@ -146,7 +146,7 @@ class _Part:
         self.waiting_reads: list[Callable[[], None]] = []
 
     def read_rules(self) -> None:
-        self.rules = rules.at(self.shard, self.store.place_of)
+        self.rules = rules.at(self.shard, self.batch.units)
 
     @property
     def settled(self) -> bool:
@@ -353,6 +353,11 @@ class DeviceWriter:
             raise messages.error_of(earlier)
         return _Basis(found, kept_version, earlier, call.part.rules)
 
+    def _is_current(self, call: _Call) -> bool:
+        """Returns whether the shard still has what the call's draft was computed from."""
+        call.part.read_rules()
+        return call.basis == self._find(call)
+
     def _resume(self, call: _Call, has_turn: bool, outcome: object) -> None:
         """Continues a call that has waited for an input or for its turn."""
         if call not in call.part.calls:
@@ -384,7 +389,6 @@ class DeviceWriter:
         outcome: Any = reply.outcome
         if isinstance(reply, Read) and outcome is None:
             outcome = reply.shard.reads.read_values(reply, sys.maxsize)
-        part.read_rules()
         for at, op in enumerate(reply.ops):
             call = by_key[op.key]
             call.is_at_shard = False
@@ -411,13 +415,13 @@ class DeviceWriter:
     def _handle_round(self, call: _Call, age_ms: int) -> None:
         """Answers a call whose draft a read round has confirmed, or has it computed again."""
         call.age_ms = age_ms
-        if call.basis == self._find(call):
+        if self._is_current(call):
             self._answer(call)
         else:
             self._compute_soon(call)
 
     def _handle_failure(self, call: _Call, failure: HoldfastError) -> None:
-        has_met_earlier_attempt = failure.reason is Reason.SEQUENCE_REUSED and call.basis != self._find(call)
+        has_met_earlier_attempt = failure.reason is Reason.SEQUENCE_REUSED and not self._is_current(call)
         if failure.reason is Reason.CONDITION_FAILED or has_met_earlier_attempt:
             call.age_ms = 0
             self._compute_soon(call)
