@@ -120,6 +120,7 @@ class FakeBackend:
         self.store = FakeStore()
         self.now_ms = now_ms
         self.created_ms: dict[bytes, int] = {}  # when each device's latest document was created
+        self.tombstones = self.store.tombstones
         self.device_rules = NO_RULES  # they outlive the schema's key
         self.injections: dict[str, deque[Injection]] = {method: deque() for method in METHODS}
         self.watches = FakeWatches(self.store)

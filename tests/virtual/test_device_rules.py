@@ -8,11 +8,14 @@ import json
 import holdfast
 import pytest
 from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents.store import SCHEMA_KEY
 from holdfast.v1 import recovery_pb2
 from holdfast.v1.recovery_pb2_grpc import RecoveryStub
 from holdfast_node import limits
 from holdfast_node.cache.keyspace import tombstones
+from holdfast_node.devices.rules import RuleKeeper
+from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
 
 from tests.virtual.devices import SPACE, fleet
@@ -285,3 +288,20 @@ async def test_a_schema_beyond_the_total_size_is_refused_and_changes_nothing(clu
         await client.devices.set_schema({"description": "long" * 30})
 
     assert await is_bound(client)
+
+
+@with_cluster(1)
+async def test_a_shard_that_waits_for_its_policy_has_nothing_to_settle(cluster, monkeypatch):
+    """Settling reads the keys, which would make an idle namespace look busy."""
+    settled, policy_of = [], NodeCore.policy_of
+    monkeypatch.setattr(RuleKeeper, "_settle", lambda _, name: asyncio.sleep(0, settled.append(name)))
+    monkeypatch.setattr(
+        NodeCore,
+        "policy_of",
+        lambda core, name: (it := policy_of(core, name)) and it._replace(device_rules=NO_RULES),
+    )
+
+    await fleet(cluster)
+    await asyncio.sleep(2)
+
+    assert settled == []

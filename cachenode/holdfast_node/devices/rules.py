@@ -72,9 +72,9 @@ def _places(units: Units | None) -> dict[bytes, bytes]:
     return {key: units.placed(key) if units else key for key in (SCHEMA_KEY, DELETED_PREFIX)}
 
 
-def at(shard: Shard, units: Units | None) -> DeviceRules:
-    """Returns the rules that a shard's leader applies. Its own keys count even before they are settled."""
-    rules, get, places = shard.state.policy.device_rules, shard.state.pages.get, shard.entry.range
+def with_keys(rules: DeviceRules, shard: Shard, units: Units | None) -> DeviceRules:
+    """Returns the rules as this shard's own keys change them. Those count even before they are settled."""
+    get, places = shard.state.pages.get, shard.entry.range
     schema_place, mark_place = _places(units).values()
     if schema_place in places and (record := get(schema_place)):
         text = schema_in(record[HEADER_BYTES:])
@@ -206,7 +206,7 @@ class RuleKeeper:
             if isinstance(shard, HoldfastError) or not shard.group.is_leader:
                 continue
             is_missing = _has_mirror(space) and key in _keys_of(rules) and not shard.state.pages.get(place)
-            if is_missing or not rules.is_adopted or at(shard, units) != rules:
+            if is_missing or not rules.is_adopted or with_keys(rules, shard, units) != rules:
                 return True
         return False
 

@@ -146,7 +146,7 @@ class _Part:
         self.waiting_reads: list[Callable[[], None]] = []
 
     def read_rules(self) -> None:
-        self.rules = rules.at(self.shard, self.batch.units)
+        self.rules = rules.with_keys(self.shard.state.policy.device_rules, self.shard, self.batch.units)
 
     @property
     def settled(self) -> bool:

@@ -120,7 +120,7 @@ class FakeDevices:
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
         result = await self.ask(pb.Operation(sequence=1, key=key, get=pb.Get()))
-        self.found_tombstone = not result.revision and key in self._backend.store.tombstones
+        self.found_tombstone = not result.revision and key in self._backend.tombstones
         return result.value, result.revision
 
     async def ask(self, operation: wire.OperationMessage) -> wire.Result:
