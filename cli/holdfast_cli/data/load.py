@@ -9,12 +9,15 @@ from __future__ import annotations
 import os
 import time
 from collections import Counter
+from contextlib import aclosing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 from holdfast._shared.text_files import TextFileError
 
+from holdfast_cli.bulk import file_pages
+from holdfast_cli.bulk import pipeline as bulk
 from holdfast_cli.commands import (
     EXIT_ERROR,
     EXIT_UNKNOWN,
@@ -28,6 +31,7 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data import evictions, loader
 from holdfast_cli.data.client import client_options, open_client
+from holdfast_cli.data.state_files import StateFile
 from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.load_progress import LoadProgress, size_of
 from holdfast_cli.files.opening import FileOptions, OpenFile, open_file
@@ -80,12 +84,13 @@ def register(root: click.Group) -> None:
     metavar="PATTERN",
     help="With a running Redis, read only the keys that match this pattern, such as `user:*`.",
 )
+@click.option("--state", type=StateFile(), help="Save the progress in this file, and resume from it.")
 @file_options
 @dry_run_option
 @client_options
 def load(
     options: Options, source: BinaryIO | str, match: str | None, dry_run: bool, namespace: str,
-    session_file: Path | None, **asked: Any,
+    session_file: Path | None, state: Path | None, **asked: Any,
 ) -> None:  # fmt: skip
     """Loads keys from a file or from a running Redis.
 
@@ -112,6 +117,7 @@ def load(
     with their line numbers, and the other rows are loaded. The exit code is 4 if the outcome of any row is
     unknown, otherwise 3 if any row was refused, and otherwise 1 if any row could not be read.
     """  # noqa: D301 click keeps the line breaks after \b
+    pipeline = _pipeline(source, state, (namespace, *asked.items()))
     warnings = RowReporter(note, shown=1, unit="key" if isinstance(source, str) else "line")
     try:
         if isinstance(source, str):
@@ -131,7 +137,15 @@ def load(
         name = "" if isinstance(source, str) else f"{getattr(source, 'name', '-')}: "
         raise CommandError(f"{name}{error}. Nothing was written") from None
     progress = LoadProgress(total, lambda: file.lines.bytes_read)
-    _load(options, file, progress, warnings, namespace, session_file)
+    _load(options, file, pipeline, progress, warnings, namespace, session_file)
+
+
+def _pipeline(source: BinaryIO | str, state: Path | None, job: tuple[object, ...]) -> bulk.Pipeline:
+    if state is None:
+        return bulk.Pipeline()
+    if isinstance(source, str) or not (file := Path(str(getattr(source, "name", "")))).is_file():
+        raise click.UsageError("--state needs a file that can be read again")
+    return bulk.Pipeline(state, repr(("load", bulk.version_of(file), *job)))
 
 
 def _open_server(
@@ -152,12 +166,15 @@ def _open_server(
 
 
 def _load(
-    options: Options, file: OpenFile, progress: LoadProgress, warnings: RowReporter, namespace: str,
-    session_file: Path | None,
+    options: Options, file: OpenFile, pipeline: bulk.Pipeline, progress: LoadProgress, warnings: RowReporter,
+    namespace: str, session_file: Path | None,
 ) -> None:  # fmt: skip
     """Writes the file's rows to the cluster, and prints the result."""
     problems = RowReporter(progress.report, unit=warnings.unit)
-    rows = loader.Loader(progress, problems)
+    rows = loader.Loader(pipeline, progress, problems)
+    pages = file_pages.pages_of(file, warnings, pipeline.position)
+    if pipeline.has_resumed:
+        note(f"continuing after {count_text(pipeline.position, 'row')}")
     stopped: Exception | None = None
     again = f"Loading {'the keys' if isinstance(file.lines, Server) else 'the file'} again is safe"
     began = time.monotonic()
@@ -165,9 +182,9 @@ def _load(
     async def work() -> None:
         nonlocal stopped
         with progress:
-            async with open_client(options, namespace, session_file) as client:
+            async with open_client(options, namespace, session_file) as client, aclosing(pages):
                 try:
-                    await rows.load(client, file, options)
+                    await rows.load(client, pages, options)
                 except (loader.LoadStoppedError, FileError, TextFileError) as error:
                     stopped = error
 

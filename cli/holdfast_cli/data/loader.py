@@ -1,9 +1,10 @@
-"""Writes the rows of a file with many writes in flight, and counts their outcomes."""
+"""Writes the rows of a file, and counts their outcomes."""
 
 from __future__ import annotations
 
-import asyncio
-from collections import Counter, deque
+from collections import Counter
+from collections.abc import AsyncIterator
+from functools import partial
 from typing import Final
 
 from holdfast._admin.clients import adopt_versions, put_items
@@ -13,21 +14,19 @@ from holdfast.client import Client
 from holdfast.errors import HoldfastError, Reason, SomeFailedError
 from holdfast.types import Outcome
 
+from holdfast_cli.bulk.pipeline import Page, Pipeline, patient
 from holdfast_cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, Options, explain
 from holdfast_cli.data.evictions import evicted_between, eviction_counters
-from holdfast_cli.files.background import Batch, batches
+from holdfast_cli.files.background import Batch
 from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.load_progress import LoadProgress
-from holdfast_cli.files.opening import OpenFile
 from holdfast_cli.files.redis.keys import now_ms, ttl_now_ms
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 
-BATCHES_IN_FLIGHT: Final = 2
 # The load stops after this many consecutive transient errors, because further rows would fail too. BUSY
 # errors do not count.
 FAILURES_MAX: Final = 1000
-_SHOW_S: Final = 0.2
 
 
 class LoadStoppedError(Exception):
@@ -41,23 +40,24 @@ class Loader:
         evicted: How many of the namespace's keys the cluster evicted during the load, or None if unknown.
     """
 
-    def __init__(self, progress: LoadProgress, problems: RowReporter) -> None:
+    def __init__(self, pipeline: Pipeline, progress: LoadProgress, problems: RowReporter) -> None:
         self.counts: Counter[str] = Counter()
         self.repeats = Repeats()
         self.evicted: int | None = None
-        self._progress = progress
+        self._pipeline, self._progress = pipeline, progress
         self._problems = problems
         self._consecutive_failures = 0
 
     def __repr__(self) -> str:
         return f"<Loader {dict(self.counts)}>"
 
-    async def load(self, client: Client, file: OpenFile, options: Options) -> None:
+    async def load(self, client: Client, pages: AsyncIterator[Page], options: Options) -> None:
         """Writes all rows, and counts what the cluster evicts during the load."""
         before = await eviction_counters(options, client)
         stopped: Exception | None = None
         try:
-            await self._write_all(client, file)
+            with patient(client, options):
+                await self._pipeline.run(pages, partial(self._write, client), self._show)
         except (LoadStoppedError, FileError, TextFileError) as error:
             stopped = error
         if before is not None and self.counts["loaded"]:
@@ -65,31 +65,8 @@ class Loader:
         if stopped is not None:
             raise stopped
 
-    async def _write_all(self, client: Client, file: OpenFile) -> None:
-        """Writes all rows in concurrent batches, preserving the order of rows with the same key."""
-        running: deque[tuple[asyncio.Task[None], set[bytes]]] = deque()
-        unreadable: Exception | None = None
-        showing = asyncio.create_task(self._show_progress())
-        try:
-            try:
-                async for batch in batches(file):
-                    rows = self._readable(batch)
-                    while running and (
-                        len(running) == BATCHES_IN_FLIGHT
-                        or any(not keys.isdisjoint(rows) for _, keys in running)
-                    ):
-                        await running.popleft()[0]
-                    running.append((asyncio.create_task(self._write(client, list(rows.values()))), set(rows)))
-            except (FileError, TextFileError) as error:
-                unreadable = error
-            while running:
-                await running.popleft()[0]
-        finally:
-            showing.cancel()
-            for task, _ in running:
-                task.cancel()
-        if unreadable is not None:
-            raise unreadable
+    def _show(self) -> None:
+        self._progress.show(self.counts["loaded"])
 
     def _readable(self, batch: Batch) -> dict[bytes, Row]:
         """Reports a batch's unreadable rows, and returns the last readable row for each key."""
@@ -105,8 +82,9 @@ class Loader:
             rows[row.key] = row
         return rows
 
-    async def _write(self, client: Client, rows: list[Row]) -> None:
-        now = now_ms()
+    async def _write(self, client: Client, batch: Batch) -> bool:
+        """This is a `WritePage`."""
+        now, rows = now_ms(), list(self._readable(batch).values())
         alive = [row for row in rows if row.expires_ms is None or row.expires_ms > now]
         self.counts["expired"] += len(rows) - len(alive)
         rows = alive
@@ -119,12 +97,8 @@ class Loader:
         except SomeFailedError as error:
             for row, outcome in zip(rows, error.outcomes, strict=True):
                 self._count(row, outcome)
-
-    async def _show_progress(self) -> None:
-        """Updates the progress even while no rows arrive, as when few Redis keys match a pattern."""
-        while True:
-            await asyncio.sleep(_SHOW_S)
-            self._progress.show(self.counts["loaded"])
+            return False
+        return True
 
     def _count(self, row: Row, outcome: object) -> None:
         if not isinstance(outcome, HoldfastError):

@@ -7,12 +7,11 @@ delete are counted before the first write.
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 from itertools import islice
 from typing import Any, Final
@@ -33,6 +32,7 @@ from holdfast.errors import (
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 
+from holdfast_cli.bulk.pipeline import Page, Pipeline, all_of, patient
 from holdfast_cli.commands import (
     EXIT_ERROR,
     EXIT_REFUSED,
@@ -53,10 +53,7 @@ from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.output import count_text, print_json, print_table
 
-CALLS_IN_FLIGHT: Final = 256
-BYTES_IN_FLIGHT: Final = 2 << 20
-CALL_TIMEOUT_S: Final = 30.0
-"""The default timeout of a call, long enough to outlast an election or a busy node."""
+PAGE_DEVICES, PAGE_BYTES = 256, 512 << 10
 SHOWN: Final = 10
 MISTAKES_MAX: Final = 1000
 WARNINGS_MAX: Final = 100
@@ -77,11 +74,18 @@ class Import:
     """One run of `holdfast device import`."""
 
     def __init__(
-        self, options: Options, namespace: str, *, merge: bool, overwrite: bool, dry_run: bool
+        self,
+        options: Options,
+        namespace: str,
+        pipeline: Pipeline,
+        *,
+        merge: bool,
+        overwrite: bool,
+        dry_run: bool,
     ) -> None:
-        self._options, self._namespace = options, namespace
+        self._options, self._namespace, self._pipeline = options, namespace, pipeline
+        self._skipped: int = pipeline.position or 0
         self._merge, self._overwrite, self._dry_run = merge, overwrite, dry_run
-        self._timeout_s = max(options.timeout_s, 0 if "timeout_s" in options.given else CALL_TIMEOUT_S)
         self._sources: Sources
         self._warnings: Counter[str] = Counter()
         self._first_places: dict[str, str] = {}
@@ -160,7 +164,7 @@ class Import:
     def _compare_all(self, staging: Staging) -> None:
         """Reads the stored devices, validates any merged documents, and prints what will be deleted."""
         try:
-            failures = self._for_all(staging, self._compare, "comparing", lambda: self._compared)
+            failures = self._for_all(staging, Pipeline(), self._compare, "comparing", lambda: self._compared)
         except InterruptedCommandError:
             raise InterruptedCommandError("interrupted: nothing was imported") from None
         if failures:
@@ -208,22 +212,25 @@ class Import:
         self._compared += 1
 
     async def _get(self, client: Client, device: str) -> pb.DevicesGetResponse:
-        response: pb.DevicesGetResponse = await call_devices(
-            client, pb.DevicesGetRequest(device=device), self._timeout_s
-        )
+        response: pb.DevicesGetResponse = await call_devices(client, pb.DevicesGetRequest(device=device))
         return response
 
     # ---- writing ----
 
     def _write(self, staging: Staging) -> None:
-        total, names = staging.forms.total(), staging.outer_names()
+        total, names = staging.forms.total() - self._skipped, staging.outer_names()
+        if self._skipped:
+            note(f"continuing after {count_text(self._skipped, 'device')}")
         call_cluster(
-            self._options, self._namespace, None, lambda client: self._check_permissions(client, names)
+            self._options,
+            self._namespace,
+            None,
+            lambda client: self._check_permissions(client, names),
         )
         if self._merge or self._overwrite:
             self._compare_all(staging)
         try:
-            failures = self._for_all(staging, self._store, "importing", self._counts.total)
+            failures = self._for_all(staging, self._pipeline, self._store, "importing", self._counts.total)
         except InterruptedCommandError:
             text = f"interrupted after at least {self._counts.total()} of {total} devices. Run it again"
             raise InterruptedCommandError(text, EXIT_ERROR if self._dry_run else EXIT_UNKNOWN) from None
@@ -251,7 +258,8 @@ class Import:
         for name in sorted(outer_names):
             request = pb.DevicesImportRequest(device=name, dry_run=True)
             try:
-                await call_devices(client, request, self._timeout_s)
+                with patient(client, self._options):
+                    await call_devices(client, request)
             except HoldfastError as exc:
                 # The error comes from a node of an earlier release, or from a node in a cluster that has one.
                 if isinstance(exc, MethodNotSupportedError) or exc.field == "document":
@@ -267,7 +275,7 @@ class Import:
     async def _import_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
         request.overwrite, request.dry_run = self._overwrite, self._dry_run
         request.request_id = secrets.token_urlsafe(6)
-        return _OUTCOMES[(await call_devices(client, request, self._timeout_s)).result]
+        return _OUTCOMES[(await call_devices(client, request)).result]
 
     async def _merge_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
         """Merges one device, retrying if another writer changes it between the read and the write."""
@@ -294,51 +302,35 @@ class Import:
                 if_revision=max(getattr(stored.document, name).revision for name in texts),
                 request_id=secrets.token_urlsafe(6), first_attempt=True,
             )  # fmt: skip
-            await call_devices(client, update, self._timeout_s)
+            await call_devices(client, update)
         return "merged" if texts else "unchanged"
 
     # ---- calling ----
 
-    def _for_all(self, staging: Staging, work: _Work, title: str, done: Callable[[], int]) -> _Failures:
-        with LoadProgress(staging.forms.total(), done, title, "devices") as progress:
-
-            async def shown_work(client: Client, request: pb.DevicesImportRequest) -> None:
-                await work(client, request)
-                progress.show(done())
-
-            async def send() -> _Failures:
-                async with open_client(self._options, self._namespace) as client:
-                    return await self._send(client, staging, shown_work)
-
-            return run(send())
-
-    async def _send(self, client: Client, staging: Staging, work: _Work) -> _Failures:
-        """Runs `work` for the staged devices concurrently, and returns the failures.
-
-        After the first failure it starts no more calls, but waits for the calls in flight.
-        """
+    def _for_all(
+        self, staging: Staging, pipeline: Pipeline, work: _Work, title: str, done: Callable[[], int]
+    ) -> _Failures:
+        """Runs `work` for the devices that no earlier run has imported, and returns the failures."""
         failures: _Failures = []
-        has_ended = asyncio.Event()
-        calls = size = 0
 
-        async def send(place: str, request: pb.DevicesImportRequest, its_size: int) -> None:
-            nonlocal calls, size
+        async def work_on(client: Client, place: str, request: pb.DevicesImportRequest) -> None:
             try:
                 await work(client, request)
             except HoldfastError as exc:
                 failures.append((f"{place}: device {shown(request.device)}", exc))
-            calls, size = calls - 1, size - its_size
-            has_ended.set()
+                raise
 
-        async with asyncio.TaskGroup() as group:
-            for place, request in staging:
-                while calls >= CALLS_IN_FLIGHT or size >= BYTES_IN_FLIGHT:
-                    has_ended.clear()
-                    await has_ended.wait()
-                if failures:
-                    break
-                calls, size = calls + 1, size + request.ByteSize()
-                group.create_task(send(place, request, request.ByteSize()))
+        async def send() -> None:
+            async with open_client(self._options, self._namespace) as client:
+                with patient(client, self._options), suppress(HoldfastError):  # it is among the failures
+                    await pipeline.run(
+                        _pages(staging, self._skipped),
+                        lambda page: all_of(work_on(client, *each) for each in page),
+                        lambda: progress.show(done()),
+                    )
+
+        with LoadProgress(staging.forms.total() - self._skipped, done, title, "devices") as progress:
+            run(send())
         return failures
 
     # ---- reporting ----
@@ -353,7 +345,9 @@ class Import:
                 for text, count in self._warnings.items()
             ]
             read = {"devices": staging.forms.total(), "formats": staging.forms}
-            is_counted = self._compared == staging.forms.total() or not (self._merge or self._overwrite)
+            is_counted = self._skipped + self._compared == staging.forms.total() or not (
+                self._merge or self._overwrite
+            )
             counts["deleted_fields"] = self._deletions.fields if is_counted else None
             print_json(
                 {**read, **counts, "notes": notes, "dry_run": self._dry_run, "seconds": round(seconds, 3)}
@@ -382,6 +376,17 @@ class Import:
             )
         for text, count in self._warnings.items():
             note(f"  {text} ({f'{count} times, first ' * (count > 1)}in {self._first_places[text]})")
+
+
+async def _pages(staging: Staging, skipped: int) -> AsyncIterator[Page]:
+    """Yields the staged devices after the first ones. A position is the number of devices before it."""
+    items, size = [], 0
+    for position, item in enumerate(islice(staging, skipped, None), skipped + 1):
+        items.append(item)
+        size += item[1].ByteSize()
+        if len(items) == PAGE_DEVICES or size >= PAGE_BYTES or position == staging.forms.total():
+            yield Page(items, position)
+            items, size = [], 0
 
 
 def _some(names: list[str], count: int) -> str:

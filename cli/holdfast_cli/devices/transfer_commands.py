@@ -7,7 +7,9 @@ from typing import Any
 
 import click
 
+from holdfast_cli.bulk import pipeline as bulk
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, subcommand
+from holdfast_cli.data.state_files import StateFile
 from holdfast_cli.devices import exporting, importing
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.files.devices import headers
@@ -68,6 +70,7 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tupl
     help="For existing devices, replace each section that is in the file, deleting its other fields.",
 )  # fmt: skip
 @dry_run_option
+@click.option("--state", type=StateFile(), help="Save the progress in this file, and resume from it.")
 @click.option(
     "--device-column", metavar="NAME",
     help="The table column with the device names. Default: device, id, name or similar.",
@@ -92,7 +95,7 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tupl
 @namespace_option
 def import_devices(
     options: Options, paths: tuple[str, ...], merge: bool, overwrite: bool, dry_run: bool,
-    encoding: str | None, namespace: str, **table: Any,
+    encoding: str | None, namespace: str, state: Path | None, **table: Any,
 ) -> None:  # fmt: skip
     """Imports devices from AWS shadows, Azure twins, Ditto things, tables and Holdfast exports.
 
@@ -108,7 +111,11 @@ def import_devices(
     """
     if merge and overwrite:
         raise click.UsageError("give --merge or --overwrite, not both")
-    importing.Import(options, namespace, merge=merge, overwrite=overwrite, dry_run=dry_run).run(
+    if state and (dry_run or not all(Path(path).is_file() for path in paths)):
+        raise click.UsageError("--state needs files that can be read again, and no --dry-run")
+    versions = [bulk.version_of(Path(path)) for path in paths if state]
+    pipeline = bulk.Pipeline(state, repr(("import", versions, namespace, merge, overwrite, encoding, table)))
+    importing.Import(options, namespace, pipeline, merge=merge, overwrite=overwrite, dry_run=dry_run).run(
         paths, encoding, headers.TableOptions(**table)
     )
 

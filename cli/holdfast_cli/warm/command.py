@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from holdfast_cli.bulk import pipeline as bulk
 from holdfast_cli.commands import (
     EXIT_ERROR,
     Options,
@@ -122,11 +123,12 @@ def warm(
     version = _version(file, file_settings) if file and state else None
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
     kind = warming.DeviceWarming if devices else warming.Warming
-    work = kind(rate, ttl_ms or 0, stale_ms or 0, state, repr(job) + " devices" * devices)
+    pipeline = bulk.Pipeline(state, repr(job) + " devices" * devices, rate=rate)
+    work = kind(pipeline, ttl_ms or 0, stale_ms or 0)
     start = parse_bytes(prefix)
 
     async def fill() -> None:
-        size, at = work.page_rows, work.position
+        size, at = max(1, min(warming.PAGE_ROWS_MAX, rate // 20)), pipeline.position
         if file is not None:
             pages = sources.of_file(file, file_settings, start, size, at)
         elif cluster is not None:
@@ -135,7 +137,8 @@ def warm(
             pages = database.pages(url or "", query or "", start, size, at, serializer, devices=devices)
         async with open_client(options, namespace) as client, aclosing(pages):
             before = await evictions.eviction_counters(options, client)
-            await work.run(client, pages)
+            with bulk.patient(client, options):
+                await work.run(client, pages)
             if evicted := evictions.evicted_between(
                 before, await evictions.eviction_counters(options, client)
             ):
@@ -144,7 +147,6 @@ def warm(
     try:
         run(fill(), writes=True, next_step="once that is fixed, run the same command again")
     finally:
-        work.save()
         note(work.summary())
     _report(options, work)
 
@@ -159,9 +161,6 @@ def _report(options: Options, work: warming.Warming) -> None:
 
 
 def _version(file: Path, file_settings: FileOptions) -> tuple[object, ...]:
-    """Returns the file's path, size, modification time and any options for reading it.
-
-    A saved position in the file is valid only while these stay the same.
-    """
-    version = str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns
+    """Returns the file's version, and any options for reading it."""
+    version = bulk.version_of(file)
     return version if file_settings == FileOptions() else (*version, *file_settings)

@@ -20,6 +20,7 @@ from holdfast.patterns import BYTES, BadValueError
 from holdfast.patterns._values.codec import Codec
 from holdfast.patterns._values.default import TAGGED
 
+from holdfast_cli.bulk.pipeline import Page
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import BadRow, Row, check_sizes
@@ -67,7 +68,7 @@ async def pages(
         while page := cursor.fetchmany(size):
             rows = [BadRow(0, why, why) if why else Row(0, key, value, None) for key, value, why in page]
             last = page[-1][0]
-            yield rows, {"after": last.hex()} if last else None
+            yield Page(rows, {"after": last.hex()} if last else None)
 
 
 class _Spool:

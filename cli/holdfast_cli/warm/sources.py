@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing
 from functools import partial
@@ -15,47 +14,39 @@ from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast._shared.text_files import TextFileError
 from holdfast._shared.threads import in_new_thread
 
+from holdfast_cli.bulk.file_pages import pages_of
+from holdfast_cli.bulk.pipeline import Page
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client
-from holdfast_cli.files.background import Batch, batches
 from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.opening import FileOptions, open_file
-from holdfast_cli.files.redis.keys import EXPIRED
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 
-Pages = AsyncGenerator[tuple[Batch, Any], None]
+Pages = AsyncGenerator[Page, None]
 
 
 async def of_file(
     path: Path, file_settings: FileOptions, prefix: bytes, size: int, done: int | None
 ) -> Pages:
-    """Yields the rows of a file in pages, resuming after the position `done`.
-
-    The position is the number of rows read. It counts the expired keys of a dump too, because more of them
-    expire over time.
-    """
+    """Yields the rows of a file in pages, resuming after the position `done`."""
     warnings, repeats = RowReporter(note, shown=1), Repeats()
-    positions: deque[int] = deque()
 
-    def rest(rows: Iterable[Row | BadRow]) -> Iterator[Row | BadRow]:
-        for number, row in enumerate(rows, 1):
+    def with_prefix(rows: Iterable[Row | BadRow]) -> Iterator[Row | BadRow]:
+        for row in rows:
             if isinstance(row, Row):
                 repeats.add(row.key, row.line)
-            if (position := number + warnings.counts[EXPIRED]) > (done or 0):
-                positions.append(position)
-                yield row._replace(key=prefix + row.key) if isinstance(row, Row) else row
+            yield row._replace(key=prefix + row.key) if isinstance(row, Row) else row
 
     try:
         with click.open_file(path, "rb") as source:
             # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: Any = getattr(source, "raw", source)
             file = await in_new_thread(partial(open_file, raw, file_settings, warnings.add))
-            async with aclosing(batches(file._replace(rows=rest(file.rows)))) as file_batches:
-                async for batch in file_batches:
-                    for first in range(0, len(batch), size):
-                        page = batch[first : first + size]
-                        yield page, max(positions.popleft() for _ in page)
+            file = file._replace(rows=with_prefix(file.rows))
+            async with aclosing(pages_of(file, warnings, done, size)) as pages:
+                async for page in pages:
+                    yield page
     except (FileError, TextFileError) as error:
         raise CommandError(f"{path}: {error}") from None
     warnings.finish()
@@ -75,4 +66,4 @@ async def of_cluster(
             page = await client.scan_page(prefix=prefix, limit=size, from_=bytes.fromhex(at or ""))
             items = [i for i in page.items if i.value != LOADING and not 0 < i.ttl_ms < TTL_MS_MIN]
             at = page.next.hex()
-            yield [Row(0, item.key, item.value, item.ttl_ms) for item in items], at
+            yield Page([Row(0, item.key, item.value, item.ttl_ms) for item in items], at)

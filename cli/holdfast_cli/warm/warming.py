@@ -1,18 +1,9 @@
-"""Writes a source's rows to the cache at a limited rate, and saves a position to resume from.
-
-Invariant: the saved position never passes a row that has no outcome yet.
-
-The rate limiter waits before reading a page, not between reading and writing it, so that keys from a cluster
-are as fresh as possible.
-"""
+"""Adds the rows of a source to the cache, unless it has them, and counts the outcomes."""
 
 from __future__ import annotations
 
-import asyncio
-import hashlib
-import json
-from pathlib import Path
-from typing import Any, Final
+import time
+from typing import Final
 
 from holdfast._shared.cached_values import jittered
 from holdfast._shared.retry import is_unstored
@@ -27,8 +18,8 @@ from holdfast.errors import (
 )
 from holdfast.patterns._caching import caching
 
-from holdfast_cli.commands import CommandError, note
-from holdfast_cli.data.state_files import read_state, write_state
+from holdfast_cli.bulk.pipeline import Pipeline, all_of
+from holdfast_cli.commands import note
 from holdfast_cli.files.redis.keys import ttl_now_ms
 from holdfast_cli.files.rows import BadRow, Row
 from holdfast_cli.warm import device_rows
@@ -36,55 +27,31 @@ from holdfast_cli.warm.sources import Pages
 
 JITTER: Final = 0.1
 PAGE_ROWS_MAX: Final = 200
-SAVE_S: Final = 1.0
-NOTE_EVERY: Final = 10  # progress is printed once in this many saves
+NOTE_EVERY_S: Final = 10.0
 BAD_SHOWN: Final = 10
 
 
 class Warming:
-    """One run of `holdfast warm`, which adds missing keys and counts the outcomes.
+    """One run of `holdfast warm`."""
 
-    `job` identifies the source and the target, so that the state file of another job is refused.
-    """
-
-    def __init__(self, rate: int, ttl_ms: int, stale_ms: int, state: Path | None, job: str) -> None:
+    def __init__(self, pipeline: Pipeline, ttl_ms: int, stale_ms: int) -> None:
         self.counts = {"added": 0, "present": 0, "bad": 0}
-        self.page_rows = max(1, min(PAGE_ROWS_MAX, rate // 20))
-        self.position: Any = None
-        self._rate, self._ttl_ms, self._stale_ms, self._state = rate, ttl_ms, stale_ms, state
-        self._job = hashlib.sha256(job.encode()).hexdigest()
-        if saved := read_state(state) if state is not None else None:
-            try:
-                self.position = json.loads(saved)[self._job]
-            except (ValueError, LookupError, TypeError):
-                message = f"{state} belongs to another source or target, or the file has changed: remove it"
-                raise CommandError(message) from None
-        self._continues = self.position is not None
+        self._pipeline, self._ttl_ms, self._stale_ms = pipeline, ttl_ms, stale_ms
+        self._noted_at = time.monotonic()
 
     def has_stored_nothing(self) -> bool:
         """Returns whether this run has neither added nor found a key, and did not resume an earlier run."""
-        return not (self.counts["added"] or self.counts["present"] or self._continues)
+        return not (self.counts["added"] or self.counts["present"] or self._pipeline.has_resumed)
 
     async def run(self, client: Client, pages: Pages) -> None:
-        loop, saves = asyncio.get_running_loop(), 0
-        due = save_at = loop.time()
-        async for rows, position in pages:
-            for outcome in await asyncio.gather(
-                *(self._add(client, row) for row in rows), return_exceptions=True
-            ):
-                if outcome is not None:
-                    raise outcome
-            self.position, now = position, loop.time()
-            if now >= save_at:
-                save_at, saves = now + SAVE_S, saves + 1
-                self.save()
-                if not saves % NOTE_EVERY:
-                    note(self.summary())
-            due = max(now, due + len(rows) / self._rate)
-            await asyncio.sleep(due - now)
-        if self._state is not None:
-            self._state.unlink(missing_ok=True)
-        self.position = None
+        await self._pipeline.run(
+            pages, lambda rows: all_of(self._add(client, row) for row in rows), self._show
+        )
+
+    def _show(self) -> None:
+        if time.monotonic() >= self._noted_at + NOTE_EVERY_S:
+            self._noted_at = time.monotonic()
+            note(self.summary())
 
     async def _add(self, client: Client, row: Row | BadRow) -> None:
         if isinstance(row, BadRow):
@@ -114,10 +81,6 @@ class Warming:
         self.counts["bad"] += 1
         if self.counts["bad"] <= BAD_SHOWN:
             note(f"skipped {why}")
-
-    def save(self) -> None:
-        if self._state is not None and self.position is not None:
-            write_state(self._state, json.dumps({self._job: self.position}).encode())
 
     def summary(self) -> str:
         return "{added} added, {present} already there, {bad} skipped".format(**self.counts)

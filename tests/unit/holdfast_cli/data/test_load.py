@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from holdfast.errors import Reason
 from holdfast.types import Outcome
+from holdfast_cli.bulk import pipeline
+from holdfast_cli.data.loader import Loader
 
 from tests.unit.holdfast_cli.console import Console
 
@@ -115,3 +119,25 @@ def test_the_rest_is_not_tried_if_the_namespace_does_not_exist():
 
     assert result.exit_code == 3
     assert "stopped: " in result.stderr
+
+
+def test_a_load_resumes_at_the_page_of_its_first_refused_row(tmp_path, monkeypatch):
+    console, write = Console(), Loader._write
+    (tmp_path / "rows").write_text("".join(f'{{"key":"k{i}","value":"{i}"}}\n' for i in range(2500)))
+    words = "load", str(tmp_path / "rows"), "--state", str(tmp_path / "state"), "-o", "json"
+
+    def refuse_one(loader, client, rows):
+        if any(row.key == b"k2499" for row in rows):
+            console.fake.fail_next("put", Reason.OUT_OF_SPACE)
+        return write(loader, client, rows)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Loader, "_write", refuse_one)
+        patch.setattr(pipeline, "PAGES_MAX", 1)
+        assert console.run(*words).exit_code == 3
+    resumed = console.run(*words)
+
+    assert (resumed.exit_code, "continuing after" in resumed.stderr) == (0, True)
+    assert 0 < json.loads(resumed.stdout)["loaded"] <= 1024
+    assert console.run("scan", "--count").stdout.strip() == "2500"
+    assert not (tmp_path / "state").exists()

@@ -6,6 +6,7 @@ import json
 
 import pytest
 from holdfast.errors import Reason, error
+from holdfast_cli.bulk import pipeline
 from holdfast_cli.devices import importing
 from holdfast_cli.files.devices.staging import Staging
 
@@ -129,7 +130,8 @@ def test_an_overwrite_leaves_the_sections_that_the_file_does_not_have(console, t
 
 def test_an_import_stops_at_a_failure_of_the_cluster_and_can_go_on(console, monkeypatch):
     """It says how far it came."""
-    monkeypatch.setattr(importing, "CALLS_IN_FLIGHT", 2)
+    monkeypatch.setattr(importing, "PAGE_DEVICES", 2)
+    monkeypatch.setattr(pipeline, "PAGES_MAX", 1)
     fleet = lines(*(SHADOW | {"thingName": f"lamp-{number}"} for number in range(9)))
     requests = Staging.__iter__
 
@@ -242,3 +244,23 @@ def test_a_list_of_twins_that_azure_may_have_ended_early_is_reported(console):
     twins = [{"deviceId": f"fan-{number}", "tags": {}} for number in range(1000)]
 
     assert "--top -1" in console.run("device", "import", "-", "--dry-run", stdin=json.dumps(twins)).stderr
+
+
+def test_an_import_resumes_after_the_pages_that_it_has_finished(console, monkeypatch, tmp_path):
+    monkeypatch.setattr(importing, "PAGE_DEVICES", 2)
+    (tmp_path / "fleet").write_text(lines(*(SHADOW | {"thingName": f"lamp-{number}"} for number in range(9))))
+    words = "device", "import", str(tmp_path / "fleet"), "--state", str(tmp_path / "state")
+    import_one = importing.Import._import_one
+
+    async def refuse_one(work, client, request):
+        if request.device == "lamp-5":
+            raise error(Reason.OUT_OF_SPACE, "the namespace is full")
+        return await import_one(work, client, request)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(importing.Import, "_import_one", refuse_one)
+        assert console.run(*words).exit_code == 1
+    resumed = console.json(*words)
+
+    assert resumed["created"] + resumed["unchanged"] == 5
+    assert len(console.json("device", "export")) == 9

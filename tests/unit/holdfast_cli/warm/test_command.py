@@ -10,6 +10,8 @@ from contextlib import closing
 import pytest
 from holdfast._shared.cached_values import ESCAPED, LOADING
 from holdfast.errors import Reason
+from holdfast_cli.bulk import pipeline
+from holdfast_cli.bulk.pipeline import Pipeline
 from holdfast_cli.files.redis import keys
 from holdfast_cli.warm import warming
 
@@ -44,13 +46,16 @@ def console(tmp_path):
 
 def interrupt_after_a_page(monkeypatch):
     """As Ctrl-C does, once."""
-    save = warming.Warming.save
+    retire = Pipeline._retire
 
     def interrupted(self):
-        monkeypatch.setattr(warming.Warming, "save", save)
-        raise KeyboardInterrupt
+        retire(self)
+        if self.position is not None:
+            monkeypatch.setattr(Pipeline, "_retire", retire)
+            raise KeyboardInterrupt
 
-    monkeypatch.setattr(warming.Warming, "save", interrupted)
+    monkeypatch.setattr(pipeline, "PAGES_MAX", 1)
+    monkeypatch.setattr(Pipeline, "_retire", interrupted)
 
 
 @pytest.mark.parametrize("scheme", ["sqlite", "sqlite+aiosqlite"])
@@ -117,7 +122,13 @@ def test_the_query_has_ended_before_rows_are_written(console, monkeypatch):
     console.sql(
         "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 700) INSERT INTO t SELECT i, i FROM n"
     )
-    monkeypatch.setattr(warming.Warming, "save", lambda _: console.sql("DELETE FROM t"))
+    add = warming.Warming._add
+
+    def add_after_a_writer(*arguments):
+        console.sql("DELETE FROM t")
+        return add(*arguments)
+
+    monkeypatch.setattr(warming.Warming, "_add", add_after_a_writer)
 
     assert json.loads(console.warm("SELECT * FROM t", "--rate", "1000000").stdout)["added"] == 700
 
