@@ -40,9 +40,9 @@ _match_before_key = re.compile(rb"\x08" + _NUMBER + rb"\x12" + _SIZE).match
 # Operation.not_after_ms, and the sizes of Operation.put and Put.value
 _match_before_value = re.compile(rb"\x18" + _NUMBER + rb"\x4a" + _SIZE + rb"\x0a" + _SIZE).match
 _match_ttl = re.compile(rb"\x10" + _NUMBER).fullmatch
-# Operation.not_after_ms, the size of Operation.compare_and_set, its revision, and the size of its value
+# Operation.not_after_ms, the size of Operation.compare_and_set, perhaps its revision, and its value's size
 _match_before_document = re.compile(
-    rb"\x18" + _NUMBER + rb"\x5a" + _SIZE + rb"\x08" + _NUMBER + rb"\x12" + _SIZE
+    rb"\x18" + _NUMBER + rb"\x5a" + _SIZE + rb"(?:\x08" + _NUMBER + rb")?\x12" + _SIZE
 ).match
 # CompareAndSet.ends_with_revision, and perhaps the size of Operation.answer, its check and its result's size
 _match_after_document = re.compile(
@@ -134,7 +134,7 @@ def _decode_document_write(sequence: int, key: bytes, data: bytes, key_end: int)
     """Decodes the bytes after the key as a device document's compare-and-set, or returns None."""
     if (write := _match_before_document(data, key_end)) is None:
         return None
-    not_after, write_size, revision, value_size = write.groups()
+    not_after, write_size, revision, value_size = write.groups(b"")
     value_end = write.end() + _frequent[value_size]
     if (
         (rest := _match_after_document(data, value_end)) is None

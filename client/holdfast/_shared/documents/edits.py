@@ -96,7 +96,7 @@ class Edit:
 
     def _sent_again(self, before: Json, document: Document) -> dict[Path, object]:
         """Returns the fields and deletions that change nothing, but must be resent to the device."""
-        if not (self._resend or document.record.reported.json):
+        if not (self._resend or (before and document.record.reported.json)):
             return {}
         same = {
             path: value
@@ -138,15 +138,14 @@ class Imported:
             raise invalid("version", f"may be {IMPORTED_VERSION_MAX}, is {given.version}")
         self._given, self._is_partial = given, is_partial
         self.values: dict[str, Json] = {}
+        self._times_ms: dict[str, dict[Path, int]] = {}
         for name in SECTIONS:
             section = getattr(given, name)
-            if section.json:
-                self.values[name] = patches.merged({}, patches.patch_of(section.json, name))
-            if len(section.fields) > TIMES_MAX:
-                raise invalid(name, f"has {len(section.fields)} times, at most {TIMES_MAX} are allowed")
-            for field in section.fields:
-                if field.path[:1] not in ("", "/"):
-                    raise invalid(name, f"a time needs a path such as /net/mtu, not {field.path[:40]!r}")
+            if text := section.json:
+                values = patches.patch_of(text, name)
+                self.values[name] = patches.merged({}, values) if "null" in text else values
+            if fields := section.fields:
+                self._times_ms[name] = _times_of(name, fields)
 
     def has_values_of(self, document: Document) -> bool:
         return self._given.row_version <= document.record.row_version and not any(
@@ -166,15 +165,13 @@ class Imported:
 
         A field time in the future counts as now.
         """
-        untried = confirmation.untried(document.record)
+        is_marked = bool(document.record.marks)
+        untried = confirmation.untried(document.record) if is_marked else []
         for name, values in self.values.items():
-            times_ms = {
-                patches.path_of(field.path): min(field.time_ms, document.now_ms)
-                for field in getattr(self._given, name).fields
-                if field.time_ms
-            }
+            if times_ms := self._times_ms.get(name):
+                times_ms = {path: min(time_ms, document.now_ms) for path, time_ms in times_ms.items()}
             document.patch(name, values, replace=True, times_ms=times_ms)
-        if "desired" in self.values:
+        if is_marked and "desired" in self.values:
             marks.take_over(document, [marks.EVERYTHING], untried)
         if self.completes(document):
             document.make_known()
@@ -182,3 +179,12 @@ class Imported:
             document.record.row_version = self._given.row_version
             document.make_known()  # even {} is intended, and stands for a deleted row
         document.count_from(self._given.version)
+
+
+def _times_of(section: str, fields: Sequence[pb.DeviceField]) -> dict[Path, int]:
+    if len(fields) > TIMES_MAX:
+        raise invalid(section, f"has {len(fields)} times, at most {TIMES_MAX} are allowed")
+    for field in fields:
+        if field.path[:1] not in ("", "/"):
+            raise invalid(section, f"a time needs a path such as /net/mtu, not {field.path[:40]!r}")
+    return {patches.path_of(field.path): field.time_ms for field in fields if field.time_ms}

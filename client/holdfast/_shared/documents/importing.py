@@ -23,11 +23,12 @@ class Import(Write):
             raise unfinished_upgrade("row_version", 7)
         self.request, self.counts_once = request, not request.dry_run
         self._imported = Imported(request.document, is_partial=request.partial)
-        self._content = f"{self._imported.values} {request.document.version} {request.overwrite}"
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
-        request = self.request
-        receipt = document.receipt(request.request_id, self._content) if request.request_id else None
+        request, receipt = self.request, None
+        if request.request_id:
+            content = f"{self._imported.values} {request.document.version} {request.overwrite}"
+            receipt = document.receipt(request.request_id, content)
         if (earlier := earlier_attempt(document, receipt, request.waited_ms, attempt)) is not None:
             result = Response.RESULT_CREATED if earlier.created else Response.RESULT_REPLACED
             result = Response.Result.ValueType(earlier.outcome) or result

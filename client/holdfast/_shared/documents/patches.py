@@ -26,9 +26,9 @@ Json = dict[str, Any]
 Path = tuple[str, ...]
 
 _SCALARS: Final = frozenset((str, int, float, bool))
-_PLAIN: Final = _SCALARS - {float}
-PLAIN_CHARACTERS_MAX: Final = 300
-"""The longest text for the fast path. No integer in such a text can exceed `INTEGER_BITS_MAX`."""
+_LABEL_TYPES: Final = frozenset((str, type(None)))
+_SHAPES: Final = bytes.maketrans(b"123456789[", b"000000000{")
+_LONG_NUMBER: Final = b"0" * 300  # a shorter one cannot exceed INTEGER_BITS_MAX
 _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 # JSONEncoder.encode builds this again for each call, which takes as long as encoding ten fields.
 _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
@@ -102,8 +102,28 @@ class TooDeepError(InvalidError):
         return cls(Reason.INVALID, f"{field}: {message}", field=field)
 
 
+def _unobjectionable(text: str) -> Json | None:
+    """Parses a JSON object if its text alone proves that `checked` would accept it. Otherwise returns None.
+
+    msgspec refuses half characters and numbers that are not finite. It drops a field that is given twice,
+    which leaves a colon less.
+    """
+    import msgspec
+
+    try:
+        value = msgspec.json.decode(text)
+        shape = msgspec.json.encode(value).translate(_SHAPES)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return None
+    is_small = len(shape) <= BYTES_MAX and shape.count(b"{") <= LEVELS_MAX and _LONG_NUMBER not in shape
+    colons = text.count(":") + ("\\" in text and text.lower().count("\\u003a"))
+    return value if is_small and type(value) is dict and shape.count(b":") == colons else None
+
+
 def parsed(text: str, section: str) -> Json:
     """Parses a JSON object and checks it as `checked` does."""
+    if (document := _unobjectionable(text)) is not None:
+        return document
     try:
         value = _decode(text)
     except RecursionError:
@@ -112,15 +132,7 @@ def parsed(text: str, section: str) -> Json:
         raise invalid(section, f"is not JSON: {str(error).partition(';')[0]}") from None
     if not isinstance(value, dict):
         raise invalid(section, f'must be a JSON object such as {{"mode": 1}}, not {printable(text[:40])}')
-    if (
-        len(text) <= PLAIN_CHARACTERS_MAX
-        and text.isascii()
-        and "\\u" not in text
-        and _PLAIN.issuperset(map(type, value.values()))
-    ):
-        return value  # the usual report, in which there is nothing to refuse
-    document: Json = _copy(value, (section,), itertools.count())
-    return document
+    return checked(value, section)
 
 
 def checked(given: object, section: str) -> Json:
@@ -182,9 +194,10 @@ def check_count(count: int, section: str, verb: str = "has") -> None:
 def patch_of(text: str, section: str) -> Json:
     """Parses the patch of a request and checks all limits."""
     patch = parsed(within_size(text, section), section)
-    may_be_long = 4 * len(text) > PATH_BYTES_MAX
-    if not may_be_long and section != "labels":
-        return patch  # such a short text cannot have too many fields either
+    # A JSON Pointer escapes two characters. A text that is shorter than a path has few fields too.
+    is_short = len(text.encode()) + text.count("/") + text.count("~") <= PATH_BYTES_MAX
+    if is_short and (section != "labels" or _LABEL_TYPES.issuperset(map(type, patch.values()))):
+        return patch
     leaves = fields(patch)
     check_count(len(leaves), section)
     for path, value in leaves.items():
@@ -234,6 +247,8 @@ def is_identical(one: Any, other: Any) -> bool:
 
 def difference(before: Json, after: Json) -> Json:
     """Returns the patch that turns `before` into `after`."""
+    if not before:
+        return after.copy()
     patch: Json = {name: None for name in before if name not in after}
     for name, new in after.items():
         if (old := before.get(name)) is new:

@@ -70,23 +70,27 @@ def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
     return fields
 
 
-def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, replace: bool) -> Tree:
-    """Returns the tree of stamp indexes after a patch, in which each changed field has `index`.
+def _patched(before: Json, tree: Tree, patch: Json, index: int, replace: bool) -> tuple[Json, Tree]:
+    """Returns the values after a patch, and their tree, in which each changed field has the stamp `index`.
 
     It visits only the fields that the patch names.
     """
-    result = {} if replace else tree.copy()
+    values, stamps = ({}, {}) if replace else (before.copy(), tree.copy())
     for name, given in patch.items():
-        old, new, each = before.get(name), after.get(name), tree.get(name)
-        if new is None:
-            result.pop(name, None)
-        elif type(new) is not dict or not new:
-            result[name] = each if is_identical(old, new) else index
-        elif type(each) is dict:
-            result[name] = _restamped(each, before[name], new, given, index, replace)
-        else:
-            result[name] = _restamped({}, {}, new, given, index, replace)
-    return result
+        if given is None:
+            values.pop(name, None)
+            stamps.pop(name, None)
+            continue
+        each = tree.get(name)
+        if type(given) is dict:
+            inner = (before[name], each) if type(each) is dict else ({}, {})
+            given, inner_stamps = _patched(*inner, given, index, replace)  # noqa: PLW2901 - now it is merged
+            if given:
+                values[name], stamps[name] = given, inner_stamps
+                continue
+        values[name] = given
+        stamps[name] = each if each is not None and is_identical(before[name], given) else index
+    return values, stamps
 
 
 def _may_remove(tree: Tree, patch: Json) -> bool:
@@ -120,14 +124,23 @@ class Section:
 
     def __init__(self, name: str, stored: DeviceRecord.Section, created_ms: int) -> None:
         self._name, self._stored, self._created_ms = name, stored, created_ms
-        self.values: Json = patches.loads(stored.json or "{}")
+        self.values: Json = {}
+        self._tree: Tree = {}
+        self._deleted: dict[Path, int] = {}
+        self._revisions: list[int] = []
+        self._times_ms: list[int] = []
+        if text := stored.json:
+            self._decode(text)
+
+    def _decode(self, text: str) -> None:
+        stored, self.values = self._stored, patches.loads(text)
         # Slicing is faster than iterating over protobuf's lists.
         self._revisions, self._times_ms, used = stored.revisions[:], stored.times_ms[:], stored.stamps[:]
         if len(self._revisions) != len(self._times_ms) or (used and max(used) >= len(self._revisions)):
             raise ValueError("a stamp is missing")
         self._tree = _tree(self.values, indexes := iter(used))
-        deleted = stored.deleted
-        self._deleted = {tuple(path): next(indexes) for path in patches.loads(deleted)} if deleted else {}
+        if deleted := stored.deleted:
+            self._deleted = {tuple(path): next(indexes) for path in patches.loads(deleted)}
 
     @property
     def _trail(self) -> list[int]:
@@ -197,9 +210,8 @@ class Section:
         The fields and deletions in `again` always count as changes. `times_ms` overrides `now_ms` for the
         changed fields at or below its paths. Raises INVALID if the result exceeds a limit.
         """
-        values = patches.merged({} if replace else self.values, patch)
         index = len(self._revisions)
-        tree = _restamped(self._tree, self.values, values, patch, index, replace)
+        values, tree = _patched(self.values, self._tree, patch, index, replace)
         if tree == self._tree and not again:
             return False
         for path in again:
@@ -217,15 +229,14 @@ class Section:
         if self._deleted:
             present = patches.fields(tree)
             self._deleted = {path: at for path, at in self._deleted.items() if path not in present}
-        for path in _lost(self._tree, tree) if replace or _may_remove(self._tree, patch) else ():
-            self._deleted[path] = index
+        if self._tree and (replace or _may_remove(self._tree, patch)):
+            self._deleted |= dict.fromkeys(_lost(self._tree, tree), index)
         self._revisions.append(PENDING)
         self._times_ms.append(now_ms - self._created_ms)
         self.values, self._tree = values, tree
-        if trail := self._stored.trail:
+        if trail := self._stored.trail[:]:
             trail[0] = last - trail[0]
-        trail.insert(0, last)
-        self._store(used, TRAIL_MAX[self._name])
+        self._store(used, [last, *trail][: TRAIL_MAX[self._name]])
         return True
 
     def _backdate(self, tree: Tree, index: int, times_ms: Mapping[Path, int], now_ms: int) -> None:
@@ -241,30 +252,36 @@ class Section:
     def confirm(self, revision: int) -> None:
         """Drops the section's history before `revision`, because the device has applied that revision."""
         if revision in self._revisions[-1:] or revision in self._trail:
-            self._store(_indexes(self._tree), max(TRAIL_MIN, sum(each >= revision for each in self._trail)))
+            length = max(TRAIL_MIN, sum(each >= revision for each in self._trail))
+            self._store(_indexes(self._tree), self._stored.trail[:length])
 
-    def _store(self, used: list[int], trail_max: int) -> None:
-        """Writes the section's stamps, revision history and deletions back to the stored record.
+    def _store(self, used: list[int], steps: list[int]) -> None:
+        """Writes the section's stamps, trail and deletions back to the stored record.
 
-        `used` holds the stamp index of each field.
+        `used` holds the stamp index of each field, and `steps` the trail in its stored form.
         """
         stored, revisions, times_ms = self._stored, self._revisions, self._times_ms
-        del stored.trail[trail_max:]
+        stored.trail[:] = steps
         if self._deleted:
-            floor = self._forgotten_at()
-            trail = [revision for revision in self._trail if revision >= floor]
-            del stored.trail[len(trail) :]
-            self._deleted = {
-                path: index for path, index in self._deleted.items() if trail and revisions[index] > trail[-1]
-            }
+            self._forget_deletions()
             used = [*used, *self._deleted.values()]
         stored.deleted = patches.dumps(list(self._deleted)) if self._deleted else ""
-        kept = sorted({*used, len(revisions) - 1})  # the last stamp has the section's revision
+        kept = {*used, len(revisions) - 1}  # the last stamp has the section's revision
         if len(kept) < len(revisions):
-            used = list(map(dict(zip(kept, count(), strict=False)).__getitem__, used))
-            times_ms = [times_ms[index] for index in kept]
+            order = sorted(kept)
+            used = list(map(dict(zip(order, count(), strict=False)).__getitem__, used))
+            revisions, times_ms = [revisions[at] for at in order], [times_ms[at] for at in order]
         stored.stamps[:], stored.times_ms[:] = used, times_ms
-        stored.revisions[:] = [revisions[index] % PENDING for index in kept]
+        stored.revisions[:] = [revision % PENDING for revision in revisions]
+
+    def _forget_deletions(self) -> None:
+        """Drops the deletions that do not fit or that the trail does not need, and shortens it to match."""
+        floor = self._forgotten_at()
+        trail = [revision for revision in self._trail if revision >= floor]
+        del self._stored.trail[len(trail) :]
+        self._deleted = {
+            path: index for path, index in self._deleted.items() if trail and self._revisions[index] > trail[-1]
+        }
 
     def _forgotten_at(self) -> int:
         """Returns the revision of the newest deletion that does not fit in `DELETED_BYTES_MAX`, or 0."""
