@@ -219,7 +219,7 @@ func (x MirrorStep_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MirrorStep_Action.Descriptor instead.
 func (MirrorStep_Action) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84, 0}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{85, 0}
 }
 
 // Identifies a key by its namespace and its name. Give the name either as bytes or as text.
@@ -4546,7 +4546,10 @@ type Event struct {
 	PreviousText *string `protobuf:"bytes,9,opt,name=previous_text,json=previousText,proto3,oneof" json:"previous_text,omitempty"`
 	// The 8-byte hash that precedes the key in its place. Set only in a hashed namespace, and only with
 	// WatchPrefixRequest.partial_snapshots.
-	Hash          []byte `protobuf:"bytes,10,opt,name=hash,proto3" json:"hash,omitempty"`
+	Hash []byte `protobuf:"bytes,10,opt,name=hash,proto3" json:"hash,omitempty"`
+	// Set if the key is a device, and this PUT has left its `desired` section as it was, as a report does. Its absence
+	// proves nothing: nodes of 0.6.0 and earlier never set it.
+	SameSettings  *SameSettings `protobuf:"bytes,11,opt,name=same_settings,json=sameSettings,proto3" json:"same_settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4651,6 +4654,68 @@ func (x *Event) GetHash() []byte {
 	return nil
 }
 
+func (x *Event) GetSameSettings() *SameSettings {
+	if x != nil {
+		return x.SameSettings
+	}
+	return nil
+}
+
+// What a near cache needs to keep the settings of a device across a write.
+type SameSettings struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// DeviceDocument.created_ms, which identifies the document.
+	CreatedMs uint64 `protobuf:"varint,1,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	// DeviceDocument.version after the write.
+	Version       uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SameSettings) Reset() {
+	*x = SameSettings{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SameSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SameSettings) ProtoMessage() {}
+
+func (x *SameSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SameSettings.ProtoReflect.Descriptor instead.
+func (*SameSettings) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *SameSettings) GetCreatedMs() uint64 {
+	if x != nil {
+		return x.CreatedMs
+	}
+	return 0
+}
+
+func (x *SameSettings) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 type HistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key whose changes to list. Required.
@@ -4663,7 +4728,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[49]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4675,7 +4740,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[49]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4688,7 +4753,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{49}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HistoryRequest) GetKey() *Key {
@@ -4719,7 +4784,7 @@ type HistoryResponse struct {
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[50]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4731,7 +4796,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[50]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4744,7 +4809,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{50}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HistoryResponse) GetChanges() []*KeyChange {
@@ -4784,7 +4849,7 @@ type KeyChange struct {
 
 func (x *KeyChange) Reset() {
 	*x = KeyChange{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[51]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4796,7 +4861,7 @@ func (x *KeyChange) String() string {
 func (*KeyChange) ProtoMessage() {}
 
 func (x *KeyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[51]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4809,7 +4874,7 @@ func (x *KeyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
 func (*KeyChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{51}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *KeyChange) GetEvent() *Event {
@@ -4863,7 +4928,7 @@ type RequestId struct {
 
 func (x *RequestId) Reset() {
 	*x = RequestId{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[52]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4875,7 +4940,7 @@ func (x *RequestId) String() string {
 func (*RequestId) ProtoMessage() {}
 
 func (x *RequestId) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[52]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4888,7 +4953,7 @@ func (x *RequestId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestId.ProtoReflect.Descriptor instead.
 func (*RequestId) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{52}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RequestId) GetSession() []byte {
@@ -4931,7 +4996,7 @@ type GetTimeRequest struct {
 
 func (x *GetTimeRequest) Reset() {
 	*x = GetTimeRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[53]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4943,7 +5008,7 @@ func (x *GetTimeRequest) String() string {
 func (*GetTimeRequest) ProtoMessage() {}
 
 func (x *GetTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[53]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4956,7 +5021,7 @@ func (x *GetTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTimeRequest.ProtoReflect.Descriptor instead.
 func (*GetTimeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{53}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetTimeRequest) GetKey() *Key {
@@ -4976,7 +5041,7 @@ type GetTimeResponse struct {
 
 func (x *GetTimeResponse) Reset() {
 	*x = GetTimeResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4988,7 +5053,7 @@ func (x *GetTimeResponse) String() string {
 func (*GetTimeResponse) ProtoMessage() {}
 
 func (x *GetTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5001,7 +5066,7 @@ func (x *GetTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTimeResponse.ProtoReflect.Descriptor instead.
 func (*GetTimeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{54}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetTimeResponse) GetStampMs() uint64 {
@@ -5063,7 +5128,7 @@ type StreamRequest struct {
 
 func (x *StreamRequest) Reset() {
 	*x = StreamRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5075,7 +5140,7 @@ func (x *StreamRequest) String() string {
 func (*StreamRequest) ProtoMessage() {}
 
 func (x *StreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5088,7 +5153,7 @@ func (x *StreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRequest.ProtoReflect.Descriptor instead.
 func (*StreamRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{55}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *StreamRequest) GetHello() *Hello {
@@ -5216,7 +5281,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5228,7 +5293,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5241,7 +5306,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Hello) GetSession() []byte {
@@ -5311,7 +5376,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5323,7 +5388,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5336,7 +5401,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Operation) GetSequence() uint64 {
@@ -5710,7 +5775,7 @@ type DeviceAnswer struct {
 
 func (x *DeviceAnswer) Reset() {
 	*x = DeviceAnswer{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5722,7 +5787,7 @@ func (x *DeviceAnswer) String() string {
 func (*DeviceAnswer) ProtoMessage() {}
 
 func (x *DeviceAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5735,7 +5800,7 @@ func (x *DeviceAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAnswer.ProtoReflect.Descriptor instead.
 func (*DeviceAnswer) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DeviceAnswer) GetCheck() uint32 {
@@ -5771,7 +5836,7 @@ type DeviceStep struct {
 
 func (x *DeviceStep) Reset() {
 	*x = DeviceStep{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5783,7 +5848,7 @@ func (x *DeviceStep) String() string {
 func (*DeviceStep) ProtoMessage() {}
 
 func (x *DeviceStep) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5796,7 +5861,7 @@ func (x *DeviceStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceStep.ProtoReflect.Descriptor instead.
 func (*DeviceStep) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DeviceStep) GetNamespace() string {
@@ -5847,7 +5912,7 @@ type GetMany struct {
 
 func (x *GetMany) Reset() {
 	*x = GetMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5859,7 +5924,7 @@ func (x *GetMany) String() string {
 func (*GetMany) ProtoMessage() {}
 
 func (x *GetMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5872,7 +5937,7 @@ func (x *GetMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMany.ProtoReflect.Descriptor instead.
 func (*GetMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetMany) GetKeys() [][]byte {
@@ -5914,7 +5979,7 @@ type PutMany struct {
 
 func (x *PutMany) Reset() {
 	*x = PutMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5926,7 +5991,7 @@ func (x *PutMany) String() string {
 func (*PutMany) ProtoMessage() {}
 
 func (x *PutMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5939,7 +6004,7 @@ func (x *PutMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMany.ProtoReflect.Descriptor instead.
 func (*PutMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PutMany) GetKeys() [][]byte {
@@ -5993,7 +6058,7 @@ type OperationTrace struct {
 
 func (x *OperationTrace) Reset() {
 	*x = OperationTrace{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6005,7 +6070,7 @@ func (x *OperationTrace) String() string {
 func (*OperationTrace) ProtoMessage() {}
 
 func (x *OperationTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6018,7 +6083,7 @@ func (x *OperationTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationTrace.ProtoReflect.Descriptor instead.
 func (*OperationTrace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *OperationTrace) GetSequence() uint64 {
@@ -6071,7 +6136,7 @@ type StreamResponse struct {
 
 func (x *StreamResponse) Reset() {
 	*x = StreamResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6083,7 +6148,7 @@ func (x *StreamResponse) String() string {
 func (*StreamResponse) ProtoMessage() {}
 
 func (x *StreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6096,7 +6161,7 @@ func (x *StreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamResponse.ProtoReflect.Descriptor instead.
 func (*StreamResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StreamResponse) GetWelcome() *Welcome {
@@ -6198,7 +6263,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6210,7 +6275,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6223,7 +6288,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Welcome) GetClusterId() string {
@@ -6351,7 +6416,7 @@ type GroupStamp struct {
 
 func (x *GroupStamp) Reset() {
 	*x = GroupStamp{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6363,7 +6428,7 @@ func (x *GroupStamp) String() string {
 func (*GroupStamp) ProtoMessage() {}
 
 func (x *GroupStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6376,7 +6441,7 @@ func (x *GroupStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStamp.ProtoReflect.Descriptor instead.
 func (*GroupStamp) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *GroupStamp) GetGroup() uint64 {
@@ -6407,7 +6472,7 @@ type StoredPrefixes struct {
 
 func (x *StoredPrefixes) Reset() {
 	*x = StoredPrefixes{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6419,7 +6484,7 @@ func (x *StoredPrefixes) String() string {
 func (*StoredPrefixes) ProtoMessage() {}
 
 func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6432,7 +6497,7 @@ func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefixes.ProtoReflect.Descriptor instead.
 func (*StoredPrefixes) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *StoredPrefixes) GetEpoch() uint64 {
@@ -6460,7 +6525,7 @@ type StoredPrefix struct {
 
 func (x *StoredPrefix) Reset() {
 	*x = StoredPrefix{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6472,7 +6537,7 @@ func (x *StoredPrefix) String() string {
 func (*StoredPrefix) ProtoMessage() {}
 
 func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6485,7 +6550,7 @@ func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefix.ProtoReflect.Descriptor instead.
 func (*StoredPrefix) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *StoredPrefix) GetNamespace() string {
@@ -6536,7 +6601,7 @@ type Answers struct {
 
 func (x *Answers) Reset() {
 	*x = Answers{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6548,7 +6613,7 @@ func (x *Answers) String() string {
 func (*Answers) ProtoMessage() {}
 
 func (x *Answers) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6561,7 +6626,7 @@ func (x *Answers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answers.ProtoReflect.Descriptor instead.
 func (*Answers) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Answers) GetResults() []*Result {
@@ -6659,7 +6724,7 @@ type ManyResults struct {
 
 func (x *ManyResults) Reset() {
 	*x = ManyResults{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6671,7 +6736,7 @@ func (x *ManyResults) String() string {
 func (*ManyResults) ProtoMessage() {}
 
 func (x *ManyResults) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6684,7 +6749,7 @@ func (x *ManyResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManyResults.ProtoReflect.Descriptor instead.
 func (*ManyResults) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ManyResults) GetRevisions() []uint64 {
@@ -6766,7 +6831,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6778,7 +6843,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6791,7 +6856,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Change) GetKind() Event_Kind {
@@ -6921,7 +6986,7 @@ type RefusedKey struct {
 
 func (x *RefusedKey) Reset() {
 	*x = RefusedKey{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6933,7 +6998,7 @@ func (x *RefusedKey) String() string {
 func (*RefusedKey) ProtoMessage() {}
 
 func (x *RefusedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6946,7 +7011,7 @@ func (x *RefusedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedKey.ProtoReflect.Descriptor instead.
 func (*RefusedKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RefusedKey) GetKey() []byte {
@@ -6996,7 +7061,7 @@ type MirrorRange struct {
 
 func (x *MirrorRange) Reset() {
 	*x = MirrorRange{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7008,7 +7073,7 @@ func (x *MirrorRange) String() string {
 func (*MirrorRange) ProtoMessage() {}
 
 func (x *MirrorRange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7021,7 +7086,7 @@ func (x *MirrorRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorRange.ProtoReflect.Descriptor instead.
 func (*MirrorRange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *MirrorRange) GetPlaces() *Places {
@@ -7091,7 +7156,7 @@ type RangeRevision struct {
 
 func (x *RangeRevision) Reset() {
 	*x = RangeRevision{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7103,7 +7168,7 @@ func (x *RangeRevision) String() string {
 func (*RangeRevision) ProtoMessage() {}
 
 func (x *RangeRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7116,7 +7181,7 @@ func (x *RangeRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRevision.ProtoReflect.Descriptor instead.
 func (*RangeRevision) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RangeRevision) GetPlaces() *Places {
@@ -7146,7 +7211,7 @@ type ShardMap struct {
 
 func (x *ShardMap) Reset() {
 	*x = ShardMap{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7158,7 +7223,7 @@ func (x *ShardMap) String() string {
 func (*ShardMap) ProtoMessage() {}
 
 func (x *ShardMap) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7171,7 +7236,7 @@ func (x *ShardMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMap.ProtoReflect.Descriptor instead.
 func (*ShardMap) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ShardMap) GetEpoch() uint64 {
@@ -7207,7 +7272,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7219,7 +7284,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7232,7 +7297,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *WatchRequest) GetWatch() uint64 {
@@ -7342,7 +7407,7 @@ type WatchStart struct {
 
 func (x *WatchStart) Reset() {
 	*x = WatchStart{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7354,7 +7419,7 @@ func (x *WatchStart) String() string {
 func (*WatchStart) ProtoMessage() {}
 
 func (x *WatchStart) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7367,7 +7432,7 @@ func (x *WatchStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchStart.ProtoReflect.Descriptor instead.
 func (*WatchStart) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WatchStart) GetNamespace() string {
@@ -7472,7 +7537,7 @@ type WatchPoint struct {
 
 func (x *WatchPoint) Reset() {
 	*x = WatchPoint{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7484,7 +7549,7 @@ func (x *WatchPoint) String() string {
 func (*WatchPoint) ProtoMessage() {}
 
 func (x *WatchPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7497,7 +7562,7 @@ func (x *WatchPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPoint.ProtoReflect.Descriptor instead.
 func (*WatchPoint) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WatchPoint) GetGroup() uint64 {
@@ -7536,7 +7601,7 @@ type WatchCancel struct {
 
 func (x *WatchCancel) Reset() {
 	*x = WatchCancel{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7548,7 +7613,7 @@ func (x *WatchCancel) String() string {
 func (*WatchCancel) ProtoMessage() {}
 
 func (x *WatchCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7561,7 +7626,7 @@ func (x *WatchCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCancel.ProtoReflect.Descriptor instead.
 func (*WatchCancel) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
 }
 
 // Asks how fresh the watches on this stream are. Each watch whose freshness the node can prove gets a response with
@@ -7576,7 +7641,7 @@ type WatchProbe struct {
 
 func (x *WatchProbe) Reset() {
 	*x = WatchProbe{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7588,7 +7653,7 @@ func (x *WatchProbe) String() string {
 func (*WatchProbe) ProtoMessage() {}
 
 func (x *WatchProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7601,7 +7666,7 @@ func (x *WatchProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbe.ProtoReflect.Descriptor instead.
 func (*WatchProbe) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *WatchProbe) GetId() uint64 {
@@ -7647,7 +7712,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7659,7 +7724,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7672,7 +7737,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{80}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *WatchResponse) GetWatch() uint64 {
@@ -7785,7 +7850,7 @@ type Take struct {
 
 func (x *Take) Reset() {
 	*x = Take{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7797,7 +7862,7 @@ func (x *Take) String() string {
 func (*Take) ProtoMessage() {}
 
 func (x *Take) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7810,7 +7875,7 @@ func (x *Take) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Take.ProtoReflect.Descriptor instead.
 func (*Take) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{81}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Take) GetConsumer() uint64 {
@@ -7891,7 +7956,7 @@ type ChangePage struct {
 
 func (x *ChangePage) Reset() {
 	*x = ChangePage{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7903,7 +7968,7 @@ func (x *ChangePage) String() string {
 func (*ChangePage) ProtoMessage() {}
 
 func (x *ChangePage) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7916,7 +7981,7 @@ func (x *ChangePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage.ProtoReflect.Descriptor instead.
 func (*ChangePage) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ChangePage) GetChanges() []*Change {
@@ -7979,7 +8044,7 @@ type Confirm struct {
 
 func (x *Confirm) Reset() {
 	*x = Confirm{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7991,7 +8056,7 @@ func (x *Confirm) String() string {
 func (*Confirm) ProtoMessage() {}
 
 func (x *Confirm) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8004,7 +8069,7 @@ func (x *Confirm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirm.ProtoReflect.Descriptor instead.
 func (*Confirm) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Confirm) GetConsumer() uint64 {
@@ -8083,7 +8148,7 @@ type MirrorStep struct {
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8095,7 +8160,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8108,7 +8173,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MirrorStep) GetAction() MirrorStep_Action {
@@ -8186,7 +8251,7 @@ type MirrorStepResult struct {
 
 func (x *MirrorStepResult) Reset() {
 	*x = MirrorStepResult{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8198,7 +8263,7 @@ func (x *MirrorStepResult) String() string {
 func (*MirrorStepResult) ProtoMessage() {}
 
 func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8211,7 +8276,7 @@ func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStepResult.ProtoReflect.Descriptor instead.
 func (*MirrorStepResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{85}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *MirrorStepResult) GetNext() []byte {
@@ -8637,7 +8702,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x05point\x18\x04 \x01(\fR\x05point\x12+\n" +
 	"\x06forget\x18\x05 \x03(\v2\x13.holdfast.v1.PlacesR\x06forget\x12(\n" +
 	"\x05token\x18\x06 \x01(\v2\x12.holdfast.v1.TokenR\x05token\x12\x1b\n" +
-	"\tproven_ms\x18\a \x01(\x04R\bprovenMs\"\x8e\x04\n" +
+	"\tproven_ms\x18\a \x01(\x04R\bprovenMs\"\xce\x04\n" +
 	"\x05Event\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.holdfast.v1.Event.KindR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x19\n" +
@@ -8651,7 +8716,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"value_text\x18\b \x01(\tH\x03R\tvalueText\x88\x01\x01\x12(\n" +
 	"\rprevious_text\x18\t \x01(\tH\x04R\fpreviousText\x88\x01\x01\x12\x12\n" +
 	"\x04hash\x18\n" +
-	" \x01(\fR\x04hash\"\x85\x01\n" +
+	" \x01(\fR\x04hash\x12>\n" +
+	"\rsame_settings\x18\v \x01(\v2\x19.holdfast.v1.SameSettingsR\fsameSettings\"\x85\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bKIND_PUT\x10\x01\x12\x10\n" +
@@ -8664,7 +8730,11 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\t_previousB\v\n" +
 	"\t_key_textB\r\n" +
 	"\v_value_textB\x10\n" +
-	"\x0e_previous_text\"J\n" +
+	"\x0e_previous_text\"G\n" +
+	"\fSameSettings\x12\x1d\n" +
+	"\n" +
+	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\rR\aversion\"J\n" +
 	"\x0eHistoryRequest\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"\x80\x01\n" +
@@ -9029,7 +9099,7 @@ func file_holdfast_v1_cache_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cache_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
+var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_holdfast_v1_cache_proto_goTypes = []any{
 	(LoadResponse_State)(0),       // 0: holdfast.v1.LoadResponse.State
 	(Event_Kind)(0),               // 1: holdfast.v1.Event.Kind
@@ -9083,126 +9153,127 @@ var file_holdfast_v1_cache_proto_goTypes = []any{
 	(*WatchPrefixRequest)(nil),    // 49: holdfast.v1.WatchPrefixRequest
 	(*WatchPrefixResponse)(nil),   // 50: holdfast.v1.WatchPrefixResponse
 	(*Event)(nil),                 // 51: holdfast.v1.Event
-	(*HistoryRequest)(nil),        // 52: holdfast.v1.HistoryRequest
-	(*HistoryResponse)(nil),       // 53: holdfast.v1.HistoryResponse
-	(*KeyChange)(nil),             // 54: holdfast.v1.KeyChange
-	(*RequestId)(nil),             // 55: holdfast.v1.RequestId
-	(*GetTimeRequest)(nil),        // 56: holdfast.v1.GetTimeRequest
-	(*GetTimeResponse)(nil),       // 57: holdfast.v1.GetTimeResponse
-	(*StreamRequest)(nil),         // 58: holdfast.v1.StreamRequest
-	(*Hello)(nil),                 // 59: holdfast.v1.Hello
-	(*Operation)(nil),             // 60: holdfast.v1.Operation
-	(*DeviceAnswer)(nil),          // 61: holdfast.v1.DeviceAnswer
-	(*DeviceStep)(nil),            // 62: holdfast.v1.DeviceStep
-	(*GetMany)(nil),               // 63: holdfast.v1.GetMany
-	(*PutMany)(nil),               // 64: holdfast.v1.PutMany
-	(*OperationTrace)(nil),        // 65: holdfast.v1.OperationTrace
-	(*StreamResponse)(nil),        // 66: holdfast.v1.StreamResponse
-	(*Welcome)(nil),               // 67: holdfast.v1.Welcome
-	(*GroupStamp)(nil),            // 68: holdfast.v1.GroupStamp
-	(*StoredPrefixes)(nil),        // 69: holdfast.v1.StoredPrefixes
-	(*StoredPrefix)(nil),          // 70: holdfast.v1.StoredPrefix
-	(*Answers)(nil),               // 71: holdfast.v1.Answers
-	(*ManyResults)(nil),           // 72: holdfast.v1.ManyResults
-	(*Change)(nil),                // 73: holdfast.v1.Change
-	(*RefusedKey)(nil),            // 74: holdfast.v1.RefusedKey
-	(*MirrorRange)(nil),           // 75: holdfast.v1.MirrorRange
-	(*RangeRevision)(nil),         // 76: holdfast.v1.RangeRevision
-	(*ShardMap)(nil),              // 77: holdfast.v1.ShardMap
-	(*WatchRequest)(nil),          // 78: holdfast.v1.WatchRequest
-	(*WatchStart)(nil),            // 79: holdfast.v1.WatchStart
-	(*WatchPoint)(nil),            // 80: holdfast.v1.WatchPoint
-	(*WatchCancel)(nil),           // 81: holdfast.v1.WatchCancel
-	(*WatchProbe)(nil),            // 82: holdfast.v1.WatchProbe
-	(*WatchResponse)(nil),         // 83: holdfast.v1.WatchResponse
-	(*Take)(nil),                  // 84: holdfast.v1.Take
-	(*ChangePage)(nil),            // 85: holdfast.v1.ChangePage
-	(*Confirm)(nil),               // 86: holdfast.v1.Confirm
-	(*MirrorStep)(nil),            // 87: holdfast.v1.MirrorStep
-	(*MirrorStepResult)(nil),      // 88: holdfast.v1.MirrorStepResult
-	(*Token)(nil),                 // 89: holdfast.v1.Token
-	(Level)(0),                    // 90: holdfast.v1.Level
-	(*Error)(nil),                 // 91: holdfast.v1.Error
-	(*DevicesGetResponse)(nil),    // 92: holdfast.v1.DevicesGetResponse
-	(*DevicesUpdateResponse)(nil), // 93: holdfast.v1.DevicesUpdateResponse
-	(*DevicesDeleteResponse)(nil), // 94: holdfast.v1.DevicesDeleteResponse
-	(*DevicesSyncResponse)(nil),   // 95: holdfast.v1.DevicesSyncResponse
-	(*DevicesImportResponse)(nil), // 96: holdfast.v1.DevicesImportResponse
-	(*DevicesGetRequest)(nil),     // 97: holdfast.v1.DevicesGetRequest
-	(*DevicesUpdateRequest)(nil),  // 98: holdfast.v1.DevicesUpdateRequest
-	(*DevicesDeleteRequest)(nil),  // 99: holdfast.v1.DevicesDeleteRequest
-	(*DevicesSyncRequest)(nil),    // 100: holdfast.v1.DevicesSyncRequest
-	(*DevicesImportRequest)(nil),  // 101: holdfast.v1.DevicesImportRequest
-	(*TokenEntry)(nil),            // 102: holdfast.v1.TokenEntry
-	(*Shard)(nil),                 // 103: holdfast.v1.Shard
-	(*Mirror)(nil),                // 104: holdfast.v1.Mirror
+	(*SameSettings)(nil),          // 52: holdfast.v1.SameSettings
+	(*HistoryRequest)(nil),        // 53: holdfast.v1.HistoryRequest
+	(*HistoryResponse)(nil),       // 54: holdfast.v1.HistoryResponse
+	(*KeyChange)(nil),             // 55: holdfast.v1.KeyChange
+	(*RequestId)(nil),             // 56: holdfast.v1.RequestId
+	(*GetTimeRequest)(nil),        // 57: holdfast.v1.GetTimeRequest
+	(*GetTimeResponse)(nil),       // 58: holdfast.v1.GetTimeResponse
+	(*StreamRequest)(nil),         // 59: holdfast.v1.StreamRequest
+	(*Hello)(nil),                 // 60: holdfast.v1.Hello
+	(*Operation)(nil),             // 61: holdfast.v1.Operation
+	(*DeviceAnswer)(nil),          // 62: holdfast.v1.DeviceAnswer
+	(*DeviceStep)(nil),            // 63: holdfast.v1.DeviceStep
+	(*GetMany)(nil),               // 64: holdfast.v1.GetMany
+	(*PutMany)(nil),               // 65: holdfast.v1.PutMany
+	(*OperationTrace)(nil),        // 66: holdfast.v1.OperationTrace
+	(*StreamResponse)(nil),        // 67: holdfast.v1.StreamResponse
+	(*Welcome)(nil),               // 68: holdfast.v1.Welcome
+	(*GroupStamp)(nil),            // 69: holdfast.v1.GroupStamp
+	(*StoredPrefixes)(nil),        // 70: holdfast.v1.StoredPrefixes
+	(*StoredPrefix)(nil),          // 71: holdfast.v1.StoredPrefix
+	(*Answers)(nil),               // 72: holdfast.v1.Answers
+	(*ManyResults)(nil),           // 73: holdfast.v1.ManyResults
+	(*Change)(nil),                // 74: holdfast.v1.Change
+	(*RefusedKey)(nil),            // 75: holdfast.v1.RefusedKey
+	(*MirrorRange)(nil),           // 76: holdfast.v1.MirrorRange
+	(*RangeRevision)(nil),         // 77: holdfast.v1.RangeRevision
+	(*ShardMap)(nil),              // 78: holdfast.v1.ShardMap
+	(*WatchRequest)(nil),          // 79: holdfast.v1.WatchRequest
+	(*WatchStart)(nil),            // 80: holdfast.v1.WatchStart
+	(*WatchPoint)(nil),            // 81: holdfast.v1.WatchPoint
+	(*WatchCancel)(nil),           // 82: holdfast.v1.WatchCancel
+	(*WatchProbe)(nil),            // 83: holdfast.v1.WatchProbe
+	(*WatchResponse)(nil),         // 84: holdfast.v1.WatchResponse
+	(*Take)(nil),                  // 85: holdfast.v1.Take
+	(*ChangePage)(nil),            // 86: holdfast.v1.ChangePage
+	(*Confirm)(nil),               // 87: holdfast.v1.Confirm
+	(*MirrorStep)(nil),            // 88: holdfast.v1.MirrorStep
+	(*MirrorStepResult)(nil),      // 89: holdfast.v1.MirrorStepResult
+	(*Token)(nil),                 // 90: holdfast.v1.Token
+	(Level)(0),                    // 91: holdfast.v1.Level
+	(*Error)(nil),                 // 92: holdfast.v1.Error
+	(*DevicesGetResponse)(nil),    // 93: holdfast.v1.DevicesGetResponse
+	(*DevicesUpdateResponse)(nil), // 94: holdfast.v1.DevicesUpdateResponse
+	(*DevicesDeleteResponse)(nil), // 95: holdfast.v1.DevicesDeleteResponse
+	(*DevicesSyncResponse)(nil),   // 96: holdfast.v1.DevicesSyncResponse
+	(*DevicesImportResponse)(nil), // 97: holdfast.v1.DevicesImportResponse
+	(*DevicesGetRequest)(nil),     // 98: holdfast.v1.DevicesGetRequest
+	(*DevicesUpdateRequest)(nil),  // 99: holdfast.v1.DevicesUpdateRequest
+	(*DevicesDeleteRequest)(nil),  // 100: holdfast.v1.DevicesDeleteRequest
+	(*DevicesSyncRequest)(nil),    // 101: holdfast.v1.DevicesSyncRequest
+	(*DevicesImportRequest)(nil),  // 102: holdfast.v1.DevicesImportRequest
+	(*TokenEntry)(nil),            // 103: holdfast.v1.TokenEntry
+	(*Shard)(nil),                 // 104: holdfast.v1.Shard
+	(*Mirror)(nil),                // 105: holdfast.v1.Mirror
 }
 var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	3,   // 0: holdfast.v1.GetRequest.key:type_name -> holdfast.v1.Key
 	5,   // 1: holdfast.v1.GetRequest.get:type_name -> holdfast.v1.Get
-	89,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
-	90,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
+	90,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
+	91,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
 	23,  // 4: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
 	22,  // 5: holdfast.v1.GetResponse.item:type_name -> holdfast.v1.KeyValue
 	3,   // 6: holdfast.v1.PutRequest.key:type_name -> holdfast.v1.Key
 	8,   // 7: holdfast.v1.PutRequest.put:type_name -> holdfast.v1.Put
-	55,  // 8: holdfast.v1.PutRequest.request_id:type_name -> holdfast.v1.RequestId
+	56,  // 8: holdfast.v1.PutRequest.request_id:type_name -> holdfast.v1.RequestId
 	23,  // 9: holdfast.v1.PutResponse.header:type_name -> holdfast.v1.Header
 	3,   // 10: holdfast.v1.DeleteRequest.key:type_name -> holdfast.v1.Key
 	11,  // 11: holdfast.v1.DeleteRequest.delete:type_name -> holdfast.v1.Delete
-	55,  // 12: holdfast.v1.DeleteRequest.request_id:type_name -> holdfast.v1.RequestId
+	56,  // 12: holdfast.v1.DeleteRequest.request_id:type_name -> holdfast.v1.RequestId
 	30,  // 13: holdfast.v1.Delete.range:type_name -> holdfast.v1.KeyRange
 	23,  // 14: holdfast.v1.DeleteResponse.header:type_name -> holdfast.v1.Header
 	3,   // 15: holdfast.v1.CompareAndSetRequest.key:type_name -> holdfast.v1.Key
 	14,  // 16: holdfast.v1.CompareAndSetRequest.compare_and_set:type_name -> holdfast.v1.CompareAndSet
-	55,  // 17: holdfast.v1.CompareAndSetRequest.request_id:type_name -> holdfast.v1.RequestId
+	56,  // 17: holdfast.v1.CompareAndSetRequest.request_id:type_name -> holdfast.v1.RequestId
 	23,  // 18: holdfast.v1.CompareAndSetResponse.header:type_name -> holdfast.v1.Header
 	3,   // 19: holdfast.v1.IncrementRequest.key:type_name -> holdfast.v1.Key
 	17,  // 20: holdfast.v1.IncrementRequest.increment:type_name -> holdfast.v1.Increment
-	55,  // 21: holdfast.v1.IncrementRequest.request_id:type_name -> holdfast.v1.RequestId
+	56,  // 21: holdfast.v1.IncrementRequest.request_id:type_name -> holdfast.v1.RequestId
 	23,  // 22: holdfast.v1.IncrementResponse.header:type_name -> holdfast.v1.Header
 	3,   // 23: holdfast.v1.TouchRequest.key:type_name -> holdfast.v1.Key
 	20,  // 24: holdfast.v1.TouchRequest.touch:type_name -> holdfast.v1.Touch
-	55,  // 25: holdfast.v1.TouchRequest.request_id:type_name -> holdfast.v1.RequestId
+	56,  // 25: holdfast.v1.TouchRequest.request_id:type_name -> holdfast.v1.RequestId
 	23,  // 26: holdfast.v1.TouchResponse.header:type_name -> holdfast.v1.Header
-	90,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
-	89,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
+	91,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
+	90,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
 	3,   // 29: holdfast.v1.LoadRequest.key:type_name -> holdfast.v1.Key
 	23,  // 30: holdfast.v1.LoadResponse.header:type_name -> holdfast.v1.Header
 	0,   // 31: holdfast.v1.LoadResponse.state:type_name -> holdfast.v1.LoadResponse.State
 	3,   // 32: holdfast.v1.FillRequest.key:type_name -> holdfast.v1.Key
 	23,  // 33: holdfast.v1.FillResponse.header:type_name -> holdfast.v1.Header
 	29,  // 34: holdfast.v1.ScanRequest.scan:type_name -> holdfast.v1.Scan
-	89,  // 35: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
+	90,  // 35: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
 	30,  // 36: holdfast.v1.Scan.range:type_name -> holdfast.v1.KeyRange
-	90,  // 37: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
+	91,  // 37: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
 	33,  // 38: holdfast.v1.KeyRange.places:type_name -> holdfast.v1.Places
 	23,  // 39: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
 	32,  // 40: holdfast.v1.ScanResponse.page:type_name -> holdfast.v1.ScanPage
 	22,  // 41: holdfast.v1.ScanPage.items:type_name -> holdfast.v1.KeyValue
 	5,   // 42: holdfast.v1.GetManyRequest.get:type_name -> holdfast.v1.Get
-	89,  // 43: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
+	90,  // 43: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
 	23,  // 44: holdfast.v1.GetManyResponse.header:type_name -> holdfast.v1.Header
 	39,  // 45: holdfast.v1.GetManyResponse.results:type_name -> holdfast.v1.Result
 	37,  // 46: holdfast.v1.PutManyRequest.rows:type_name -> holdfast.v1.PutRow
-	55,  // 47: holdfast.v1.PutManyRequest.request_id:type_name -> holdfast.v1.RequestId
+	56,  // 47: holdfast.v1.PutManyRequest.request_id:type_name -> holdfast.v1.RequestId
 	8,   // 48: holdfast.v1.PutRow.put:type_name -> holdfast.v1.Put
 	23,  // 49: holdfast.v1.PutManyResponse.header:type_name -> holdfast.v1.Header
 	39,  // 50: holdfast.v1.PutManyResponse.results:type_name -> holdfast.v1.Result
-	91,  // 51: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
+	92,  // 51: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
 	32,  // 52: holdfast.v1.Result.page:type_name -> holdfast.v1.ScanPage
 	48,  // 53: holdfast.v1.Result.txn:type_name -> holdfast.v1.TxnResult
-	72,  // 54: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
-	85,  // 55: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
-	92,  // 56: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
-	93,  // 57: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
-	94,  // 58: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
-	95,  // 59: holdfast.v1.Result.sync_device:type_name -> holdfast.v1.DevicesSyncResponse
-	96,  // 60: holdfast.v1.Result.import_device:type_name -> holdfast.v1.DevicesImportResponse
+	73,  // 54: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
+	86,  // 55: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
+	93,  // 56: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
+	94,  // 57: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
+	95,  // 58: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
+	96,  // 59: holdfast.v1.Result.sync_device:type_name -> holdfast.v1.DevicesSyncResponse
+	97,  // 60: holdfast.v1.Result.import_device:type_name -> holdfast.v1.DevicesImportResponse
 	22,  // 61: holdfast.v1.Result.step_device:type_name -> holdfast.v1.KeyValue
 	41,  // 62: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
 	44,  // 63: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
-	55,  // 64: holdfast.v1.TxnRequest.request_id:type_name -> holdfast.v1.RequestId
+	56,  // 64: holdfast.v1.TxnRequest.request_id:type_name -> holdfast.v1.RequestId
 	42,  // 65: holdfast.v1.Txn.compares:type_name -> holdfast.v1.Compare
 	43,  // 66: holdfast.v1.Txn.then:type_name -> holdfast.v1.TxnOperation
 	43,  // 67: holdfast.v1.Txn.otherwise:type_name -> holdfast.v1.TxnOperation
@@ -9224,114 +9295,115 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	39,  // 83: holdfast.v1.TxnResult.results:type_name -> holdfast.v1.Result
 	51,  // 84: holdfast.v1.WatchPrefixResponse.events:type_name -> holdfast.v1.Event
 	33,  // 85: holdfast.v1.WatchPrefixResponse.forget:type_name -> holdfast.v1.Places
-	89,  // 86: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
+	90,  // 86: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
 	1,   // 87: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
-	3,   // 88: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
-	54,  // 89: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
-	51,  // 90: holdfast.v1.KeyChange.event:type_name -> holdfast.v1.Event
-	3,   // 91: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
-	59,  // 92: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
-	60,  // 93: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
-	89,  // 94: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
-	65,  // 95: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
-	44,  // 96: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
-	5,   // 97: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
-	8,   // 98: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
-	11,  // 99: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
-	14,  // 100: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
-	17,  // 101: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
-	20,  // 102: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
-	29,  // 103: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
-	41,  // 104: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
-	63,  // 105: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
-	64,  // 106: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
-	97,  // 107: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
-	98,  // 108: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
-	99,  // 109: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
-	100, // 110: holdfast.v1.Operation.sync_device:type_name -> holdfast.v1.DevicesSyncRequest
-	101, // 111: holdfast.v1.Operation.import_device:type_name -> holdfast.v1.DevicesImportRequest
-	84,  // 112: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
-	86,  // 113: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
-	87,  // 114: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
-	62,  // 115: holdfast.v1.Operation.step_device:type_name -> holdfast.v1.DeviceStep
-	61,  // 116: holdfast.v1.Operation.answer:type_name -> holdfast.v1.DeviceAnswer
-	5,   // 117: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
-	67,  // 118: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
-	71,  // 119: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
-	69,  // 120: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
-	77,  // 121: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
-	68,  // 122: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
-	69,  // 123: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
-	70,  // 124: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
-	39,  // 125: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
-	102, // 126: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
-	90,  // 127: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
-	91,  // 128: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
-	1,   // 129: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
-	33,  // 130: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
-	76,  // 131: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
-	33,  // 132: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
-	103, // 133: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
-	79,  // 134: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
-	81,  // 135: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	82,  // 136: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
-	30,  // 137: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
-	80,  // 138: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
-	51,  // 139: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
-	80,  // 140: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
-	91,  // 141: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
-	83,  // 142: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
-	102, // 143: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
-	33,  // 144: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
-	73,  // 145: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
-	33,  // 146: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
-	33,  // 147: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
-	74,  // 148: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
-	2,   // 149: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
-	33,  // 150: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
-	104, // 151: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
-	73,  // 152: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
-	73,  // 153: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
-	75,  // 154: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
-	4,   // 155: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
-	7,   // 156: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
-	10,  // 157: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
-	13,  // 158: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
-	16,  // 159: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
-	19,  // 160: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
-	28,  // 161: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
-	40,  // 162: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
-	34,  // 163: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
-	36,  // 164: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
-	24,  // 165: holdfast.v1.Cache.Load:input_type -> holdfast.v1.LoadRequest
-	26,  // 166: holdfast.v1.Cache.Fill:input_type -> holdfast.v1.FillRequest
-	52,  // 167: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
-	56,  // 168: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
-	58,  // 169: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
-	49,  // 170: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
-	78,  // 171: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
-	6,   // 172: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
-	9,   // 173: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
-	12,  // 174: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
-	15,  // 175: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
-	18,  // 176: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
-	21,  // 177: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
-	31,  // 178: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
-	47,  // 179: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
-	35,  // 180: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
-	38,  // 181: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
-	25,  // 182: holdfast.v1.Cache.Load:output_type -> holdfast.v1.LoadResponse
-	27,  // 183: holdfast.v1.Cache.Fill:output_type -> holdfast.v1.FillResponse
-	53,  // 184: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
-	57,  // 185: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
-	66,  // 186: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
-	50,  // 187: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
-	83,  // 188: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
-	172, // [172:189] is the sub-list for method output_type
-	155, // [155:172] is the sub-list for method input_type
-	155, // [155:155] is the sub-list for extension type_name
-	155, // [155:155] is the sub-list for extension extendee
-	0,   // [0:155] is the sub-list for field type_name
+	52,  // 88: holdfast.v1.Event.same_settings:type_name -> holdfast.v1.SameSettings
+	3,   // 89: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
+	55,  // 90: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
+	51,  // 91: holdfast.v1.KeyChange.event:type_name -> holdfast.v1.Event
+	3,   // 92: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
+	60,  // 93: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
+	61,  // 94: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
+	90,  // 95: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
+	66,  // 96: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
+	44,  // 97: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
+	5,   // 98: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
+	8,   // 99: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
+	11,  // 100: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
+	14,  // 101: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
+	17,  // 102: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
+	20,  // 103: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
+	29,  // 104: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
+	41,  // 105: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
+	64,  // 106: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
+	65,  // 107: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
+	98,  // 108: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
+	99,  // 109: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
+	100, // 110: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
+	101, // 111: holdfast.v1.Operation.sync_device:type_name -> holdfast.v1.DevicesSyncRequest
+	102, // 112: holdfast.v1.Operation.import_device:type_name -> holdfast.v1.DevicesImportRequest
+	85,  // 113: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
+	87,  // 114: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
+	88,  // 115: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
+	63,  // 116: holdfast.v1.Operation.step_device:type_name -> holdfast.v1.DeviceStep
+	62,  // 117: holdfast.v1.Operation.answer:type_name -> holdfast.v1.DeviceAnswer
+	5,   // 118: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
+	68,  // 119: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
+	72,  // 120: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
+	70,  // 121: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
+	78,  // 122: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
+	69,  // 123: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
+	70,  // 124: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
+	71,  // 125: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
+	39,  // 126: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
+	103, // 127: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
+	91,  // 128: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
+	92,  // 129: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
+	1,   // 130: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
+	33,  // 131: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
+	77,  // 132: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
+	33,  // 133: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
+	104, // 134: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
+	80,  // 135: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
+	82,  // 136: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	83,  // 137: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
+	30,  // 138: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
+	81,  // 139: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
+	51,  // 140: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
+	81,  // 141: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
+	92,  // 142: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
+	84,  // 143: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
+	103, // 144: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
+	33,  // 145: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
+	74,  // 146: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
+	33,  // 147: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
+	33,  // 148: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
+	75,  // 149: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
+	2,   // 150: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
+	33,  // 151: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
+	105, // 152: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
+	74,  // 153: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
+	74,  // 154: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
+	76,  // 155: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
+	4,   // 156: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
+	7,   // 157: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
+	10,  // 158: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
+	13,  // 159: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
+	16,  // 160: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
+	19,  // 161: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
+	28,  // 162: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
+	40,  // 163: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
+	34,  // 164: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
+	36,  // 165: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
+	24,  // 166: holdfast.v1.Cache.Load:input_type -> holdfast.v1.LoadRequest
+	26,  // 167: holdfast.v1.Cache.Fill:input_type -> holdfast.v1.FillRequest
+	53,  // 168: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
+	57,  // 169: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
+	59,  // 170: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
+	49,  // 171: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
+	79,  // 172: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
+	6,   // 173: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
+	9,   // 174: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
+	12,  // 175: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
+	15,  // 176: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
+	18,  // 177: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
+	21,  // 178: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
+	31,  // 179: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
+	47,  // 180: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
+	35,  // 181: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
+	38,  // 182: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
+	25,  // 183: holdfast.v1.Cache.Load:output_type -> holdfast.v1.LoadResponse
+	27,  // 184: holdfast.v1.Cache.Fill:output_type -> holdfast.v1.FillResponse
+	54,  // 185: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
+	58,  // 186: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
+	67,  // 187: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
+	50,  // 188: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
+	84,  // 189: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
+	173, // [173:190] is the sub-list for method output_type
+	156, // [156:173] is the sub-list for method input_type
+	156, // [156:156] is the sub-list for extension type_name
+	156, // [156:156] is the sub-list for extension extendee
+	0,   // [0:156] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cache_proto_init() }
@@ -9398,7 +9470,7 @@ func file_holdfast_v1_cache_proto_init() {
 	}
 	file_holdfast_v1_cache_proto_msgTypes[46].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[48].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[57].OneofWrappers = []any{
+	file_holdfast_v1_cache_proto_msgTypes[58].OneofWrappers = []any{
 		(*Operation_Get)(nil),
 		(*Operation_Put)(nil),
 		(*Operation_Delete)(nil),
@@ -9419,22 +9491,22 @@ func file_holdfast_v1_cache_proto_init() {
 		(*Operation_MirrorStep)(nil),
 		(*Operation_StepDevice)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[68].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[70].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[75].OneofWrappers = []any{
+	file_holdfast_v1_cache_proto_msgTypes[69].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[71].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[76].OneofWrappers = []any{
 		(*WatchRequest_Start)(nil),
 		(*WatchRequest_Cancel)(nil),
 		(*WatchRequest_Probe)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[76].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[83].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[77].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[84].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cache_proto_rawDesc), len(file_holdfast_v1_cache_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   86,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

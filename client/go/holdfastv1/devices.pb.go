@@ -833,9 +833,12 @@ type DevicesUpdateResponse struct {
 	// The session token, if the request set `with_token`.
 	Token []byte `protobuf:"bytes,8,opt,name=token,proto3" json:"token,omitempty"`
 	// True if the document has a newer version of the request's `row`. This call has then changed nothing.
-	Superseded    bool `protobuf:"varint,9,opt,name=superseded,proto3" json:"superseded,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Superseded bool `protobuf:"varint,9,opt,name=superseded,proto3" json:"superseded,omitempty"`
+	// If the update has no patch for `desired`: the revision of that section, by which a near cache can tell that its
+	// settings are still current. 0 if it is not known.
+	DesiredRevision uint64 `protobuf:"varint,10,opt,name=desired_revision,json=desiredRevision,proto3" json:"desired_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *DevicesUpdateResponse) Reset() {
@@ -929,6 +932,13 @@ func (x *DevicesUpdateResponse) GetSuperseded() bool {
 		return x.Superseded
 	}
 	return false
+}
+
+func (x *DevicesUpdateResponse) GetDesiredRevision() uint64 {
+	if x != nil {
+		return x.DesiredRevision
+	}
+	return 0
 }
 
 // What an update has changed.
@@ -2273,7 +2283,13 @@ type DevicesFindRequest struct {
 	// The `next` of the previous page. Leave it empty for the first page.
 	Page []byte `protobuf:"bytes,4,opt,name=page,proto3" json:"page,omitempty"`
 	// If true, the `fields` of each section are returned too.
-	WithFields    bool `protobuf:"varint,5,opt,name=with_fields,json=withFields,proto3" json:"with_fields,omitempty"`
+	WithFields bool `protobuf:"varint,5,opt,name=with_fields,json=withFields,proto3" json:"with_fields,omitempty"`
+	// Ends the listing before this place. To read several shards at once, begin one listing for each, with the shard's
+	// start as `page` and its end as `until`. Nodes of 0.6.0 and earlier ignore it.
+	Until []byte `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
+	// If true, the response has `exported` in place of `documents`, which is several times as fast. Nodes of 0.6.0 and
+	// earlier ignore it.
+	AsExport      bool `protobuf:"varint,7,opt,name=as_export,json=asExport,proto3" json:"as_export,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2343,6 +2359,20 @@ func (x *DevicesFindRequest) GetWithFields() bool {
 	return false
 }
 
+func (x *DevicesFindRequest) GetUntil() []byte {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
+func (x *DevicesFindRequest) GetAsExport() bool {
+	if x != nil {
+		return x.AsExport
+	}
+	return false
+}
+
 type DevicesFindResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Documents []*DeviceDocument      `protobuf:"bytes,1,rep,name=documents,proto3" json:"documents,omitempty"`
@@ -2351,7 +2381,10 @@ type DevicesFindResponse struct {
 	// In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster.
 	AgeMs uint32 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	// The devices examined for this page for which a condition had no clear answer.
-	Doubts        []*DeviceDoubt `protobuf:"bytes,4,rep,name=doubts,proto3" json:"doubts,omitempty"`
+	Doubts []*DeviceDoubt `protobuf:"bytes,4,rep,name=doubts,proto3" json:"doubts,omitempty"`
+	// With `as_export`, each document as a line of JSON that `holdfast device import` reads: `device`, `version`,
+	// `row_version` if it has one, the three sections, and in `times` when each of their fields was set.
+	Exported      []string `protobuf:"bytes,5,rep,name=exported,proto3" json:"exported,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2410,6 +2443,13 @@ func (x *DevicesFindResponse) GetAgeMs() uint32 {
 func (x *DevicesFindResponse) GetDoubts() []*DeviceDoubt {
 	if x != nil {
 		return x.Doubts
+	}
+	return nil
+}
+
+func (x *DevicesFindResponse) GetExported() []string {
+	if x != nil {
+		return x.Exported
 	}
 	return nil
 }
@@ -3737,7 +3777,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\tKIND_CAME\x10\x01\x12\x10\n" +
 	"\fKIND_GOODBYE\x10\x02\x12\x0f\n" +
 	"\vKIND_CLOSED\x10\x03\x12\x0f\n" +
-	"\vKIND_SILENT\x10\x04\"\xdf\x02\n" +
+	"\vKIND_SILENT\x10\x04\"\x8a\x03\n" +
 	"\x15DevicesUpdateResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x18\n" +
@@ -3749,7 +3789,9 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x05token\x18\b \x01(\fR\x05token\x12\x1e\n" +
 	"\n" +
 	"superseded\x18\t \x01(\bR\n" +
-	"superseded\"u\n" +
+	"superseded\x12)\n" +
+	"\x10desired_revision\x18\n" +
+	" \x01(\x04R\x0fdesiredRevision\"u\n" +
 	"\rDeviceChanges\x12\x18\n" +
 	"\adesired\x18\x01 \x01(\tR\adesired\x12\x1a\n" +
 	"\breported\x18\x02 \x01(\tR\breported\x12\x16\n" +
@@ -3882,19 +3924,22 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x13DevicesListResponse\x129\n" +
 	"\tdocuments\x18\x01 \x03(\v2\x1b.holdfast.v1.DeviceDocumentR\tdocuments\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x15\n" +
-	"\x06age_ms\x18\x03 \x01(\rR\x05ageMs\"\xb9\x01\n" +
+	"\x06age_ms\x18\x03 \x01(\rR\x05ageMs\"\xec\x01\n" +
 	"\x12DevicesFindRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12:\n" +
 	"\tselection\x18\x02 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04page\x18\x04 \x01(\fR\x04page\x12\x1f\n" +
 	"\vwith_fields\x18\x05 \x01(\bR\n" +
-	"withFields\"\xad\x01\n" +
+	"withFields\x12\x14\n" +
+	"\x05until\x18\x06 \x01(\fR\x05until\x12\x1b\n" +
+	"\tas_export\x18\a \x01(\bR\basExport\"\xc9\x01\n" +
 	"\x13DevicesFindResponse\x129\n" +
 	"\tdocuments\x18\x01 \x03(\v2\x1b.holdfast.v1.DeviceDocumentR\tdocuments\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x15\n" +
 	"\x06age_ms\x18\x03 \x01(\rR\x05ageMs\x120\n" +
-	"\x06doubts\x18\x04 \x03(\v2\x18.holdfast.v1.DeviceDoubtR\x06doubts\"\x87\x02\n" +
+	"\x06doubts\x18\x04 \x03(\v2\x18.holdfast.v1.DeviceDoubtR\x06doubts\x12\x1a\n" +
+	"\bexported\x18\x05 \x03(\tR\bexported\"\x87\x02\n" +
 	"\vDeviceDoubt\x12\x14\n" +
 	"\x05about\x18\x01 \x01(\tR\x05about\x121\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1d.holdfast.v1.DeviceDoubt.KindR\x04kind\x12\x14\n" +

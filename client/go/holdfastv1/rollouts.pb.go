@@ -950,7 +950,9 @@ type RolloutsSurveyRequest struct {
 	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
 	// For workers: only the waiting devices up to this rank. The most recently heard devices have the lowest ranks, and
 	// devices that already report the values have 65536. Default: all devices.
-	RankMax       *uint32 `protobuf:"varint,6,opt,name=rank_max,json=rankMax,proto3,oneof" json:"rank_max,omitempty"`
+	RankMax *uint32 `protobuf:"varint,6,opt,name=rank_max,json=rankMax,proto3,oneof" json:"rank_max,omitempty"`
+	// For workers: as in DevicesFindRequest. It is ignored if the plan lists its devices.
+	Until         []byte `protobuf:"bytes,7,opt,name=until,proto3" json:"until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1025,6 +1027,13 @@ func (x *RolloutsSurveyRequest) GetRankMax() uint32 {
 		return *x.RankMax
 	}
 	return 0
+}
+
+func (x *RolloutsSurveyRequest) GetUntil() []byte {
+	if x != nil {
+		return x.Until
+	}
+	return nil
 }
 
 // A page also ends after 2000 examined keys or one second, so an empty page need not be the last.
@@ -1329,14 +1338,15 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\vACTION_UNDO\x10\x04B\x10\n" +
 	"\x0e_if_created_ms\"H\n" +
 	"\x16RolloutsChangeResponse\x12.\n" +
-	"\arollout\x18\x01 \x01(\v2\x14.holdfast.v1.RolloutR\arollout\"\xbc\x01\n" +
+	"\arollout\x18\x01 \x01(\v2\x14.holdfast.v1.RolloutR\arollout\"\xd2\x01\n" +
 	"\x15RolloutsSurveyRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
 	"\boutcomes\x18\x03 \x03(\tR\boutcomes\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04page\x18\x05 \x01(\fR\x04page\x12\x1e\n" +
-	"\brank_max\x18\x06 \x01(\rH\x00R\arankMax\x88\x01\x01B\v\n" +
+	"\brank_max\x18\x06 \x01(\rH\x00R\arankMax\x88\x01\x01\x12\x14\n" +
+	"\x05until\x18\a \x01(\fR\x05untilB\v\n" +
 	"\t_rank_max\"\xac\x02\n" +
 	"\x16RolloutsSurveyResponse\x124\n" +
 	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\x12G\n" +

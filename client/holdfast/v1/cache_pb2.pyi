@@ -2275,6 +2275,7 @@ class Event(_message.Message):
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     PREVIOUS_TEXT_FIELD_NUMBER: _builtins.int
     HASH_FIELD_NUMBER: _builtins.int
+    SAME_SETTINGS_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
     key: _builtins.bytes
     value: _builtins.bytes
@@ -2299,6 +2300,12 @@ class Event(_message.Message):
     """The 8-byte hash that precedes the key in its place. Set only in a hashed namespace, and only with
     WatchPrefixRequest.partial_snapshots.
     """
+    @_builtins.property
+    def same_settings(self) -> Global___SameSettings:
+        """Set if the key is a device, and this PUT has left its `desired` section as it was, as a report does. Its absence
+        proves nothing: nodes of 0.6.0 and earlier never set it.
+        """
+
     def __init__(
         self,
         *,
@@ -2312,10 +2319,11 @@ class Event(_message.Message):
         value_text: _builtins.str | None = ...,
         previous_text: _builtins.str | None = ...,
         hash: _builtins.bytes = ...,
+        same_settings: Global___SameSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_previous", b"_previous", "_previous_text", b"_previous_text", "_value", b"_value", "_value_text", b"_value_text", "key_text", b"key_text", "previous", b"previous", "previous_text", b"previous_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_previous", b"_previous", "_previous_text", b"_previous_text", "_value", b"_value", "_value_text", b"_value_text", "key_text", b"key_text", "previous", b"previous", "previous_text", b"previous_text", "same_settings", b"same_settings", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_previous", b"_previous", "_previous_text", b"_previous_text", "_value", b"_value", "_value_text", b"_value_text", "deadline_ms", b"deadline_ms", "hash", b"hash", "key", b"key", "key_text", b"key_text", "kind", b"kind", "previous", b"previous", "previous_text", b"previous_text", "revision", b"revision", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_previous", b"_previous", "_previous_text", b"_previous_text", "_value", b"_value", "_value_text", b"_value_text", "deadline_ms", b"deadline_ms", "hash", b"hash", "key", b"key", "key_text", b"key_text", "kind", b"kind", "previous", b"previous", "previous_text", b"previous_text", "revision", b"revision", "same_settings", b"same_settings", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
     _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
@@ -2339,6 +2347,32 @@ class Event(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__value_text) -> _WhichOneofReturnType__value_text | None: ...
 
 Global___Event: _TypeAlias = Event  # noqa: Y015
+
+@_typing.final
+class SameSettings(_message.Message):
+    """What a near cache needs to keep the settings of a device across a write."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    created_ms: _builtins.int
+    """DeviceDocument.created_ms, which identifies the document."""
+    version: _builtins.int
+    """DeviceDocument.version after the write."""
+    def __init__(
+        self,
+        *,
+        created_ms: _builtins.int = ...,
+        version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SameSettings: _TypeAlias = SameSettings  # noqa: Y015
 
 @_typing.final
 class HistoryRequest(_message.Message):

@@ -340,6 +340,7 @@ class DevicesUpdateResponse(_message.Message):
     CURRENT_FIELD_NUMBER: _builtins.int
     TOKEN_FIELD_NUMBER: _builtins.int
     SUPERSEDED_FIELD_NUMBER: _builtins.int
+    DESIRED_REVISION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The highest revision among the patched sections after the update. It is unchanged if the patches changed nothing."""
     version: _builtins.int
@@ -356,6 +357,10 @@ class DevicesUpdateResponse(_message.Message):
     """The session token, if the request set `with_token`."""
     superseded: _builtins.bool
     """True if the document has a newer version of the request's `row`. This call has then changed nothing."""
+    desired_revision: _builtins.int
+    """If the update has no patch for `desired`: the revision of that section, by which a near cache can tell that its
+    settings are still current. 0 if it is not known.
+    """
     @_builtins.property
     def changes(self) -> Global___DeviceChanges:
         """What the update changed. Absent if `repeated` is true."""
@@ -382,10 +387,11 @@ class DevicesUpdateResponse(_message.Message):
         current: Global___DeviceDocument | None = ...,
         token: _builtins.bytes = ...,
         superseded: _builtins.bool = ...,
+        desired_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "current", b"current", "previous", b"previous"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "superseded", b"superseded", "token", b"token", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "desired_revision", b"desired_revision", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "superseded", b"superseded", "token", b"token", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1198,6 +1204,8 @@ class DevicesFindRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
     WITH_FIELDS_FIELD_NUMBER: _builtins.int
+    UNTIL_FIELD_NUMBER: _builtins.int
+    AS_EXPORT_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     limit: _builtins.int
@@ -1206,6 +1214,14 @@ class DevicesFindRequest(_message.Message):
     """The `next` of the previous page. Leave it empty for the first page."""
     with_fields: _builtins.bool
     """If true, the `fields` of each section are returned too."""
+    until: _builtins.bytes
+    """Ends the listing before this place. To read several shards at once, begin one listing for each, with the shard's
+    start as `page` and its end as `until`. Nodes of 0.6.0 and earlier ignore it.
+    """
+    as_export: _builtins.bool
+    """If true, the response has `exported` in place of `documents`, which is several times as fast. Nodes of 0.6.0 and
+    earlier ignore it.
+    """
     @_builtins.property
     def selection(self) -> Global___DeviceSelection:
         """The devices to include. Default: all."""
@@ -1218,10 +1234,12 @@ class DevicesFindRequest(_message.Message):
         limit: _builtins.int = ...,
         page: _builtins.bytes = ...,
         with_fields: _builtins.bool = ...,
+        until: _builtins.bytes = ...,
+        as_export: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "namespace", b"namespace", "page", b"page", "selection", b"selection", "with_fields", b"with_fields"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["as_export", b"as_export", "limit", b"limit", "namespace", b"namespace", "page", b"page", "selection", b"selection", "until", b"until", "with_fields", b"with_fields"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1235,6 +1253,7 @@ class DevicesFindResponse(_message.Message):
     NEXT_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
     DOUBTS_FIELD_NUMBER: _builtins.int
+    EXPORTED_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Send this as `page` to get the next page. Empty if this is the last page."""
     age_ms: _builtins.int
@@ -1245,6 +1264,12 @@ class DevicesFindResponse(_message.Message):
     def doubts(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDoubt]:
         """The devices examined for this page for which a condition had no clear answer."""
 
+    @_builtins.property
+    def exported(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With `as_export`, each document as a line of JSON that `holdfast device import` reads: `device`, `version`,
+        `row_version` if it has one, the three sections, and in `times` when each of their fields was set.
+        """
+
     def __init__(
         self,
         *,
@@ -1252,10 +1277,11 @@ class DevicesFindResponse(_message.Message):
         next: _builtins.bytes = ...,
         age_ms: _builtins.int = ...,
         doubts: _abc.Iterable[Global___DeviceDoubt] | None = ...,
+        exported: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "documents", b"documents", "doubts", b"doubts", "next", b"next"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "documents", b"documents", "doubts", b"doubts", "exported", b"exported", "next", b"next"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -519,6 +519,7 @@ class RolloutsSurveyRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
     RANK_MAX_FIELD_NUMBER: _builtins.int
+    UNTIL_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     limit: _builtins.int
@@ -529,6 +530,8 @@ class RolloutsSurveyRequest(_message.Message):
     """For workers: only the waiting devices up to this rank. The most recently heard devices have the lowest ranks, and
     devices that already report the values have 65536. Default: all devices.
     """
+    until: _builtins.bytes
+    """For workers: as in DevicesFindRequest. It is ignored if the plan lists its devices."""
     @_builtins.property
     def outcomes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """List the devices with these verdicts or outcomes. If empty, the devices are only counted."""
@@ -542,10 +545,11 @@ class RolloutsSurveyRequest(_message.Message):
         limit: _builtins.int = ...,
         page: _builtins.bytes = ...,
         rank_max: _builtins.int | None = ...,
+        until: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "rank_max", b"rank_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "limit", b"limit", "name", b"name", "namespace", b"namespace", "outcomes", b"outcomes", "page", b"page", "rank_max", b"rank_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "limit", b"limit", "name", b"name", "namespace", b"namespace", "outcomes", b"outcomes", "page", b"page", "rank_max", b"rank_max", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rank_max: _TypeAlias = _typing.Literal["rank_max"]  # noqa: Y015
     _WhichOneofArgType__rank_max: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max"]  # noqa: Y015
