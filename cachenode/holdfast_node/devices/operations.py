@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import zlib
+from functools import lru_cache
 from typing import Any
 
 from holdfast._shared.documents import checks
@@ -52,11 +53,18 @@ def check(field: str, request: Any, batch: Batch, *, is_recorded: bool) -> None:
     checks.check_request(request)
 
 
+@lru_cache
+def _of_one_attempt(kind: Any) -> list[str]:
+    return [name for name in _OF_ONE_ATTEMPT if name in kind.DESCRIPTOR.fields_by_name]
+
+
 def check_of(field: str, request: Any) -> int:
     """Returns a checksum of a request that is the same for all its attempts."""
-    (same := type(request)()).CopyFrom(request)
-    for name in _OF_ONE_ATTEMPT:
-        if hasattr(same, name):
+    same = request
+    for name in _of_one_attempt(kind := request.__class__):
+        if getattr(request, name):
+            if same is request:
+                (same := kind()).CopyFrom(request)
             same.ClearField(name)
     return zlib.crc32(field.encode() + same.SerializeToString())
 

@@ -85,6 +85,10 @@ class ClusterStore:
         self._origin: Origin | None = None  # The origin of the latest result for the followed key.
 
     @property
+    def is_hashed(self) -> bool:
+        return self._context.routing.hashed_by(self.namespace) is not None
+
+    @property
     def has_queues(self) -> bool:
         return self._context.feature_level >= QUEUES_LEVEL
 

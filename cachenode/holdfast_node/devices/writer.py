@@ -61,6 +61,11 @@ PASS_CALLS_MAX, TURN_CALLS_MAX = 256, 64
 SCHEMA_WEIGHT: Final = 4
 """The number of calls for which one counts that is checked against a schema."""
 _RESULT_TAGS: Final = {each.name: varint(each.number << 3 | 2) for each in pb.Result.DESCRIPTOR.fields}
+_WITH_TOKEN: Final = frozenset(
+    each.name
+    for each in pb.Operation.DESCRIPTOR.fields
+    if each.message_type and "with_token" in each.message_type.fields_by_name
+)
 _LINEARIZABLE: Final = int(Level.LINEARIZABLE)
 _MOVED: Final = error(Reason.BUSY, "the shard has moved while the call waited: retry it", retry_after_ms=10)
 _PERMISSIONS_CHANGED: Final = error(
@@ -446,7 +451,7 @@ class DeviceWriter:
             operations.add_age(
                 response, call.age_ms, shard.state.policy.mirror, needs_primary=write.needs_primary
             )
-        if getattr(write.request, "with_token", False):
+        if field in _WITH_TOKEN and write.request.with_token:
             entries = [shard.token_entry(shard.group.applied_index)]
             response.token = wire.token_bytes(Token(context.cluster_id, entries, context.incarnation))
         result = _result_of(field, response)

@@ -206,7 +206,7 @@ class Document(StoredDocument):
         try:
             return Section(name, self._stored[name], self._created_ms)
         except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
-            raise self._foreign() from None
+            raise self.foreign() from None
 
     def patch(
         self,
@@ -233,7 +233,7 @@ class Document(StoredDocument):
         try:
             return dict(patches.loads(self._stored[name].json or "{}"))
         except (ValueError, TypeError, RecursionError):
-            raise self._foreign() from None
+            raise self.foreign() from None
 
     def revision(self, *names: str) -> int:
         """Returns the highest revision of these sections at the time they were read."""
@@ -254,19 +254,19 @@ class Document(StoredDocument):
         try:
             return marks.delta(self.record)
         except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
-            raise self._foreign() from None
+            raise self.foreign() from None
 
     def holders(self) -> dict[patches.Path, marks.Mark]:
         try:
             return marks.holders(self.record)
         except (ValueError, TypeError, RecursionError):
-            raise self._foreign() from None
+            raise self.foreign() from None
 
     def unconfirmed(self) -> list[patches.Path]:
         try:
             return confirmation.beyond_delta(self.record)
         except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
-            raise self._foreign() from None
+            raise self.foreign() from None
 
     def is_unknown(self, name: str) -> bool:
         """Returns whether the section's content is unknown, which is not the same as empty."""
@@ -314,7 +314,7 @@ class Document(StoredDocument):
         self.copy_all(document := pb.DeviceDocument(), with_fields=with_fields)
         return document
 
-    def _revision_of(self, name: str, _stored: DeviceRecord.Section, /) -> int:
+    def revision_of(self, name: str, _stored: DeviceRecord.Section, /) -> int:
         return self._revisions[name]
 
     def copy_all(self, to: pb.DeviceDocument, *, with_fields: bool) -> None:
@@ -322,9 +322,7 @@ class Document(StoredDocument):
         record = self.record
         self.copy_values(to)
         for name in SECTIONS if with_fields else ():
-            fields = getattr(to, name).fields
-            for path, stamp in self.section(name).stamps().items():
-                fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
+            getattr(to, name).MergeFromString(self.section(name).encoded_fields())
         if not record.marks:
             return
         to.delta, to.unfetched = patches.dumps(self.delta()), bool(marks.unfetched(record))
@@ -357,7 +355,7 @@ class Document(StoredDocument):
         if revision < 0 and name == "desired" and self.record.is_partial and self._is_mixed(since):
             return self._overlay(since.removesuffix(MIXED), point)
         if (patch := self.section(name).changes_since(revision)) is not None:
-            fields["patch"] = patches.dumps(patch)
+            fields["patch"] = patches.encoded(patch)
         else:
             fields["patch"], fields["full"] = self._stored[name].json or "{}", True
         return fields
@@ -382,7 +380,7 @@ class Document(StoredDocument):
         else:
             revision = self._revision_at("desired", since, point)
             patch = self.section("desired").overlay_since(revision, self.record.unsent_revisions)
-        return {"point": point + MIXED, "version": self.version, "patch": patches.dumps(patch)}
+        return {"point": point + MIXED, "version": self.version, "patch": patches.encoded(patch)}
 
     def confirm(self, since: str) -> None:
         """Drops the history of `desired` before the resume point `since`, which the device has applied."""

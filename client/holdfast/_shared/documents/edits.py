@@ -55,14 +55,14 @@ class Edit:
                 resent: Json = {}
                 for path, value in again.items():
                     patches.put(resent, path, value)
-                changes.resent, has_changed = patches.dumps(resent), True
+                changes.resent, has_changed = patches.encoded(resent), True
             document.patch(name, patch, replace=self._replace, again=again, section=section)
             if name == "desired" and not self._from_device and (self._replace or (name,) in self._replaced):
                 document.make_known()
             if name == "desired" and is_marked:
                 self._take_over(document, before, untried)
             if changed := patches.difference(before, section.values):
-                setattr(changes, name, patches.dumps(changed))
+                setattr(changes, name, patches.encoded(changed))
                 has_changed = True
         return has_changed
 
@@ -96,11 +96,12 @@ class Edit:
 
     def _sent_again(self, before: Json, document: Document) -> dict[Path, object]:
         """Returns the fields and deletions that change nothing, but must be resent to the device."""
-        if not (self._resend or (before and document.record.reported.json)):
+        given = self._given["desired"]
+        if not (self._resend or _may_restate(before, given)):
             return {}
         same = {
             path: value
-            for path, value in patches.fields(self._given["desired"]).items()
+            for path, value in patches.fields(given).items()
             if patches.is_identical(patches.at(before, path), value)
         }
         if self._resend or not same:
@@ -111,6 +112,14 @@ class Edit:
             for path, value in same.items()
             if value is not None and _has_drifted(reported, path, value)
         }
+
+
+def _may_restate(before: Json, patch: Json) -> bool:
+    """Returns False if a patch gives no field the value that it has."""
+    for name, value in patch.items():
+        if name in before and (type(value) is dict or before[name] == value):
+            return True
+    return False
 
 
 def _has_drifted(reported: Any, path: Path, wanted: object) -> bool:

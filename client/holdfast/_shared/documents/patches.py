@@ -10,6 +10,7 @@ import struct
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal
+from functools import cache
 from typing import Any, Final
 
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
@@ -27,6 +28,8 @@ Path = tuple[str, ...]
 
 _SCALARS: Final = frozenset((str, int, float, bool))
 _LABEL_TYPES: Final = frozenset((str, type(None)))
+_SMALL_BYTES: Final = BYTES_MAX // 2  # no other spelling of its numbers doubles a text
+_WORD: Final = 1 << 63
 _SHAPES: Final = bytes.maketrans(b"123456789[", b"000000000{")
 _LONG_NUMBER: Final = b"0" * 300  # a shorter one cannot exceed INTEGER_BITS_MAX
 _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
@@ -36,18 +39,38 @@ _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
 )
 
 
+@cache
+def _json() -> Any:
+    import msgspec  # help pages import this module, and must stay quick
+
+    return msgspec.json
+
+
+def _decode_error() -> type[Exception]:
+    import msgspec
+
+    return msgspec.DecodeError
+
+
 def dumps(value: object) -> str:
     """Encodes a value as compact JSON, without escaping non-ASCII characters."""
     return "".join(_encode(value, 0))
 
 
+def encoded(values: Json) -> str:
+    """Like `dumps`, for values that were parsed from JSON and checked. It is five times as fast.
+
+    It may spell a number differently, such as 1e16 for 1e+16, but not where that could decide on a limit.
+    """
+    data: bytes = _json().encode(values)
+    return data.decode() if len(data) <= _SMALL_BYTES else dumps(values)
+
+
 def loads(text: str) -> Any:
     """Decodes JSON that `dumps` produced. Raises ValueError if it is malformed."""
-    import msgspec  # help pages import this module, and must stay quick
-
     try:
-        return msgspec.json.decode(text)
-    except msgspec.DecodeError as error:
+        return _json().decode(text)
+    except _decode_error() as error:
         raise ValueError(str(error)) from None
 
 
@@ -102,22 +125,24 @@ class TooDeepError(InvalidError):
         return cls(Reason.INVALID, f"{field}: {message}", field=field)
 
 
+def _is_modest(data: bytes) -> bool:
+    """Returns whether compact JSON is certainly within the limits of size, depth and numbers."""
+    shape = data.translate(_SHAPES)
+    return len(shape) <= _SMALL_BYTES and shape.count(b"{") <= LEVELS_MAX and _LONG_NUMBER not in shape
+
+
 def _unobjectionable(text: str) -> Json | None:
     """Parses a JSON object if its text alone proves that `checked` would accept it. Otherwise returns None.
 
     msgspec refuses half characters and numbers that are not finite. It drops a field that is given twice,
     which leaves a colon less.
     """
-    import msgspec
-
     try:
-        value = msgspec.json.decode(text)
-        shape = msgspec.json.encode(value).translate(_SHAPES)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+        data = _json().encode(value := _json().decode(text))
+    except (_decode_error(), ValueError, RecursionError):
         return None
-    is_small = len(shape) <= BYTES_MAX and shape.count(b"{") <= LEVELS_MAX and _LONG_NUMBER not in shape
     colons = text.count(":") + ("\\" in text and text.lower().count("\\u003a"))
-    return value if is_small and type(value) is dict and shape.count(b":") == colons else None
+    return value if type(value) is dict and data.count(b":") == colons and _is_modest(data) else None
 
 
 def parsed(text: str, section: str) -> Json:
@@ -158,13 +183,20 @@ def _copy(value: Any, path: tuple[object, ...], seen: Iterator[int]) -> Any:
         return [_copy(item, (*path, at), seen) for at, item in enumerate(value)]
     if not isinstance(value, (dict, Mapping)):  # the test for a Mapping is slow
         raise wrong_type(where(path), "str, int, float, bool, None, list or dict", value)
-    return {_name(name, path): _copy(item, (*path, name), seen) for name, item in value.items()}
+    copied = {}
+    for name, item in value.items():
+        if type(name) is not str or not name.isascii():
+            _check_name(name, path)
+        kind = type(item)
+        is_plain = item.isascii() if kind is str else kind is bool or (kind is int and -_WORD < item < _WORD)
+        copied[name] = item if is_plain and next(seen) <= BYTES_MAX else _copy(item, (*path, name), seen)
+    return copied
 
 
-def _name(name: object, path: tuple[object, ...]) -> Any:
+def _check_name(name: object, path: tuple[object, ...]) -> None:
     if not isinstance(name, str):
         raise wrong_type(where((*path, name)), "named by a str", name)
-    return _scalar(name, path)
+    _scalar(name, path)
 
 
 def _scalar(value: Any, path: tuple[object, ...]) -> Any:
@@ -194,10 +226,28 @@ def check_count(count: int, section: str, verb: str = "has") -> None:
 def patch_of(text: str, section: str) -> Json:
     """Parses the patch of a request and checks all limits."""
     patch = parsed(within_size(text, section), section)
+    _check_fields(patch, text, section)
+    return patch
+
+
+def text_of(patch: Json, section: str) -> str:
+    """Encodes a patch of plain JSON types, and checks all limits as `patch_of` would."""
+    try:
+        data = _json().encode(patch)
+    except (ValueError, RecursionError):
+        data = b"null"
+    if b"null" in data or not _is_modest(data):  # msgspec writes null for a number that is not finite
+        patch_of(text := dumps(patch), section)
+    else:
+        _check_fields(patch, text := data.decode(), section)
+    return text
+
+
+def _check_fields(patch: Json, text: str, section: str) -> None:
     # A JSON Pointer escapes two characters. A text that is shorter than a path has few fields too.
     is_short = len(text.encode()) + text.count("/") + text.count("~") <= PATH_BYTES_MAX
     if is_short and (section != "labels" or _LABEL_TYPES.issuperset(map(type, patch.values()))):
-        return patch
+        return
     leaves = fields(patch)
     check_count(len(leaves), section)
     for path, value in leaves.items():
@@ -205,7 +255,6 @@ def patch_of(text: str, section: str) -> Json:
             raise invalid(where((section, *path)), f"its path has more than {PATH_BYTES_MAX} bytes")
         if section == "labels" and (len(path) > 1 or not isinstance(value, str | None)):
             raise invalid(where((section, path[0])), "the value of a label must be a string")
-    return patch
 
 
 # ---- documents ----

@@ -13,11 +13,13 @@ from __future__ import annotations
 import operator
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping
+from functools import lru_cache
 from itertools import accumulate, count, pairwise
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.patches import Json, Path, is_identical
+from holdfast._shared.varints import varint
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 UNCONFIRMED_MAX: Final = 1000
@@ -58,6 +60,22 @@ def _indexes(tree: Tree) -> list[int]:
     return indexes
 
 
+@lru_cache(maxsize=4096)
+def _field_start(above: Path, name: str, stamp_bytes: int) -> bytes:
+    """Encodes an element of DeviceSection.fields up to its stamp. A fleet repeats its paths."""
+    path = patches.pointer((*above, name)).encode()
+    start = b"\x0a" + varint(len(path)) + path
+    return b"\x22" + varint(len(start) + stamp_bytes) + start
+
+
+def _add_fields(parts: list[bytes], tree: Tree, stamps: list[bytes], above: Path) -> None:
+    for name, each in tree.items():
+        if type(each) is dict:
+            _add_fields(parts, each, stamps, (*above, name))
+        else:
+            parts += _field_start(above, name, len(stamps[each])), stamps[each]
+
+
 def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
     """Returns the fields that were set at or after the stamp with the index `first`, as a patch."""
     fields: Json = {}
@@ -83,8 +101,8 @@ def _patched(before: Json, tree: Tree, patch: Json, index: int, replace: bool) -
             continue
         each = tree.get(name)
         if type(given) is dict:
-            inner = (before[name], each) if type(each) is dict else ({}, {})
-            given, inner_stamps = _patched(*inner, given, index, replace)  # noqa: PLW2901 - now it is merged
+            old, old_stamps = (before[name], each) if type(each) is dict else ({}, {})
+            given, inner_stamps = _patched(old, old_stamps, given, index, replace)  # noqa: PLW2901 - merged
             if given:
                 values[name], stamps[name] = given, inner_stamps
                 continue
@@ -153,6 +171,16 @@ class Section:
             path: Stamp(self._revisions[index], self._created_ms + self._times_ms[index])
             for path, index in patches.fields(self._tree).items()
         }
+
+    def encoded_fields(self) -> bytes:
+        """Encodes the stamps as DeviceSection.fields. Joining bytes is five times as fast as protobuf."""
+        parts: list[bytes] = []
+        stamps = [
+            b"\x10%b\x18%b" % (varint(revision), varint(max(0, self._created_ms + time_ms)))
+            for revision, time_ms in zip(self._revisions, self._times_ms, strict=True)
+        ]
+        _add_fields(parts, self._tree, stamps, ())
+        return b"".join(parts)
 
     def deletions(self) -> dict[Path, int]:
         """Returns the revisions of the recently deleted fields that are still missing."""
@@ -225,7 +253,7 @@ class Section:
             self._backdate(tree, index, times_ms, now_ms)
         used = _indexes(tree)
         patches.check_count(len(used), self._name, "would have")
-        self._stored.json = patches.within_size(patches.dumps(values), self._name, "would have")
+        self._stored.json = patches.within_size(patches.encoded(values), self._name, "would have")
         if self._deleted:
             present = patches.fields(tree)
             self._deleted = {path: at for path, at in self._deleted.items() if path not in present}
@@ -280,7 +308,9 @@ class Section:
         trail = [revision for revision in self._trail if revision >= floor]
         del self._stored.trail[len(trail) :]
         self._deleted = {
-            path: index for path, index in self._deleted.items() if trail and self._revisions[index] > trail[-1]
+            path: index
+            for path, index in self._deleted.items()
+            if trail and self._revisions[index] > trail[-1]
         }
 
     def _forgotten_at(self) -> int:

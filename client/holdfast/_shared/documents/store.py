@@ -44,6 +44,10 @@ class Store(Protocol):
         """The namespace's rules, as far as they are known here."""
 
     @property
+    def is_hashed(self) -> bool:
+        """Whether the namespace places its keys by their hashes."""
+
+    @property
     def has_queues(self) -> bool:
         """Whether the cluster's feature level supports change queues."""
 

@@ -58,15 +58,15 @@ class StoredDocument:
             self._data = unpacked(value)
             self.record = record = _parse_record(self._data)
         except (DecodeError, zlib.error):
-            raise self._foreign() from None
+            raise self.foreign() from None
         self.version, self._created_ms = record.version, record.created_ms
         self._unsealed_until = record.unsealed_until
         self._is_withheld = False
         if key_revision and not (self._created_ms and value.startswith(_PREFIXES)):
-            raise self._foreign()
+            raise self.foreign()
         self.is_sealed = home is None or value.endswith(home.seal(device, key_revision))
 
-    def _foreign(self) -> HoldfastError:
+    def foreign(self) -> HoldfastError:
         message = (
             f"key {self.device!r} holds no device document: give devices their own namespace, or use `del`"
         )
@@ -94,16 +94,16 @@ class StoredDocument:
         try:
             to.delta = patches.delta_text(desired, reported)
         except (ValueError, TypeError, AttributeError, RecursionError):
-            raise self._foreign() from None
+            raise self.foreign() from None
 
     def _copy_section(self, name: str, stored: DeviceRecord.Section, to: pb.DeviceSection) -> str:
         revision, text = 0, stored.json
         if text:
-            to.revision = revision = self._revision_of(name, stored)
+            to.revision = revision = self.revision_of(name, stored)
         to.json, to.point = text or "{}", self._point_at(name, revision)
         return text
 
-    def _revision_of(self, _name: str, stored: DeviceRecord.Section, /) -> int:
+    def revision_of(self, _name: str, stored: DeviceRecord.Section, /) -> int:
         if not (revisions := stored.revisions):
             return 0
         return last if 0 < (last := revisions[-1]) < self.key_revision else self.key_revision

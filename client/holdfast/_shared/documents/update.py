@@ -78,6 +78,8 @@ class Update(Patching):
             response.superseded = True
             return False
         self._has_changed = self._edit.apply(document, response.changes)
+        if "desired" not in self.texts:
+            response.desired_revision = document.revision("desired")
         if row is not None:
             document.set_row_version(row.version)
         else:
