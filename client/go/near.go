@@ -185,23 +185,29 @@ func (n *nearCache) keep(key nearKey, result *pb.Result, readAt time.Time, proof
 	n.entries.Set(key, entry)
 }
 
-// overlap spoils the running reads of a name, and removes its documents. It returns the entry of its value, or nil. It
-// needs the lock.
-func (n *nearCache) overlap(name string) *nearEntry {
-	for _, view := range [...]pb.DevicesGetRequest_View{pb.DevicesGetRequest_VIEW_DESIRED, pb.DevicesGetRequest_VIEW_VALUES} {
-		delete(n.reads, nearKey{name, view})
-		n.entries.Invalidate(nearKey{name, view})
+// overlap spoils the running reads of a name, and removes its documents, but not its settings if they stay the same. It
+// returns the entry of its value, or nil. It needs the lock.
+func (n *nearCache) overlap(name string, hasSameSettings bool) *nearEntry {
+	if !hasSameSettings {
+		n.drop(nearKey{name, pb.DevicesGetRequest_VIEW_DESIRED})
 	}
+	n.drop(nearKey{name, pb.DevicesGetRequest_VIEW_VALUES})
 	delete(n.reads, nearKey{name: name})
 	held, _ := n.entries.GetEntryQuietly(nearKey{name: name})
 	return held.Value
+}
+
+// drop needs the lock.
+func (n *nearCache) drop(key nearKey) {
+	delete(n.reads, key)
+	n.entries.Invalidate(key)
 }
 
 func (n *nearCache) applyEvent(event *pb.Event, hasValue bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	key := nearKey{name: string(event.Key)}
-	held := n.overlap(key.name)
+	held := n.overlap(key.name, event.SameSettings != nil)
 	if held == nil || held.result.Revision >= event.Revision {
 		return
 	}
@@ -225,16 +231,27 @@ func (n *nearCache) applyWrite(ctx context.Context, k *call, hasSucceeded bool) 
 		n.forgetPrefix(k.deletedPrefix)
 	case put != nil && put.TtlMs == 0 && hasSucceeded && !actsForAnother(ctx):
 		n.applyPut(string(k.key), put.Value, k.result.Revision)
+	case hasSucceeded && k.result.GetUpdateDevice().GetDesiredRevision() != 0:
+		n.applyReport(string(k.key), k.result.UpdateDevice.DesiredRevision)
 	default:
 		n.forget(string(k.key))
 	}
+}
+
+// applyReport removes all that is held of a device, except settings with the revision that the report has found.
+func (n *nearCache) applyReport(name string, desiredRevision uint64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	held, isHeld := n.entries.GetEntryQuietly(nearKey{name, pb.DevicesGetRequest_VIEW_DESIRED})
+	n.overlap(name, isHeld && held.Value.result.GetGetDevice().GetDocument().GetDesired().GetRevision() == desiredRevision)
+	n.entries.Invalidate(nearKey{name: name})
 }
 
 // applyPut replaces an older value. That it is still held shows that the watch has reported no later change.
 func (n *nearCache) applyPut(name string, value []byte, revision uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if held := n.overlap(name); held != nil && held.result.Revision != 0 && held.result.Revision < revision {
+	if held := n.overlap(name, false); held != nil && held.result.Revision != 0 && held.result.Revision < revision {
 		n.keep(nearKey{name: name}, &pb.Result{Value: bytes.Clone(value), Revision: revision}, held.readAt, held.proof)
 	} else if held != nil && (held.result.Revision != revision || !bytes.Equal(held.result.Value, value)) {
 		n.entries.Invalidate(nearKey{name: name})
@@ -246,7 +263,7 @@ func (n *nearCache) forget(name string) {
 	if n.watchOf(name) != nil {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.overlap(name)
+		n.overlap(name, false)
 		n.entries.Invalidate(nearKey{name: name})
 	}
 }

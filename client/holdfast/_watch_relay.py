@@ -238,7 +238,7 @@ class WatchRelay:
         forgotten = (
             [EVERYWHERE] if response.start_over else [KeyRange(p.start, p.end) for p in response.forget]
         )
-        events = self._by_part(wire.watch_events(response), watch)
+        events = self._by_part(watch.events_in(response), watch)
         for part, chunk in parts:
             part.attempts, part.tried, part.refused_at = 0, 0, None
             if any(not places.intersect(part.keys).is_empty() for places in forgotten):

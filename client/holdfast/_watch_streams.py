@@ -222,7 +222,7 @@ class WatchSubscriptions:
             self._add_to_seen(stream, part, response)
         if response.events or point is not None or response.caught_up:
             part.attempts, part.tried, part.refused_at = 0, 0, None
-            watch.feed(part, wire.watch_events(response), point, caught_up=response.caught_up)
+            watch.feed(part, watch.events_in(response), point, caught_up=response.caught_up)
         if response.HasField("cancelled"):
             self._cancelled(stream, part, watch, response)
         elif watch.is_full(part):

@@ -30,10 +30,11 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, NoReturn, Protocol, Self
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, Self
 
 from holdfast._process import fork_guard
 from holdfast._process.home_loop import HomeLoop, running_loop
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, InvalidTypeError, Reason
 from holdfast.keys import KeyRange
 from holdfast.token import other_origin
@@ -248,6 +249,10 @@ class Watch:
         return event._replace(value=value, previous=event.previous if self.with_previous else None)
 
     # ---- called by the driver ----
+
+    def events_in(self, response: Any) -> list[Event]:
+        """Decodes the events of a node's response, for `feed`."""
+        return wire.watch_events(response)
 
     def feed(
         self,

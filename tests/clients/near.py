@@ -2,6 +2,9 @@
 
 Every key and device has one writer, which counts upwards. A read must return at least the number that was
 acknowledged one bound before it began, and at least the number that its own client has written by then.
+
+Devices also report. One device is deleted and restored too, and a read must return what it had at some moment
+within the bound.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from functools import partial
 from pathlib import Path
 
 import grpc
+from holdfast._shared.documents.document import Document
 from holdfast.v1 import cache_pb2, cache_pb2_grpc, devices_pb2, devices_pb2_grpc
 from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.cluster.links import CLIENTS, between
@@ -33,6 +37,26 @@ READ_PACE_S = 0.02
 WRITE_PACE_S = 0.5
 READS_AT_ONCE = 200
 SHARED = [f"{kind}/{number}" for kind in ("key", "device") for number in range(3)]
+CHANGING = "device/changing"
+STUB_TIMEOUT_S = 2
+
+
+class States:
+    """The numbers that one device has had. Each is listed with the earliest and latest time of its write."""
+
+    def __init__(self) -> None:
+        self.written = [(0, 0.0, 0.0, True)]
+
+    async def write(self, number: int, call) -> None:
+        began = time.monotonic()
+        self.written.append((number, began, began + 2 * STUB_TIMEOUT_S, False))
+        with suppress(grpc.aio.AioRpcError):
+            await call
+            self.written[-1] = number, began, time.monotonic(), True
+
+    def possible_since(self, moment: float) -> set[int]:
+        certain_from = max(began for _, began, ended, is_done in self.written if is_done and ended <= moment)
+        return {number for number, _, ended, _ in self.written if ended >= certain_from}
 
 
 class Writes:
@@ -64,8 +88,12 @@ class Reader:
                 number = int((await asked(self._client, "get", key=key, **level) or {"value": 0})["value"])
             else:
                 settings = await asked(self._client, "device_get_desired", device=key, **level)
-                number = json.loads(settings)["n"] if settings else 0
+                number = json.loads(settings).get("n", 0) if settings else 0
             self.reads += 1
+            if key == CHANGING:
+                if number not in (possible := self._writes[key].possible_since(began - BOUND_S)):
+                    self.problems.append(f"{key} was {number}, but had to be one of {possible}")
+                return
             self.stale_reads += number < self._writes[key].at(began)
             if number < (least := self._writes[key].at(began - BOUND_S * (key not in self.own))):
                 self.problems.append(f"{key} was {number}, but had to be at least {least}")
@@ -74,7 +102,7 @@ class Reader:
         """A read does not wait for the one before, so that a miss in a partition hides no later hit."""
         slots = asyncio.Semaphore(READS_AT_ONCE)
         async with asyncio.TaskGroup() as reads:
-            for key in itertools.cycle([*SHARED, *self.own]):
+            for key in itertools.cycle([*SHARED, CHANGING, *self.own]):
                 await slots.acquire()
                 reads.create_task(self.read(key)).add_done_callback(lambda _: slots.release())
                 await asyncio.sleep(READ_PACE_S)
@@ -92,6 +120,9 @@ class Reader:
                     return
             else:
                 self._writes[key].add(number)
+                with suppress(Failed):
+                    if key.startswith("device/"):
+                        await ask("device_report", device=key, value=json.dumps({"n": number}))
                 await self.read(key)
             await asyncio.sleep(WRITE_PACE_S)
 
@@ -110,7 +141,40 @@ async def write_shared(channel: grpc.aio.Channel, key: str, writes: Writes) -> N
                     devices_pb2.DevicesUpdateRequest(namespace=NAMESPACE, device=key, row=row), timeout=2
                 )
                 writes.add(number)
+                await report(devices, key, number)
         await asyncio.sleep(WRITE_PACE_S)
+
+
+async def report(devices, device: str, number: int) -> None:
+    request = devices_pb2.DevicesSyncRequest(namespace=NAMESPACE, device=device, reported=f'{{"r":{number}}}')
+    await devices.Sync(request, timeout=STUB_TIMEOUT_S)
+
+
+async def change_in_every_way(channel: grpc.aio.Channel, states: States) -> None:
+    """Updates a device, restores its earlier bytes, and deletes it. Each state outlasts the bound."""
+    cache, devices = cache_pb2_grpc.CacheStub(channel), devices_pb2_grpc.DevicesStub(channel)
+    key, named = {"namespace": NAMESPACE, "key_text": CHANGING}, {"namespace": NAMESPACE, "device": CHANGING}
+    backup = None
+
+    async def hold(number: int, method, request) -> None:
+        await states.write(number, method(request, timeout=STUB_TIMEOUT_S))
+        for count in range(3):
+            await asyncio.sleep(WRITE_PACE_S)
+            with suppress(grpc.aio.AioRpcError):
+                await report(devices, CHANGING, count)
+
+    for number in itertools.count(1):
+        await hold(
+            number, devices.Update, devices_pb2.DevicesUpdateRequest(**named, desired=f'{{"n":{number}}}')
+        )
+        if backup is not None:
+            await hold(backup[0], cache.Put, cache_pb2.PutRequest(key=key, put={"value": backup[1]}))
+        with suppress(grpc.aio.AioRpcError):
+            value = (await cache.Get(cache_pb2.GetRequest(key=key), timeout=STUB_TIMEOUT_S)).item.value
+            backup = (
+                (Document(CHANGING, value, 2**40, 0).values("desired").get("n", 0), value) if value else None
+            )
+        await hold(0, devices.Delete, devices_pb2.DevicesDeleteRequest(**named))
 
 
 class Run:
@@ -157,7 +221,7 @@ class Run:
 
 async def check(home: Path, drivers: dict, planted: dict, *, rounds: int = 1) -> dict[str, Reader]:
     """drivers, planted: commands by name. Returns each client's reader, with its verdict."""
-    cluster, writes, readers = Cluster(home), defaultdict(Writes), {}
+    cluster, writes, readers = Cluster(home), defaultdict(Writes, {CHANGING: States()}), {}
     commands = drivers | {f"planted {name}": command for name, command in planted.items()}
     async with faults.staged(cluster, commands, {}, evicts=False) as stage:
         for name, driver in stage.drivers.items():
@@ -175,6 +239,7 @@ async def check(home: Path, drivers: dict, planted: dict, *, rounds: int = 1) ->
             asyncio.TaskGroup() as group,
         ):
             work = [write_shared(channel, key, writes[key]) for key in SHARED]
+            work.append(change_in_every_way(channel, writes[CHANGING]))
             for reader in readers.values():
                 work += [reader.read_in_turn(), *map(reader.write_in_turn, reader.own)]
             tasks = list(map(group.create_task, work))

@@ -324,6 +324,37 @@ def test_a_near_cache_holds_the_settings_of_devices(connect, cluster, key):
     assert get() is None
 
 
+def is_in_memory(client, cluster, **request):
+    with frozen(cluster):
+        return bool(wait([client.send("device_get_desired", **request)], 2).done)
+
+
+def test_the_reports_of_others_leave_settings_in_memory_but_not_the_version(connect, cluster, key):
+    client, other = connect(namespace="fleet", near={"prefixes": [key]}), connect(namespace="fleet")
+    request = {"device": f"{key}lamp", **FROM_MEMORY}
+    other("device_update", device=request["device"], desired='{"n": 1}')
+    warm(client, cluster, "device_get_desired", **request)
+    warm(client, cluster, "device_get", **request)
+
+    version = other("device_report", device=request["device"], value='{"n": 1}')
+    eventually(lambda: client("device_get", **request)["version"] == version, "the report arrives")
+
+    assert is_in_memory(client, cluster, **request)
+
+
+@packages
+def test_an_own_report_leaves_settings_in_memory(connect, cluster, key):
+    client = connect(namespace="fleet", near={"prefixes": [key]})
+    request = {"device": f"{key}lamp", **FROM_MEMORY}
+    client("device_update", device=request["device"], desired='{"n": 1}')
+    warm(client, cluster, "device_get_desired", **request)
+
+    for number in range(2):
+        client("device_report", device=request["device"], value=json.dumps({"n": number}))
+
+    assert is_in_memory(client, cluster, **request)
+
+
 @packages
 def test_get_or_load_uses_the_near_cache(cache, connect, cluster, database, key):
     assert refusal(cache, max_staleness_ms=HOUR) == "INVALID"

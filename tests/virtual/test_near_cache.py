@@ -8,6 +8,7 @@ import holdfast
 import pytest
 from holdfast import NearCache, Step
 
+from tests.virtual.devices import SPACE, fleet
 from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.world import until
 
@@ -85,3 +86,35 @@ async def test_memory_is_bounded(cluster):
 
     await until(is_filled, "the near cache keeps values")
     assert len(entries.by_key) < 100
+
+
+@with_cluster(1)
+async def test_held_settings_follow_the_version_of_reports_and_end_with_any_other_change(cluster):
+    """A restore of the same settings changes their point, and a row its row version."""
+    other = await fleet(cluster)
+    client = await cluster.client(SPACE, near_cache=NearCache(""))
+    await other.devices.update("lamp", {"a": 1}, row_version=1)
+    stored = (await other.get("lamp")).value
+    await followed(client, "absent")
+    changes = [
+        (lambda: other.devices.sync("lamp", reported={"a": 1}), True),
+        (lambda: other.devices.update("lamp", labels={"site": "oslo"}), True),
+        (lambda: other.devices.update("lamp", {"a": 1}, resend=True), False),
+        (lambda: other.devices.update("lamp", {"a": 1}, row_version=2), False),
+        (lambda: other.put("lamp", stored), False),
+        (lambda: other.put("lamp", stored), False),
+        (lambda: other.devices.delete("lamp"), False),
+    ]
+    for change, stays in changes:
+        for _ in range(2):  # the first read of a copy writes it
+            await client.devices.get_desired("lamp", bound_ms=HOUR_MS)
+            await asyncio.sleep(0.2)
+        assert b"lamp" in client._backend.entries.by_key
+        await change()
+        await asyncio.sleep(0.2)
+        assert (b"lamp" in client._backend.entries.by_key) == stays
+        held, true = (
+            await client.devices.get_desired("lamp", bound_ms=HOUR_MS),
+            await other.devices.get_desired("lamp"),
+        )
+        assert (held, held and vars(held)) == (true, true and vars(true))

@@ -33,6 +33,7 @@ from holdfast_node.cache.state import State
 from holdfast_node.config import Config, peer_address, split_address
 from holdfast_node.devices.guards import device_guards
 from holdfast_node.devices.reads import searched_page
+from holdfast_node.devices.same_settings import with_same_settings
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.stream_operations import StreamOperations
 from holdfast_node.jobs.guards import JobGuards, check_range
@@ -424,7 +425,7 @@ class NodeParts:
             node=self.config.node,
             policy=core.policy_of(entry.namespace),
             clock=self._clock,
-            encode_event=convert.event_encoder(entry.units),
+            encode_event=with_same_settings(convert.event_encoder(entry.units)),
             filter_page=searched_page,
             strict_ttl=space.strict_ttl if space is not None else False,
             watch_budget=self._budget,

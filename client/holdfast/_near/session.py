@@ -31,6 +31,8 @@ from holdfast._shared.system import elapsed_ms
 from holdfast._watch_streams import WatchSubscriptions
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Event, Level, NearCache, Reading, Served, WatchPoint
+from holdfast.v1.cache_pb2 import SameSettings
+from holdfast.v1.devices_pb2 import DevicesGetResponse
 from holdfast.watch import Watch, WatchPart
 
 PREFIXES_MAX: Final = 100
@@ -57,8 +59,14 @@ class _Load(NamedTuple):
     waiting: list[tuple[asyncio.Future[Answer], int, int]]  # (future, age of the read when it joined, bound)
 
 
+class _Report(Event):
+    """A write of a device that has left its settings alone."""
+
+    same_settings: SameSettings
+
+
 class _InvalidationWatch(Watch):
-    """A watch that invalidates each changed key immediately instead of buffering its event.
+    """A watch that applies each change to the near cache immediately instead of buffering its event.
 
     The key is therefore gone before a later response can prove the watch to be up to date.
     """
@@ -66,16 +74,28 @@ class _InvalidationWatch(Watch):
     shows_events = False
 
     def __init__(
-        self, driver: WatchSubscriptions, namespace: str, prefix: bytes, forget: Callable[[bytes], None]
-    ) -> None:
-        self._forget = forget
+        self, driver: WatchSubscriptions, namespace: str, prefix: bytes, forget: Callable[[bytes], None],
+        follow_report: Callable[[bytes, SameSettings], None],
+    ) -> None:  # fmt: skip
+        self._forget, self._follow_report = forget, follow_report
         super().__init__(driver, namespace, key_range(prefix), keys_only=True)
+
+    def events_in(self, response: Any) -> list[Event]:
+        events = super().events_in(response)
+        for at, message in enumerate(response.events):
+            if message.HasField("same_settings"):
+                events[at] = report = _Report(*events[at])
+                report.same_settings = message.same_settings
+        return events
 
     def feed(
         self, part: WatchPart, events: Iterable[Event], point: WatchPoint | None, *, caught_up: bool = False
     ) -> None:
         for event in events:
-            self._forget(event.key)
+            if type(event) is _Report:
+                self._follow_report(event.key, event.same_settings)
+            else:
+                self._forget(event.key)
         super().feed(part, (), point, caught_up=caught_up)
         self._items.clear()
 
@@ -120,6 +140,24 @@ class NearSession(Session):
         else:
             self.entries.remove(key)
             self._loads.pop(key, None)
+
+    def _follow_report(self, key: bytes, same: SameSettings) -> None:
+        """Keeps only the settings of a device, and gives them the document's new version."""
+        entry = self.entries.by_key.get(key)
+        self._loads.pop(key, None)
+        if entry is None:
+            return
+        response = (
+            DevicesGetResponse.FromString(entry.reading.value or b"") if entry.form & Form.DESIRED else None
+        )
+        if response is None or response.document.created_ms != same.created_ms:
+            self.entries.remove(key)
+            return
+        response.document.version = max(response.document.version, same.version)  # the read may be newer
+        current = entry.reading._replace(value=response.SerializeToString())
+        kept = Entry(key, current, entry.read_ms, entry.part, Form.DESIRED)
+        kept.is_used = entry.is_used
+        self.entries.add(key, kept)
 
     # ---- calls ----
 
@@ -262,7 +300,9 @@ class NearSession(Session):
             if known is None or known.over:
                 if known is not None:
                     self.log.near_cache_unwatched(prefix, str(known._failure))
-                self._watches[prefix] = _InvalidationWatch(driver, self._namespace, prefix, self.forget)
+                self._watches[prefix] = _InvalidationWatch(
+                    driver, self._namespace, prefix, self.forget, self._follow_report
+                )
 
     def _touch(self) -> None:
         now, served = elapsed_ms(), self.entries.served

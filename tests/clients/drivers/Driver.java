@@ -95,6 +95,9 @@ public record Driver(JsonObject fields) {
                 var updated = client.devices().update(text("device"), update);
                 yield Map.of("version", updated.version(), "revision", "" + updated.revision());
             }
+            case "device_report" -> client.devices()
+                    .update(text("device"), DeviceUpdate.reported(text("value")))
+                    .version();
             case "device_update_row" -> client.devices()
                     .update(text("device"), DeviceUpdate.row(number("row_version"), text("desired")))
                     .isSuperseded();

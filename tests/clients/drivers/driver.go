@@ -251,6 +251,9 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		update := holdfast.DeviceUpdate{Desired: json.RawMessage(r.Desired)}
 		updated, err := c.UpdateDevice(ctx, r.Device, update, options[holdfast.DeviceCondition](r)...)
 		return object{"version": updated.Version, "revision": fmt.Sprint(updated.Revision)}, err
+	case "device_report":
+		updated, err := c.UpdateDevice(ctx, r.Device, holdfast.DeviceUpdate{Reported: json.RawMessage(r.Value)})
+		return updated.Version, err
 	case "device_delete":
 		return c.DeleteDevice(ctx, r.Device, options[holdfast.DeviceCondition](r)...)
 	case "device_watch":

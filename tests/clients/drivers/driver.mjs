@@ -188,6 +188,8 @@ const operations = {
   },
   device_update_row: async (client, { device, desired, rowVersion }) =>
     (await client.devices.update(device, JSON.parse(desired), { rowVersion: BigInt(rowVersion) })).superseded,
+  device_report: async (client, { device, value }) =>
+    (await client.devices.update(device, undefined, { reported: JSON.parse(value) })).version,
   device_delete: (client, { device, ...options }) => client.devices.delete(device, options),
   async device_watch(client, { device, ...options }, { id }) {
     for await (const { kind, patch, point } of client.devices.watch(device, options)) {

@@ -82,6 +82,8 @@ async def perform_on_device(number, devices, op, given):
         case "device_update":
             updated = await devices.update(**given)
             return {"version": updated.version, "revision": str(int(updated))}
+        case "device_report":
+            return (await devices.update(given["device"], reported=json.loads(given["value"]))).version
         case "device_delete":
             return await devices.delete(**given)
         case "device_watch":
@@ -127,7 +129,7 @@ async def perform(number, name, op, given):
                 )
         case "burst":
             return await burst(client, **given)
-        case "device_get" | "device_get_desired" | "device_update" | "device_delete" | "device_watch":
+        case _ if op.startswith("device_"):
             return await perform_on_device(number, client.devices, op, given)
         case "connect_bare":
             options = [("grpc.service_config", given["service_config"])]

@@ -122,7 +122,7 @@ export class NearCache {
 
   applyEvent(event: Event__Output): void {
     const key = event.key.toString("latin1");
-    const held = this.overlap(key);
+    const held = this.overlap(key, Boolean(event.sameSettings));
     const revision = BigInt(event.revision);
     if (!held || held.revision >= revision) return;
     const hasLastingValue = this.settings.receiveValues && event.kind === "KIND_PUT" && !Number(event.deadlineMs);
@@ -138,8 +138,10 @@ export class NearCache {
     } finally {
       const { key = "", orderedKeys, deletedPrefix } = write;
       const value = write.lastingValue?.();
+      const desiredRevision = result === undefined ? undefined : write.desiredRevision?.(result);
       if (deletedPrefix !== undefined) this.forgetPrefix(deletedPrefix);
       else if (value && result instanceof Result) this.applyPut(key, value, result.revision);
+      else if (desiredRevision) this.applyReport(key, desiredRevision);
       else for (const written of orderedKeys.length ? orderedKeys : [key]) this.forget(written);
     }
   }
@@ -150,6 +152,13 @@ export class NearCache {
 
   private forget(key: Binary): void {
     if (this.overlap(key)) this.drop(idOf(key));
+  }
+
+  /** Removes all that is held of a device, except settings with the revision that the report has found. */
+  private applyReport(key: Binary, desiredRevision: bigint): void {
+    const held = this.entries.peek(idOf(key, "DESIRED"))?.document?.desired;
+    this.overlap(key, BigInt(held?.revision ?? 0) === desiredRevision);
+    this.drop(idOf(key));
   }
 
   /** If an older value is still held, the watch has reported no later change. */
@@ -165,9 +174,12 @@ export class NearCache {
     else this.drop(idOf(key));
   }
 
-  /** Spoils the running reads of a key, and removes its documents. Returns the entry of its value. */
-  private overlap(key: Binary): Entry | undefined {
-    this.drop(idOf(key, "DESIRED"));
+  /**
+   * Spoils the running reads of a key, and removes its documents, but not its settings if they stay the same.
+   * Returns the entry of its value.
+   */
+  private overlap(key: Binary, hasSameSettings = false): Entry | undefined {
+    if (!hasSameSettings) this.drop(idOf(key, "DESIRED"));
     this.drop(idOf(key, "VALUES"));
     this.reads.delete(idOf(key));
     return this.entries.peek(idOf(key));

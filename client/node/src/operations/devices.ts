@@ -171,6 +171,10 @@ export class UpdateDevice extends DeviceOperation<Updated> implements Operation<
     const updated = decode<Updated>("DevicesUpdateResponse", response);
     return { value: updated, token: optionalToken(updated.token) };
   }
+
+  desiredRevision(updated: Updated): bigint {
+    return BigInt(updated.desiredRevision ?? 0);
+  }
 }
 
 /** Reads the document, and then deletes only that one: an attempt that arrives late must spare its successor. */

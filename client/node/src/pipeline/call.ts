@@ -76,6 +76,8 @@ export interface Operation<Value = unknown> {
   readonly isUrgent?: boolean;
   /** Returns a view of the value, if it is a put without a TTL. */
   lastingValue?(): Buffer | undefined;
+  /** Returns the revision of the settings that a device's report has found, or else 0. */
+  desiredRevision?(result: Value): bigint;
   /** Of the method for its next unary request. */
   readonly path: string;
   request(attempt: Attempt): Buffer;

@@ -8,6 +8,7 @@ import holdfast.v1.CacheOuterClass.Operation;
 import holdfast.v1.CacheOuterClass.Result;
 import holdfast.v1.DevicesOuterClass.DevicesGetRequest.View;
 import holdfast.v1.DevicesOuterClass.DevicesGetResponse;
+import holdfast.v1.DevicesOuterClass.DevicesUpdateResponse;
 import holdfast.v1.Types.Level;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -25,7 +26,6 @@ final class NearCache {
     private static final int ENTRY_BYTES = 512;
 
     private static final int BOUND_MS_MAX = 3_600_000;
-    private static final List<View> DOCUMENT_VIEWS = List.of(View.VIEW_DESIRED, View.VIEW_VALUES);
 
     /** One form in which a key can be read: as a value, or as a view of a device's document. */
     record Key(ByteString name, View view) {
@@ -155,7 +155,7 @@ final class NearCache {
     }
 
     void applyEvent(Event event, boolean hasValue) {
-        var held = overlap(event.getKey());
+        var held = overlap(event.getKey(), event.hasSameSettings());
         if (held == null || held.result.getRevision() >= event.getRevision()) return;
         boolean isLastingPut = event.getKind() == Event.Kind.KIND_PUT && event.getDeadlineMs() == 0;
         // A missing key has no revision, so the event may be older than that read.
@@ -176,9 +176,17 @@ final class NearCache {
             applyPut(call.key, write.operation().getPut().getValue(), write.result.getRevision());
         } else {
             for (var name : call.keys()) {
-                if (overlap(name) != null) entries.invalidate(Key.ofValue(name));
+                if (overlap(name, confirmsSettings(call)) != null) entries.invalidate(Key.ofValue(name));
             }
         }
+    }
+
+    /** Whether a write is a report that has found the settings which are held. */
+    private boolean confirmsSettings(Call<?> call) {
+        if (call.failure != null || !(call.result instanceof DevicesUpdateResponse done)) return false;
+        var held = entries.policy().getIfPresentQuietly(new Key(call.key, View.VIEW_DESIRED));
+        if (held == null || done.getDesiredRevision() == 0) return false;
+        return held.result.getGetDevice().getDocument().getDesired().getRevision() == done.getDesiredRevision();
     }
 
     private static boolean isLastingPut(Operation operation) {
@@ -187,7 +195,7 @@ final class NearCache {
 
     /** Replaces an older value. That it is still held shows that the watch has reported no later change. */
     private void applyPut(ByteString name, ByteString value, long revision) {
-        var held = overlap(name);
+        var held = overlap(name, false);
         if (held == null) return;
         if (Operations.exists(held.result) && held.result.getRevision() < revision) {
             replace(held, ByteString.copyFrom(value.asReadOnlyByteBuffer()), revision); // It may wrap a user's array.
@@ -197,12 +205,18 @@ final class NearCache {
         }
     }
 
-    /** Spoils the running fetches of a name, and removes its documents. Returns the entry of its value, or null. */
-    private Entry overlap(ByteString name) {
-        for (var view : DOCUMENT_VIEWS) {
-            fetching.remove(new Key(name, view));
-            entries.invalidate(new Key(name, view));
-        }
+    private void drop(Key key) {
+        fetching.remove(key);
+        entries.invalidate(key);
+    }
+
+    /**
+     * Spoils the running fetches of a name, and removes its documents, but not its settings if they stay the same.
+     * Returns the entry of its value, or null.
+     */
+    private Entry overlap(ByteString name, boolean hasSameSettings) {
+        if (!hasSameSettings) drop(new Key(name, View.VIEW_DESIRED));
+        drop(new Key(name, View.VIEW_VALUES));
         fetching.remove(Key.ofValue(name));
         return entries.policy().getIfPresentQuietly(Key.ofValue(name));
     }
