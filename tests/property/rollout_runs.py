@@ -29,6 +29,7 @@ from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol import wire
 from holdfast.devices._fake import carry_out
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
 from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import Records
@@ -44,11 +45,16 @@ BUSY_S = 5 * DEADLINE_S
 """A worker that runs for longer is only waiting. Its answers then come ever later, so that it polls less."""
 
 
+def shards_of(prefix):
+    cuts = [cut for cut in (b"lamp-1", b"lamp-25") if cut.startswith(prefix) and cut != prefix]
+    return [KeyRange(start, end) for start, end in zip([b"", *cuts], [*cuts, b""], strict=True)]
+
+
 class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
     has_queues = has_connections = has_trials = has_rows = has_answers = True
-    searches_at_shards = has_tombstones = found_tombstone = False
+    searches_at_shards = has_tombstones = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     is_full = False
     home, rules = Home(0), NO_RULES
@@ -196,7 +202,10 @@ class World:
         state = json.loads((await self.jobs.read(state_key))[0] or "{}")
         await self.jobs.ask(cache_pb2.Operation(key=lease_key, put={"value": b"{}"}))
         with suppress(TimeoutError):
-            await asyncio.wait_for(Rollout(Run(job, None, None, state, save), Nodes()).work(), for_s)
+            rollout = Rollout(
+                Run(job, None, None, state, save), Nodes(), lambda prefix: shards_of(prefix.encode())
+            )
+            await asyncio.wait_for(rollout.work(), for_s)
         return await self.get(name)
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 from holdfast._shared.documents import marks, patches, schema
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.listing import scanned_range
 from holdfast._shared.documents.selection import DAMAGE
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
@@ -26,7 +27,7 @@ from holdfast_node.rollouts.ranks import rank_of
 from holdfast_node.rollouts.records import Record, Records
 from holdfast_node.rollouts.verdicts import Judge, Judgment
 
-SCAN_KEYS, WRITES_AT_ONCE = 100, 64
+SCAN_KEYS, WRITES_AT_ONCE = 100, 128
 """The number of documents in a scan and in a group of writes. Other work runs between two scans or groups."""
 PATCH_CHARS: Final = 200
 """The patch length beyond which scans and write groups have fewer documents.
@@ -41,7 +42,7 @@ def _scaled(count: int, plan: pb.RolloutPlan) -> int:
 
 
 async def documents(
-    store: Store, plan: pb.RolloutPlan, start: bytes = b""
+    store: Store, plan: pb.RolloutPlan, start: bytes = b"", until: bytes = b""
 ) -> AsyncGenerator[tuple[bytes, Document | None], None]:
     """Yields every document that the plan can select, with its place, in ascending order.
 
@@ -55,7 +56,11 @@ async def documents(
                 yield index.to_bytes(INDEX_BYTES), listed
         return
     while True:
-        scan: Any = {"range": {"prefix": plan.selection.prefix.encode()}, "limit": size, "from": start}
+        scan: Any = {
+            "range": scanned_range(store, plan.selection.prefix, until),
+            "limit": size,
+            "from": start,
+        }
         page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
         for item in page.items:
             document = None

@@ -140,7 +140,7 @@ class Methods:
             else fleet.judgment
         )
         wanted, counts, examined = set(request.outcomes), Counter[str](), 0
-        async with aclosing(documents(store, record.plan, request.page)) as scan:
+        async with aclosing(documents(store, record.plan, request.page, request.until)) as scan:
             async for place, document in scan:
                 judged = await judge(document) if document else None
                 verdict = verdict_of(judged.outcome, record.state, is_bad=judged.is_bad) if judged else ""

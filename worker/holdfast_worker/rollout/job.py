@@ -9,15 +9,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Final
 
 import msgspec
 from google.protobuf import json_format
-from holdfast._admin.clients import admin_of
+from holdfast._admin.clients import admin_of, map_of
 from holdfast._admin.methods import Admin
+from holdfast._shared.documents.listing import shard_ranges
 from holdfast._shared.rollouts import BATCH_MAX, DELETED, Action, Goal, Outcome
 from holdfast.errors import ConditionFailedError
+from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
 from holdfast.v1.rollouts_pb2 import (
     RolloutPlan,
     RolloutsStepRequest,
@@ -25,6 +29,7 @@ from holdfast.v1.rollouts_pb2 import (
     RolloutsSurveyResponse,
 )
 
+from holdfast_worker.rollout.search import Search
 from holdfast_worker.rollout.stages import Settings, State, Tally, decide
 from holdfast_worker.run import Run, StoppedError
 
@@ -48,8 +53,11 @@ _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 
 
 async def work(run: Run) -> None:
+    def ranges_of(prefix: str) -> list[KeyRange]:
+        return shard_ranges(map_of(run.client), run.job.namespace, prefix)
+
     try:
-        await Rollout(run, admin_of(run.client)).work()
+        await Rollout(run, admin_of(run.client), ranges_of).work()
     except ConditionFailedError as error:
         if error.field != "home":  # "home" means that the rollout began in an earlier namespace of this name
             raise
@@ -59,7 +67,9 @@ async def work(run: Run) -> None:
 class Rollout:
     """Drives a rollout for one attempt of its job."""
 
-    def __init__(self, run: Run, admin: Admin) -> None:
+    def __init__(self, run: Run, admin: Admin, ranges_of: Callable[[str], list[KeyRange]]) -> None:
+        """`ranges_of` divides all places at the shard boundaries within a prefix."""
+        self._ranges_of = ranges_of
         self._run, self._admin, self._settings = run, admin, run.settings(Settings)
         first = {"limit": self._settings.canary, "counts": self._settings.counts}
         try:
@@ -69,6 +79,8 @@ class Rollout:
             raise StoppedError(f"its plan or state is damaged: {error}. Delete the job") from None
         self._clock = asyncio.get_running_loop().time
         self._give_at = self._count_at = 0.0
+        self._search: Search | None = None
+        self._searched = 0, 0, b""  # the stage, search and page at which `_search` stands
         self._batch_size = max(1, min(BATCH_MAX, int(self._plan.rate * BATCH_S)))
 
     async def work(self) -> None:
@@ -106,11 +118,19 @@ class Rollout:
     async def _give(self) -> None:
         state = self._state
         size, rank_max = min(state.capacity, self._batch_size), state.next_search(self._settings)
-        page = await self._survey([Outcome.WAITING], size, state.page, rank_max)
-        state.page, state.search = page.next, state.search + (not page.next)
-        if page.devices:
+        prefix = self._plan.selection.prefix
+        if self._search is None or self._searched != (state.stage, state.search, state.page):
+            self._search = Search([EVERYWHERE] if self._plan.devices else self._ranges_of(prefix), state.page)
+        devices = await self._search.next_devices(
+            size, partial(self._survey, [Outcome.WAITING], rank_max=rank_max)
+        )
+        state.page = self._search.page
+        if self._search.is_over:
+            self._search, state.search = None, state.search + 1
+        self._searched = state.stage, state.search, state.page
+        if devices:
             state.news_ms = state.enough_ms = 0
-            await self._step(Action.GIVE, [each.device for each in page.devices])
+            await self._step(Action.GIVE, devices)
 
     async def _judge(self, rest_factor: int, actions: Mapping[Outcome, Action]) -> None:
         decide(self._state, self._plan, self._settings, await self._count(rest_factor, actions))
@@ -137,7 +157,7 @@ class Rollout:
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
         while not times_ms or place:
             began = self._clock()
-            page = await self._survey(actions, limit, place)
+            page = await self._survey(actions, limit, KeyRange(place, b""))
             busy_s += self._clock() - began
             state.step = max(state.step, page.step)  # a restore may have set it back
             counts.update(page.counts)
@@ -161,7 +181,7 @@ class Rollout:
         return Tally(counts, times_ms[0], times_ms[-1])
 
     async def _survey(
-        self, outcomes: Iterable[Outcome], limit: int, page: bytes, rank_max: int | None = None
+        self, outcomes: Iterable[Outcome], limit: int, places: KeyRange, rank_max: int | None = None
     ) -> RolloutsSurveyResponse:
         job = self._run.job
         request = RolloutsSurveyRequest(
@@ -169,7 +189,8 @@ class Rollout:
             name=job.name,
             outcomes=outcomes,
             limit=limit,
-            page=page,
+            page=places.start,
+            until=places.end,
             rank_max=rank_max,
         )
         return await self._admin.rollouts_survey(request, timeout_s=CALL_S)

@@ -1,0 +1,48 @@
+"""A rollout's search for the devices of its next step, in several shards."""
+
+import asyncio
+
+import pytest
+from holdfast.keys import KeyRange
+from holdfast.v1.rollouts_pb2 import RolloutsSurveyResponse
+from holdfast_worker.rollout.search import Search
+
+RANGES = [KeyRange(b"", b"b"), KeyRange(b"b", b"c"), KeyRange(b"c", b"")]
+NAMES = [f"{shard}{number:03}" for shard in "abc" for number in range(120)]
+
+
+def steps_of(search, count, waiting, *, knows_until=True):
+    """Yields the devices of each step, which then wait no longer."""
+
+    async def survey(limit, places):
+        within = places if knows_until else KeyRange(places.start, b"")
+        names = [name for name in sorted(waiting) if name.encode() in within]
+        devices = [{"device": name} for name in names[:limit]]
+        return RolloutsSurveyResponse(devices=devices, next="".join(names[limit : limit + 1]).encode())
+
+    while not search.is_over:
+        step = asyncio.run(search.next_devices(count, survey))
+        waiting.difference_update(step)
+        yield step
+
+
+def test_a_step_alternates_between_shards_and_has_no_more_devices_than_asked_for():
+    step = next(steps_of(Search(RANGES, b""), 151, set(NAMES)))
+
+    assert (step[:4], len(step)) == (["a000", "b000", "c000", "a001"], 151)
+
+
+@pytest.mark.parametrize("knows_until", [True, False])
+@pytest.mark.parametrize("count", [7, 150, 250])
+def test_every_device_is_in_one_step(count, knows_until):
+    steps = [*steps_of(Search(RANGES, b""), count, set(NAMES), knows_until=knows_until)]
+
+    assert sorted(name for step in steps for name in step) == NAMES
+    assert max(map(len, steps)) <= count
+
+
+def test_a_search_that_restarts_from_its_page_misses_nobody():
+    waiting, first = set(NAMES), Search(RANGES, b"")
+    next(steps_of(first, 150, waiting))
+
+    assert sum(map(len, steps_of(Search(RANGES, first.page), 150, waiting))) == len(NAMES) - 150
