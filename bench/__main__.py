@@ -1,15 +1,16 @@
 """`make bench`: compares Holdfast with its peers on this machine, row by row.
 
-    python -m bench                           all rows, the standard load first; writes .cache/bench
+    python -m bench                           all rows, those of devices first; writes .cache/bench
     python -m bench --rows standard,put-256   some rows. `standard`: all rows that start with it
     python -m bench --smoke                   all rows for a moment each: tests the program, not the speed
     python -m bench --before 0.5.0            compares with a version or commit instead of the peers
 
 Three nodes run as processes with fsync on and the default configuration, except that policies which split
-shards are paused. This program also builds etcd, and starts it and Redis. Each round starts
-fresh clusters, which take short turns and are frozen outside their own. Figures are medians of the rounds,
-with minimum and maximum. Each ratio comes with its noise, a 95 % confidence interval: more rounds make it
-smaller. The load and the servers share the cores. The figures so far are in .cache/bench/latest.json.
+shards are paused (for devices, all but `split-by-size`, whose pause would change their stored form). This
+program also builds etcd, and starts it, PostgreSQL and Redis. Each round starts fresh clusters, which take
+short turns and are frozen outside their own. Figures are medians of the rounds, with minimum and maximum.
+Each ratio comes with its noise, a 95 % confidence interval: more rounds make it smaller. The load and the
+servers share the cores. The figures so far are in .cache/bench/latest.json.
 The exit status is 1 if a row could not be shown.
 """
 
@@ -31,6 +32,7 @@ from holdfast_chaos.cluster import releases
 
 from bench import (
     blocking_row,
+    device_rows,
     earlier,
     evidence,
     growth_rows,
@@ -54,6 +56,7 @@ SINGLE: dict[str, Measuring] = {
     **{row: partial(idle_row.idle, row=row) for row in idle_row.SHARDS},
 }
 SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
+    **dict.fromkeys(device_rows.ROWS, device_rows.beside_postgres),
     **dict.fromkeys(standard_rows.ROWS, standard_rows.beside_peers),
     **dict.fromkeys(near_rows.ROWS, near_rows.beside_peers),
     **dict.fromkeys(growth_rows.SHARDED, growth_rows.more_shards),

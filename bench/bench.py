@@ -16,9 +16,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench import etcd_side, holdfast_side, redis_side
+from bench import etcd_side, holdfast_side, postgres_side, redis_side
 from bench.etcd_side import Etcd
 from bench.holdfast_side import Holdfast, Setup
+from bench.postgres_side import Postgres
 from bench.redis_side import Redis
 from bench.result import RowResult
 from bench.turns import Schedule
@@ -91,6 +92,11 @@ class Bench:
     @contextmanager
     def etcd(self) -> Iterator[Etcd]:
         with self._home() as home, etcd_side.running(home) as side:
+            yield side
+
+    @contextmanager
+    def postgres(self) -> Iterator[Postgres]:
+        with self._home() as home, postgres_side.running(home) as side:
             yield side
 
     @contextmanager

@@ -209,8 +209,15 @@ def warm(
 class Driver:
     """Runs measurements with warm generators, and meters the CPU time and memory of the servers."""
 
-    def __init__(self, generators: Sequence[Generator], folder: Path, pids: Mapping[str, int]) -> None:
-        self._generators, self._folder = generators, folder
+    def __init__(
+        self,
+        generators: Sequence[Generator],
+        folder: Path,
+        pids: Mapping[str, int],
+        *,
+        with_children: bool = False,
+    ) -> None:
+        self._generators, self._folder, self._with_children = generators, folder, with_children
         is_one = len(generators) == 1
         names = {"generator" if is_one else f"generator {n + 1}": g.pid for n, g in enumerate(generators)}
         self._servers = [*pids.values()]
@@ -221,7 +228,7 @@ class Driver:
 
     def measure(self, seconds: float | None = None, meanwhile: Callable[[], None] = lambda: None) -> Run:
         """Runs one measurement, and calls `meanwhile` during it."""
-        meter = CpuMeter(self._pids)
+        meter = CpuMeter(self._pids, with_children=self._with_children)
         for generator in self._generators:
             generator.go(seconds)
         meanwhile()
@@ -241,10 +248,15 @@ def driven(
     count: int,
     pids: Mapping[str, int],
     environment: Mapping[str, str] = os.environ,
+    *,
+    with_children: bool = False,
 ) -> Iterator[Driver]:
-    """Starts generators as `warm` does, for any number of measurements."""
+    """Starts generators as `warm` does, for any number of measurements.
+
+    With `with_children`, the CPU time of each server includes that of its child processes.
+    """
     with warm(commands, count, environment) as (generators, folder):
-        yield Driver(generators, folder, pids)
+        yield Driver(generators, folder, pids, with_children=with_children)
 
 
 def driven_by_ours(

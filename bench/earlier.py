@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from holdfast_chaos.cluster import releases
 
-from bench import go_driver, growth_rows, spread, standard_rows, turns
+from bench import device_rows, go_driver, growth_rows, spread, standard_rows, turns
 from bench.bench import Bench
 from bench.cuts import cuts
 from bench.driving import Run
@@ -36,7 +36,9 @@ class SdkSetup(NamedTuple):
 
 
 def _loads() -> dict[Setup | SdkSetup, dict[str, Load | GoLoad]]:
-    loads: dict[Setup | SdkSetup, dict[str, Load | GoLoad]] = {}
+    loads: dict[Setup | SdkSetup, dict[str, Load | GoLoad]] = {
+        device_rows.SETUP: {name: row.load() for name, row in device_rows.IN_TURNS.items()}
+    }
     for name in standard_rows.in_order_of_loads([*standard_rows.ROWS]):
         row = standard_rows.ROWS[name]
         loads.setdefault(row.variant.setup, {})[name] = row.go_load
@@ -69,7 +71,7 @@ def environment_of(release: str) -> dict[str, str]:
 
 def measured(bench: Bench, release: str, rows: Sequence[str]) -> dict[str, Runs]:
     """Measures each row on both sides. Raises PeerAbsentError if a row needs Go and it is missing."""
-    if any(row in standard_rows.ROWS for row in rows):
+    if any(row in standard_rows.ROWS or row in device_rows.ROWS for row in rows):
         go_driver.built()
     environment = environment_of(release)
     runs_by_row: dict[str, Runs] = {}

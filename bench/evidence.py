@@ -19,13 +19,14 @@ from bench.spread import Spread
 PLACE = ROOT / ".cache" / "bench"
 METHOD = (
     "Three nodes and the load share the cores. fsync is on. The configuration is the default unless a row"
-    " states otherwise; policies that split shards are paused. Values have 256 bytes."
+    " states otherwise; no shard is split during a row. Values have 256 bytes."
     " The sides take short turns, and each is frozen outside its own; each round uses fresh clusters."
     " Figures are medians of the rounds (minimum..maximum). Ratios are ours / theirs: the geometric mean of"
     " the rounds, with its 95 % confidence interval."
     " Open loads measure latency from the time at"
-    " which a request was due. One Go program makes the standard load, and calls etcd and Redis through"
-    " their Go clients. Redis is one process without disk or replicas. Similar rows share their clusters. Our"
+    " which a request was due. One Go program makes the standard load, and calls each peer through"
+    " its Go client. PostgreSQL has two standbys, one of which must sync each commit."
+    " Redis is one process without disk or replicas. Similar rows share their clusters. Our"
     " generators collect cyclic garbage every 100 000 objects, nodes every 10 000."
 )
 
@@ -61,7 +62,9 @@ class Latest:
 def environment_of(metadata: Mapping[str, Any]) -> str:
     """Describes the machine, the versions and the schedule in one line."""
     machine, versions, schedule = metadata["machine"], metadata["versions"], metadata["how"]
-    peers = ", ".join(f"{name} {versions[name]}" for name in ("etcd", "redis") if versions[name])
+    peers = ", ".join(
+        f"{name} {versions[name]}" for name in ("etcd", "postgres", "redis") if versions.get(name)
+    )
     return (
         f"{metadata['commit']}; {machine['cores']} cores ({machine['processor']}), {machine['filesystem']},"
         f" Linux {machine['kernel']}; Python {versions['python']}, grpcio {versions['grpcio']}; {peers};"

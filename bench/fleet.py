@@ -1,9 +1,8 @@
-"""Measures devices: `python -m bench.fleet return|idle|memory|count`.
+"""Measures devices: `python -m bench.fleet return|idle|memory`.
 
     return    a fleet returns at once; with --tls, each device makes a handshake of its own
     idle      what an idle gRPC connection costs a node
     memory    what a document costs a replica
-    count     a count by value, against counting a listing; with --before, the listing of that commit's nodes
 
 The documents are made by the product's code and written as keys, which is many times faster than Update.
 """
@@ -53,7 +52,6 @@ LABELS = {
     "site": "oslo", "floor": "3", "room": "312", "model": "lamp-2", "vendor": "acme", "owner": "facilities",
     "batch": "2026-11", "ring": "stable", "region": "eu-north", "tier": "standard",
 }  # fmt: skip
-VERSIONS = ("1.1", "1.2.3-rc1", "1.9", "1.10")
 MISSED = {"brightness": 80}
 
 
@@ -114,11 +112,9 @@ async def create_sealed(names: list[str], value: bytes, home: Home, client: hold
     await asyncio.gather(*(client._write(name, kind, None) for name, kind in zip(names, kinds, strict=True)))
 
 
-def filled(
-    client: holdfast.BlockingClient, count: int, value: bytes, home: Home | None = None, prefix: str = "lamp-"
-) -> list[str]:
+def filled(client: holdfast.BlockingClient, count: int, value: bytes, home: Home | None = None) -> list[str]:
     """Stores one document for `count` devices, sealed by `home` if given, and returns their names."""
-    names = [f"{prefix}{n:07}" for n in range(count)]
+    names = [f"lamp-{n:07}" for n in range(count)]
     for first in range(0, count, BATCH):
         if home:
             client.run(partial(create_sealed, names[first : first + BATCH], value, home))
@@ -276,57 +272,6 @@ def returning(fleets: list[Fleet], options) -> None:
         print(f"{fleet.name}, most memory, MB: {peaks}")
 
 
-def counting(fleets: list[Fleet], options) -> None:
-    """Compares a count with counting a listing, and then measures what counts cost another caller."""
-    each = (options.devices or 100_000) // len(VERSIONS)
-    for fleet in fleets:
-        for version in VERSIONS:
-            document = Document("", b"", 0, int(1000 * time.time()))
-            value = patched(
-                document, desired=TEN, reported=TEN | {"firmware": version}, labels=LABELS
-            ).encoded()
-            filled(fleet.client, each, value, prefix=f"lamp-{version}-")
-        fleet.side.come_to_rest(calm_s=1)
-    client = fleets[0].client
-    ways = {
-        "count": lambda: dict(client.devices.count(by="reported/firmware").groups),
-        "listing": lambda: Counter(found.reported["firmware"] for found in fleets[-1].client.devices.list()),
-    }
-    pids = {f"{fleet.name} {name}": pid for fleet in fleets for name, pid in fleet.pids().items()}
-    seconds, cpu_s = defaultdict(list), defaultdict(list)
-    for number in range(options.rounds):
-        for name in [*ways][:: -1 if number % 2 else 1]:
-            meter, began = CpuMeter(pids | {"client": os.getpid()}), time.monotonic()
-            assert ways[name]() == dict.fromkeys(VERSIONS, each)
-            seconds[name].append(time.monotonic() - began)
-            cpu_s[name].append(sum(meter.seconds().values()))
-    for unit, found in (("seconds", seconds), ("CPU seconds of client and nodes", cpu_s)):
-        print(f"{unit}: count {spread.of(found['count'])}, listing {spread.of(found['listing'])}")
-        print(f"  listing / count: {spread.of_ratios(found['listing'], found['count'])}")
-    for counts in (0, 1, 8):
-        until = time.monotonic() + options.seconds
-
-        def is_over(until: float = until) -> bool:
-            return time.monotonic() > until
-
-        with ThreadPoolExecutor(max(1, counts)) as pool:
-            loops = [pool.submit(repeat, ways["count"], is_over) for _ in range(counts)]
-            took = sorted(
-                ms for window in times_ms(lambda: client.devices.get("x"), is_over) for ms in window
-            )
-        p50, p99 = (percentiles.at(took, point) for point in (50, 99))
-        done = sum(loop.result() for loop in loops)
-        print(f"devices.get beside {counts} counting callers ({done} counts), ms: p50 {p50}, p99 {p99}")
-
-
-def repeat(call, is_over) -> int:
-    done = 0
-    while not is_over():
-        call()
-        done += 1
-    return done
-
-
 def times_ms(call, is_over) -> list[list[int]]:
     """Makes 20 calls a second in an open loop, and returns their latencies by time window.
 
@@ -355,7 +300,7 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("part", choices=("return", "idle", "memory", "count"))
+    parser.add_argument("part", choices=("return", "idle", "memory"))
     parser.add_argument(
         "--devices", type=int, help="default: 100000; with --tls or idle 10000; memory 1000000"
     )
@@ -364,8 +309,7 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--before", metavar="VERSION", help="also measure the nodes of this version or commit"
     )
-    parser.add_argument("--rounds", type=int, default=1, help="returns to each cluster, or pairs of counts")
-    parser.add_argument("--seconds", type=float, default=5, help="of count: for each figure of latency")
+    parser.add_argument("--rounds", type=int, default=1, help="returns to each cluster")
     group = parser.add_argument_group("of return")
     group.add_argument(
         "--fields", type=int, default=20, choices=range(10, 51, 10), help="settings of a device"
@@ -391,8 +335,6 @@ def main() -> None:
         fleets = [stack.enter_context(running(name, home / name, sides[name], options)) for name in sides]
         if options.part == "return":
             returning(fleets, options)
-        elif options.part == "count":
-            counting(fleets, options)
         else:
             for fleet in fleets:
                 {"idle": idle, "memory": memory}[options.part](fleet, options)

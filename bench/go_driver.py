@@ -70,10 +70,17 @@ def command(load: str, addresses: Sequence[str], **flags: object) -> list[str]:
 
 
 def driven(
-    load: GoLoad, addresses: Sequence[str], pids: Mapping[str, int], **flags: object
+    load: GoLoad,
+    addresses: Sequence[str],
+    pids: Mapping[str, int],
+    *,
+    with_children: bool = False,
+    **flags: object,
 ) -> AbstractContextManager[Driver]:
     """Starts goload with the load and any further `flags`, and meters the servers in `pids`."""
     flags |= load._asdict()
     del flags["client"]
     words = command(load.client, addresses, deadline=TIMEOUT_S, value=VALUE_BYTES, **flags)
-    return driving.driven(lambda _, samples: [*words, f"-samples={samples}"], 1, pids)
+    return driving.driven(
+        lambda _, samples: [*words, f"-samples={samples}"], 1, pids, with_children=with_children
+    )

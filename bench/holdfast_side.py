@@ -3,7 +3,8 @@
 Some rows change the configuration (a budget for their keys, or splits of the key space). They do so in their
 own code and mention it in their notes. Policies that split and merge shards are paused, because a row
 measures a given number of shards, and a peer's group does not divide during its run either. With all nodes on
-the same cores, more shards would not add capacity.
+the same cores, more shards would not add capacity. The device rows leave `split-by-size` on, but stay far
+below the size at which it splits.
 """
 
 from __future__ import annotations
@@ -40,12 +41,18 @@ class Setup(NamedTuple):
     """The configuration of a cluster for the standard load, which uses a hashed namespace.
 
     With `is_secured`, calls use mutual TLS and the token of a user who is not an admin, and keys have a TTL.
+    With `has_devices`, the namespace does not evict, and its documents get their default stored form.
     """
 
     shards: int = 48
     is_secured: bool = False
     has_leases: bool = False
     has_devices: bool = False
+
+    @property
+    def paused(self) -> str:
+        """The policies to pause. Without `split-by-size`, the nodes would deflate new documents."""
+        return "split-by-load merge balance" if self.has_devices else "--all"
 
     def __str__(self) -> str:
         words = ["1 shard" if self.shards == 1 else f"{self.shards} shards"]
@@ -169,7 +176,7 @@ def running(
 def for_standard_load(
     home: Path, setup: Setup, environment: dict[str, str] | None = None
 ) -> Iterator[Holdfast]:
-    """Runs a fresh cluster for the standard load with the planner paused, and stops it at the end."""
+    """Runs a fresh cluster for the standard load or the device rows, and stops it at the end."""
     flags: dict[str, object] = {"namespace": NAMESPACE}
     create = f"namespace create {NAMESPACE} --hashed --shards {setup.shards}"
     if setup.has_leases:
@@ -182,7 +189,7 @@ def for_standard_load(
         else:
             cluster = stack.enter_context(process_cluster.running(home, environment=environment))
             secured_cluster.all_connected(cluster)
-        secured_cluster.command(cluster, "plan pause --all")
+        secured_cluster.command(cluster, f"plan pause {setup.paused}")
         secured_cluster.command(cluster, create)
         if setup.is_secured:
             token = cluster.user("bench", f"read write -n {NAMESPACE} --prefix device/")

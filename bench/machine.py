@@ -10,7 +10,7 @@ import subprocess
 from importlib import metadata
 from pathlib import Path
 
-from bench import go_driver
+from bench import go_driver, postgres_side
 from bench.driving import ROOT
 
 OURS = ("grpcio", "protobuf", "uvloop", "pysyncobj")
@@ -47,6 +47,7 @@ def versions() -> dict[str, str]:
         "python": f"{platform.python_version()} (built {platform.python_build()[1]})",
         **{name: metadata.version(name) for name in OURS},
         "etcd": etcd_version(),
+        "postgres": first_version(asked(postgres_side.program("postgres"), "--version")),
         "redis": first_version(asked("redis-server", "--version")),
         "go": first_version(asked("go", "version")),
     }

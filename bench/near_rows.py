@@ -40,6 +40,11 @@ def _runs(bench: Bench, load: GoLoad) -> turns.Runs:
     ]
     if redis_side.is_installed():
         sides.append((bench.redis, ["rueidis", "rueidis-cached"]))
+    return without_turns(bench, sides, load)
+
+
+def without_turns(bench: Bench, sides: Sequence[tuple[turns.Start, list[str]]], load: GoLoad) -> turns.Runs:
+    """Starts each side afresh in each round, and returns the runs of the load through each of its clients."""
     runs, seconds = defaultdict(list), 2 * bench.turns * bench.turn_seconds
     for number in range(bench.rounds):
         for start, clients in turns.in_order(sides, number):

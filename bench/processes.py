@@ -10,6 +10,7 @@ import os
 import subprocess
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
@@ -18,6 +19,16 @@ PAGE = os.sysconf("SC_PAGE_SIZE")
 def cpu_seconds(pid: int) -> float:
     """Returns the user and system CPU time of all threads of a process, without its children."""
     return time.clock_gettime(~pid << 3 | 2)  # as clock_getcpuclockid(3); /proc counts only in steps of 10 ms
+
+
+def cpu_seconds_with_children(pid: int) -> float:
+    """Returns the CPU time of a process and its children, including those that have ended."""
+    seconds = cpu_seconds(pid)
+    for child in children(pid):
+        with suppress(OSError):  # it has just ended, and counts below
+            seconds += cpu_seconds(child)
+    ticks = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]
+    return seconds + sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
 
 
 def children(pid: int) -> list[int]:
@@ -37,6 +48,11 @@ def peak_rss_bytes(pid: int) -> int:
     return rss_bytes(pid)
 
 
+def written_bytes(pid: int) -> int:
+    """Returns the bytes that a process has sent to a disk, or to the page cache on their way there."""
+    return int(Path(f"/proc/{pid}/io").read_text().partition("\nwrite_bytes:")[2].split()[0])
+
+
 class StealMeter:
     """Measures the share of the CPU time that the host of a virtual machine has given to others."""
 
@@ -54,15 +70,16 @@ class StealMeter:
 class CpuMeter:
     """Measures the CPU time of several processes."""
 
-    def __init__(self, pids: Mapping[str, int]) -> None:
+    def __init__(self, pids: Mapping[str, int], *, with_children: bool = False) -> None:
+        self._read = cpu_seconds_with_children if with_children else cpu_seconds
         self._pids = dict(pids)
         self._before: dict[str, float] = {}
         self.start()
 
     def start(self) -> None:
         """Restarts the measurement."""
-        self._before = {name: cpu_seconds(pid) for name, pid in self._pids.items()}
+        self._before = {name: self._read(pid) for name, pid in self._pids.items()}
 
     def seconds(self) -> dict[str, float]:
         """Returns the CPU time of each process since `start`, by name."""
-        return {name: cpu_seconds(pid) - self._before[name] for name, pid in self._pids.items()}
+        return {name: self._read(pid) - self._before[name] for name, pid in self._pids.items()}

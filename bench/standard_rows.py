@@ -27,9 +27,6 @@ CLIENTS = {
     "package": "Go package",
     "stub": "bare stub",
     "stream": "bare stream",
-    "devices": "device documents",
-    "desired": "only the settings of devices",
-    "reporting": "documents of 20 settings with a report",
 }
 
 
@@ -102,13 +99,9 @@ def _family(name: str, variant: Variant, loads: Sequence[str] = tuple(LOADS)) ->
     return {f"{name}-{load}": StandardRow(variant, load) for load in loads}
 
 
-_FLEET = Setup(has_devices=True)
 _SECURED = Setup(is_secured=True)
 STANDARD = _family("standard", Variant())
 ROWS = {
-    **_family("devices", Variant(_FLEET, "devices"), ["c256g", "c256", "c256p"]),
-    **_family("desired", Variant(_FLEET, "desired"), ["c256g"]),
-    **_family("reporting", Variant(_FLEET, "reporting"), ["c256"]),
     **STANDARD,
     **_family("stream", Variant(client="stream"), ["c256g"]),
     **_family("unary", Variant(client="stub"), ["c1", "c256g", "c256", "c256p"]),

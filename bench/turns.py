@@ -183,14 +183,16 @@ def thawed(pids: Iterable[int]) -> AbstractContextManager[None]:
 
 @contextmanager
 def _between(pids: Sequence[int], first: signal.Signals, last: signal.Signals) -> Iterator[None]:
-    try:
+    def send(number: signal.Signals) -> None:
         for pid in pids:
-            os.kill(pid, first)
+            with suppress(ProcessLookupError):  # a generator that has failed, or a child of PostgreSQL
+                os.kill(pid, number)
+
+    try:
+        send(first)
         yield
     finally:
-        for pid in pids:
-            with suppress(ProcessLookupError):  # a generator that has failed
-                os.kill(pid, last)
+        send(last)
 
 
 def reported(who: str, run: Run) -> Run:

@@ -35,10 +35,13 @@ type client interface {
 	put(ctx context.Context, place int) error
 }
 
+// preparer is a client that creates its own records if -fill is set, because its puts only change them.
+type preparer interface{ prepare() }
+
 // clients has a function that connects for each -load.
 var clients = map[string]func() client{
 	"package": newPackage, "stub": newStub, "stream": newStream,
-	"devices": newDevices, "desired": newDesired, "reporting": newReporting,
+	"devices": newDevices, "devices-sync": newSync, "devices-near": newNearDevices,
 	"near": newNear(false), "near-values": newNear(true),
 }
 
@@ -68,7 +71,9 @@ func measure() {
 	for range *clientCount {
 		connected = append(connected, connect())
 	}
-	if *fill {
+	if first, isPreparer := connected[0].(preparer); isPreparer {
+		first.prepare()
+	} else if *fill {
 		forEach(len(keys), connected[0].put)
 	}
 	offer(connected, duration(*warmup))

@@ -1,4 +1,4 @@
-// Goload is the compiled load program of the benchmarks. It calls Holdfast, etcd and Redis through their Go clients,
+// Goload is the compiled load program of the benchmarks. It calls Holdfast and its peers through their Go clients,
 // and plays devices. In Python, the load would take as much CPU as the servers.
 //
 // It has the protocol of bench/generator.py. On stdout it prints one JSON object a line:
@@ -25,7 +25,7 @@ import (
 )
 
 var (
-	loadName  = flag.String("load", "", "the client: package, stub, stream, devices, desired, reporting, near, near-values, etcd, redis, rueidis or rueidis-cached; or fleet or idle")
+	loadName  = flag.String("load", "", "the client: package, stub, stream, devices, devices-sync, devices-near, near, near-values, etcd, postgres, postgres-sync, redis, rueidis or rueidis-cached; or fleet or idle")
 	endpoints = flag.String("endpoints", "", "HOST:PORT, several with commas; for stream in the order of the nodes' ids")
 	warmup    = flag.Float64("warmup", 1, "seconds before the first measurement")
 	seconds   = flag.Float64("seconds", 3, "of a measurement")

@@ -1,14 +1,16 @@
 package main
 
-// etcd and Redis, each through its own client with the default settings.
+// etcd, PostgreSQL and Redis, each through its own client. Only the size of PostgreSQL's pool is not the default.
 //
 // No other file refers to this one, so `make lint-clients` can check the others without fetching and compiling etcd.
 
 import (
 	"context"
 	"flag"
+	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/rueidis"
 	etcd "go.etcd.io/etcd/client/v3"
@@ -18,6 +20,8 @@ var isSerializable = flag.Bool("serializable", false, "etcd: a member answers a 
 
 func init() {
 	clients["etcd"] = newEtcd
+	clients["postgres"] = func() client { return connectPostgres() }
+	clients["postgres-sync"] = newPostgresSync
 	clients["redis"] = newRedis
 	clients["rueidis"] = func() client { return newRueidis(false) }
 	clients["rueidis-cached"] = func() client { return newRueidis(true) }
@@ -62,6 +66,72 @@ func (c etcdClient) putBatch(ctx context.Context, first int) error {
 		puts = append(puts, etcd.OpPut(keys[place], string(values[place])))
 	}
 	_, err := c.kv.Txn(ctx).Then(puts...).Commit()
+	return err
+}
+
+// postgresClient keeps the documents of deviceClient as jsonb. It records no stamps for fields and recognizes no retry.
+type postgresClient struct{ pool *pgxpool.Pool }
+
+// connectPostgres opens 32 connections. The default of one for each core would leave few commits to share a sync.
+func connectPostgres() postgresClient {
+	url := "postgres://bench@" + addresses()[0] + "/postgres?sslmode=disable&pool_min_conns=32&pool_max_conns=32"
+	pool, err := pgxpool.New(context.Background(), url)
+	check("connecting to PostgreSQL", err)
+	return postgresClient{pool}
+}
+
+func (c postgresClient) prepare() {
+	if !*fill {
+		return
+	}
+	const create = "CREATE TABLE devices (id text PRIMARY KEY, version bigint, desired jsonb, reported jsonb)"
+	_, err := c.pool.Exec(context.Background(), create)
+	check("creating the table", err)
+	forEach(len(keys), func(ctx context.Context, place int) error {
+		_, err := c.pool.Exec(ctx, "INSERT INTO devices VALUES ($1, 1, $2, $2)", keys[place], settingsOf(place))
+		return err
+	})
+	_, err = c.pool.Exec(context.Background(), "VACUUM ANALYZE devices")
+	check("analyzing the table", err)
+}
+
+func (c postgresClient) get(ctx context.Context, place int) ([]byte, error) {
+	var settings []byte
+	err := c.pool.QueryRow(ctx, "SELECT desired FROM devices WHERE id = $1", keys[place]).Scan(&settings)
+	return valueIn(settings, place), err
+}
+
+func (c postgresClient) put(ctx context.Context, place int) error {
+	const update = "UPDATE devices SET desired = desired || $2, version = version + 1 WHERE id = $1 RETURNING version"
+	return c.pool.QueryRow(ctx, update, keys[place], newPatch()).Scan(new(int64))
+}
+
+// postgresSyncClient stores a report with each put, and receives the settings if it has not seen their version.
+type postgresSyncClient struct {
+	postgresClient
+	versions []atomic.Int64
+}
+
+func newPostgresSync() client {
+	return postgresSyncClient{connectPostgres(), make([]atomic.Int64, len(keys))}
+}
+
+func (c postgresSyncClient) prepare() {
+	c.postgresClient.prepare()
+	forEach(len(keys), func(ctx context.Context, place int) error {
+		var version int64
+		err := c.pool.QueryRow(ctx, "SELECT version FROM devices WHERE id = $1", keys[place]).Scan(&version)
+		c.versions[place].Store(version)
+		return err
+	})
+}
+
+func (c postgresSyncClient) put(ctx context.Context, place int) error {
+	const update = "UPDATE devices SET reported = reported || $2 WHERE id = $1" +
+		" RETURNING version, CASE WHEN version <> $3 THEN desired END"
+	version := c.versions[place].Load()
+	err := c.pool.QueryRow(ctx, update, keys[place], newPatch(), version).Scan(&version, new([]byte))
+	c.versions[place].Store(version)
 	return err
 }
 

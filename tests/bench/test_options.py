@@ -15,7 +15,7 @@ def shown(rows):
 
 
 def test_the_device_rows_come_first_and_then_the_standard_load_on_keys():
-    assert options_of([]).rows[:13] == options_of(["--rows", "devices,desired,reporting,standard"]).rows
+    assert options_of([]).rows[:13] == options_of(["--rows", "devices,standard"]).rows
 
 
 def test_only_a_complete_run_is_published():

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from bench import redis_side, standard_rows
+from bench import device_rows, redis_side, standard_rows
 from bench.driving import Run
 from bench.result import measure
 from bench.turns import elections
@@ -91,6 +91,20 @@ def test_without_redis_a_row_is_still_compared_with_etcd():
     result = standard_rows.result("standard-c256", {PLAIN: [run(200)], "etcd": [run(100)], "Redis": []})
 
     assert (result.verdict, result.notes[-1]) == ("measured", redis_side.ABSENT)
+
+
+def test_the_device_rows_leave_on_the_policy_that_keeps_documents_in_their_default_form():
+    assert not {"--all", "split-by-size"} & set(device_rows.SETUP.paused.split())
+
+
+def test_a_device_row_is_compared_with_postgres_unless_a_call_has_failed():
+    runs = {"Holdfast": [run(50, leader=40)], "PostgreSQL": [run(100, primary=10, standby=10)]}
+
+    found = ratios(device_rows.result("devices-c256p", runs))
+    runs["PostgreSQL"] = [replace(run(900), errors=1, said=[{"errors": 1, "last_error": "no rows"}])]
+
+    assert (found["rate"], found["servers' CPU"]) == (0.5, 2)
+    assert device_rows.result("devices-c256p", runs).verdict == "NOT SHOWN: calls have failed"
 
 
 def test_one_disturbed_round_does_not_move_the_published_ratio():
