@@ -257,7 +257,7 @@ def print_notes(options: Options, *sentences: str | None) -> None:
 
 def print_json(document: Any) -> None:
     """Prints an indented JSON document to stdout."""
-    click.echo(_escaped(json.dumps(document, indent=2, ensure_ascii=False)))
+    click.echo(escaped_json(json.dumps(document, indent=2, ensure_ascii=False)))
 
 
 def print_json_line(document: Mapping[str, Any]) -> None:
@@ -267,11 +267,13 @@ def print_json_line(document: Mapping[str, Any]) -> None:
 
 def json_line(document: Mapping[str, Any]) -> str:
     """Encodes a document as one line of JSON, escaping anything that could count as a line break."""
-    return _escaped(json.dumps(document, ensure_ascii=False))
+    return escaped_json(json.dumps(document, ensure_ascii=False))
 
 
-def _escaped(document: str) -> str:
+def escaped_json(document: str) -> str:
     """Escapes the characters that `json` leaves in but that a terminal or line reader acts on."""
+    if document.isprintable():
+        return document
     return _CONTROLS.sub(lambda match: "".join(f"\\u{ord(c):04x}" for c in match[0]), document)
 
 

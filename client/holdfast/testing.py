@@ -140,9 +140,10 @@ class FakeBackend:
         *,
         is_place: bool = False,
         paced: bool = False,
+        make: object = None,
     ) -> asyncio.Future[Answer]:
         """Starts an operation on the in-memory store, and returns a future for its result."""
-        del where, timeout_s, is_place, paced
+        del where, timeout_s, is_place, paced, make
         operation = wire.OperationMessage.FromString(wire.encoded(kind))
         operation.key = key
         return asyncio.ensure_future(self._carry_out(namespace, operation, level))

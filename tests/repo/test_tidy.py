@@ -46,6 +46,7 @@ MAY_CALL = {
     "raft/holdfast_raft/platform/file_removal.py": "gives blocks back at a bounded rate, in its own thread",
     "bench/quiet.py": "a measurement lasts its time",
     "tests/conformance/idle_proxy.py": "a proxy has to be idle for minutes",
+    "tests/integration/test_bulk.py": "a freeze lasts its time",
     "tests/integration/process_cluster.py": "looks at another process until a deadline",
     "tests/warm.py": "forks in a process of its own, which has no threads and has not started gRPC",
 }

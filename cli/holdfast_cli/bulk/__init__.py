@@ -1,4 +1,4 @@
-"""The pipeline through which `load`, `warm` and `device import` write."""
+"""The pipeline through which `load`, `warm` and `device import` write, and the reading of an export."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import gc
 import hashlib
 import json
 import math
@@ -22,15 +23,22 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from holdfast._admin.clients import connected_cluster, is_fake
 from holdfast.client import Client
 
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.data.state_files import SAVE_INTERVAL_S, read_state, write_state
 
 PAGES_MAX: Final = 4
+PAGE_S, PAGE_ITEMS_MIN = 2.0, 128
+"""How long a page should take at the rate so far, and its size until that is known."""
+PAGE_BYTES: Final = 2 << 20
+"""The size at which a source should end a page."""
 CALL_TIMEOUT_S: Final = 30.0
 """The default timeout of a write, long enough to outlast an election or a frozen node."""
 TICK_S: Final = 0.2
+GC_OBJECTS: Final = 50_000
+"""The allocations between two collections. With the default, each would scan the pages in flight in vain."""
 
 
 class Page(NamedTuple):
@@ -39,11 +47,13 @@ class Page(NamedTuple):
     Attributes:
         position: The place in the source after them, as JSON, or None if it cannot resume there.
         keys: Their keys, if another page may have the same ones.
+        left: About how many items follow in the source, or None if that is unknown.
     """
 
     items: list[Any]
     position: Any
     keys: frozenset[bytes] = frozenset()
+    left: int | None = None
 
 
 WritePage = Callable[[list[Any]], Awaitable[bool]]
@@ -61,17 +71,20 @@ def patient(client: Client, options: Options) -> Iterator[None]:
         client.timeout_s = usual_s
 
 
-def version_of(file: Path) -> tuple[object, ...]:
-    """Returns a file's path, size and modification time. A position in it is valid only while they stay."""
-    return str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns
+def digest_of(file: Path) -> str:
+    """Identifies a file by its content. A position in it is valid only while that stays."""
+    try:
+        with file.open("rb") as source:
+            return hashlib.file_digest(source, "sha256").hexdigest()
+    except OSError as error:
+        raise CommandError(f"cannot read {file}: {error.strerror or error}") from None
 
 
-async def all_of(writes: Iterable[Awaitable[object]]) -> bool:
-    """Waits for the writes of a page's items, and then raises the first error. Otherwise returns True."""
+async def all_of(writes: Iterable[Awaitable[object]]) -> None:
+    """Waits for the writes of a page's items, and then raises the first error."""
     for outcome in await asyncio.gather(*writes, return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome
-    return True
 
 
 class Pipeline:
@@ -80,6 +93,7 @@ class Pipeline:
     Attributes:
         position: Where the source must resume, or None to begin at its start.
         has_resumed: Whether an earlier run has left a position.
+        seconds_left: How long the rest will take at the rate so far, or None if that is unknown.
     """
 
     def __init__(self, state: Path | None = None, job: str = "", *, rate: float = math.inf) -> None:
@@ -89,20 +103,41 @@ class Pipeline:
         self._failure: BaseException | None = None
         self._is_complete = True
         self.position: Any = None
+        self.seconds_left: float | None = None
+        self._began, self._written, self._items_a_second = 0.0, 0, 0.0
+        self._cluster = ""
         if saved := read_state(state) if state is not None else None:
             try:
-                self.position = json.loads(saved)[self._job]
+                content = json.loads(saved)
+                self.position, self._cluster = content[self._job], content.get("cluster", "")
             except (ValueError, LookupError, TypeError):
                 message = f"{state} belongs to another source or target, or the file has changed: remove it"
                 raise CommandError(message) from None
         self.has_resumed = self.position is not None
+
+    def page_size(self, most: int) -> int:
+        """Returns how many items the next page should have, so that the position keeps moving."""
+        return min(most, max(PAGE_ITEMS_MIN, int(self._items_a_second * PAGE_S / PAGES_MAX)))
+
+    async def bind(self, client: Client) -> None:
+        """Ties the position to the client's cluster. Raises CommandError if it was saved for another."""
+        if self._state is None or is_fake(client):
+            return
+        known = await connected_cluster(client)
+        cluster = f"{known.id}/{known.incarnation}"
+        if self._cluster not in ("", cluster):
+            raise CommandError(
+                f"{self._state} belongs to another cluster, or to this one before a recovery: remove it"
+            )
+        self._cluster = cluster
 
     async def run(self, pages: AsyncIterator[Page], write: WritePage, show: Callable[[], None]) -> None:
         """Writes all pages, and calls `show` a few times a second. Raises the first error of either side.
 
         The state file is removed if nothing remains to be written.
         """
-        ticking = asyncio.create_task(self._tick(show))
+        ticking, usual = asyncio.create_task(self._tick(show)), gc.get_threshold()
+        gc.set_threshold(GC_OBJECTS)
         try:
             try:
                 await self._start_all(pages, write)
@@ -116,6 +151,7 @@ class Pipeline:
                 self.position = None
                 self._state.unlink(missing_ok=True)
         finally:
+            gc.set_threshold(*usual)
             ticking.cancel()
             self._retire()
             for task, _ in self._running:
@@ -129,6 +165,8 @@ class Pipeline:
             await self._wait_until(lambda: all(page.keys.isdisjoint(it.keys) for _, it in self._running))  # noqa: B023 - awaited here
             if self._has_failed():
                 return
+            if not (self._written or self._running):  # the source may have taken long to begin
+                self._began = now()
             self._running.append((asyncio.ensure_future(write(page.items)), page))
             due = max(now(), due + len(page.items) / self._rate)
             await asyncio.sleep(due - now())
@@ -149,10 +187,16 @@ class Pipeline:
         """Moves the position past the oldest pages, as far as they have ended."""
         while self._running and (task := self._running[0][0]).done() and not task.cancelled():
             _, page = self._running.popleft()
-            self._failure = self._failure or task.exception()
-            self._is_complete = self._is_complete and not task.exception() and task.result()
+            failure = task.exception()
+            self._failure = self._failure or failure
+            self._is_complete = self._is_complete and not failure and task.result()
             if self._is_complete:
                 self.position = page.position
+            self._written += len(page.items)
+            took_s = asyncio.get_running_loop().time() - self._began
+            self._items_a_second = self._written / max(took_s, TICK_S)
+            if page.left is not None and self._written:
+                self.seconds_left = page.left / self._items_a_second
 
     async def _tick(self, show: Callable[[], None]) -> None:
         """It runs even while no page arrives, as when few Redis keys match a pattern."""
@@ -168,4 +212,6 @@ class Pipeline:
 
     def save(self) -> None:
         if self._state is not None and self.position is not None:
-            write_state(self._state, json.dumps({self._job: self.position}).encode())
+            write_state(
+                self._state, json.dumps({self._job: self.position, "cluster": self._cluster}).encode()
+            )

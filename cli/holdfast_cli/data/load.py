@@ -145,7 +145,7 @@ def _pipeline(source: BinaryIO | str, state: Path | None, job: tuple[object, ...
         return bulk.Pipeline()
     if isinstance(source, str) or not (file := Path(str(getattr(source, "name", "")))).is_file():
         raise click.UsageError("--state needs a file that can be read again")
-    return bulk.Pipeline(state, repr(("load", bulk.version_of(file), *job)))
+    return bulk.Pipeline(state, repr(("load", bulk.digest_of(file), *job)))
 
 
 def _open_server(

@@ -57,6 +57,7 @@ class Loader:
         stopped: Exception | None = None
         try:
             with patient(client, options):
+                await self._pipeline.bind(client)
                 await self._pipeline.run(pages, partial(self._write, client), self._show)
         except (LoadStoppedError, FileError, TextFileError) as error:
             stopped = error

@@ -12,24 +12,31 @@ import json
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, aclosing, contextmanager, nullcontext
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final
 
 import click
+from holdfast._admin.devices import device_of, has_current_nodes
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import SECTIONS
+from holdfast._shared.documents.exporting import line_of_message
 from holdfast._shared.documents.patches import Json
+from holdfast._shared.documents.selection import selection_of
 from holdfast.client import Client
 from holdfast.devices import Device, Section
+from holdfast.v1.devices_pb2 import DeviceDocument
 
+from holdfast_cli.bulk.pipeline import patient
+from holdfast_cli.bulk.shard_reading import ShardReader
 from holdfast_cli.commands import CommandError, Options, note, print_staleness
 from holdfast_cli.data.client import call_cluster
 from holdfast_cli.files.devices.cells import cell_of
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, OWN_FEATURE, shown
 from holdfast_cli.files.load_progress import LoadProgress
-from holdfast_cli.output import count_text, json_line, print_json, print_notes
+from holdfast_cli.output import count_text, escaped_json, print_json, print_notes
 from holdfast_cli.safe_files import replacing
 
 COLUMNS_MAX: Final = 16_384  # the column limit of a spreadsheet
@@ -58,24 +65,30 @@ def export(
             f"no format ends with {ending}: use .json, .jsonl or .csv, optionally followed by .gz"
         )
     form = form or ("csv" if ending == ".csv" else "holdfast")
-    count, ages_ms, has_rows = 0, set(), False
+    count, ages_ms, has_rows, titles = 0, set(), False, set[str]()
+    line_of = partial(_table_line, titles) if form == "csv" else _LINE_OF[form]
 
-    async def selected(client: Client) -> AsyncIterator[Device]:
+    def render(page: Any) -> list[str]:
         nonlocal count, has_rows
-        async for device in client.devices.list(
-            **selection, stamps=form not in ("csv", "ditto"), on_doubt=lambda doubt: note(str(doubt))
-        ):
-            has_rows |= device.row_version is not None
-            ages_ms.add(device.age_ms)
-            progress.show(count := count + 1)
-            yield device
+        documents = page.documents[:]
+        has_rows |= any(each.HasField("row_version") for each in documents)
+        lines = getattr(page, "exported", [])[:] or [*map(line_of, documents)]
+        ages_ms.update([page.age_ms] * bool(lines))
+        progress.show(count := count + len(lines))
+        return lines if form == "csv" else [*map(escaped_json, lines)]
 
     async def write(client: Client) -> None:
-        if form == "csv":
-            await _write_table(selected(client), output)
-        else:
-            write_json = _write_lines if ending in (".jsonl", ".ndjson") else _write_array
-            await write_json((_JSON_OF[form](device) async for device in selected(client)), output)
+        as_export = form == "holdfast" and await has_current_nodes(client)
+        with_fields = form not in ("csv", "ditto")
+        reader = ShardReader(
+            client, selection_of(**selection), render, with_fields=with_fields, as_export=as_export
+        )
+        with patient(client, options):
+            async with aclosing(reader.lines()) as pages:
+                if form == "csv":
+                    await _write_table(pages, titles, output)
+                else:
+                    await (_write_lines if ending in (".jsonl", ".ndjson") else _write_array)(pages, output)
 
     progress = LoadProgress(None, lambda: count, "exporting", "devices")
     try:
@@ -112,31 +125,21 @@ def _opened(file: Path | None) -> Iterator[IO[str]]:
 # ---- JSON ----
 
 
-async def _write_array(devices: AsyncIterator[Json], output: IO[str]) -> None:
+async def _write_array(pages: AsyncIterator[list[str]], output: IO[str]) -> None:
     before = "[\n"
-    async for device in devices:
-        output.write(before + json_line(device))
+    async for lines in pages:
+        output.write(before + ",\n".join(lines))
         before = ",\n"
     output.write("[]\n" if before == "[\n" else "\n]\n")
 
 
-async def _write_lines(devices: AsyncIterator[Json], output: IO[str]) -> None:
-    last = None
-    async for device in devices:
-        if last is not None:
-            output.write(json_line(last | {MORE: True}) + "\n")
-        last = device
-    output.write(json_line(last) + "\n" if last else "[]\n")  # an empty file would look like a failed export
-
-
-def _holdfast_document(device: Device) -> Json:
-    sections = {name: getattr(device, name) for name in SECTIONS}
-    times = {
-        name: {path: stamp.time_ms for path, stamp in section.stamps.items()}
-        for name, section in sections.items()
-    }
-    row = {} if device.row_version is None else {"row_version": device.row_version}
-    return {"device": device.name, "version": device.version, **row, **sections, "times": times}
+async def _write_lines(pages: AsyncIterator[list[str]], output: IO[str]) -> None:
+    last: list[str] = []
+    async for lines in pages:
+        *others, newest = last + lines
+        output.write("".join([f'{line[:-1]}, "{MORE}": true}}\n' for line in others]))
+        last = [newest]
+    output.write(last[0] + "\n" if last else "[]\n")  # an empty file would look like a failed export
 
 
 def _metadata(section: Section, stamp_of: Callable[[int], Json]) -> Json:
@@ -192,32 +195,40 @@ def _thing(device: Device) -> Json:
     }
 
 
-_JSON_OF: Final[dict[str, Callable[[Device], Json]]] = {
-    "holdfast": _holdfast_document,
-    "aws": _shadow,
-    "azure": _twin,
-    "ditto": _thing,
+def _line_by(convert: Callable[[Device], Json]) -> Callable[[DeviceDocument], str]:
+    return lambda message: json.dumps(convert(device_of(message, 0)), ensure_ascii=False)
+
+
+_LINE_OF: Final[dict[str, Callable[[DeviceDocument], str]]] = {
+    "holdfast": line_of_message,
+    "aws": _line_by(_shadow),
+    "azure": _line_by(_twin),
+    "ditto": _line_by(_thing),
 }
 
 
 # ---- tables ----
 
 
-async def _write_table(devices: AsyncIterator[Device], output: IO[str]) -> None:
+def _table_line(titles: set[str], message: DeviceDocument) -> str:
+    """Returns the cells of a device as JSON, and adds their columns to `titles`."""
+    row = {"device": cell_of(message.device), "version": str(message.version)}
+    for name in SECTIONS:
+        for path, value in patches.fields(patches.loads(getattr(message, name).json or "{}")).items():
+            row[_title(name + patches.pointer(path))] = cell_of(value)
+    titles.update(row)
+    if len(titles) > COLUMNS_MAX:
+        raise CommandError(f"the devices have more than {COLUMNS_MAX} fields: choose another format")
+    return patches.dumps(row)
+
+
+async def _write_table(pages: AsyncIterator[list[str]], titles: set[str], output: IO[str]) -> None:
     """Writes the devices as CSV, buffering rows in a temporary file until all columns are known."""
-    titles: set[str] = set()
     is_ascii, count = True, 0
     with tempfile.TemporaryFile("w+", encoding="utf-8") as rows:
-        async for device in devices:
-            row = {"device": cell_of(device.name), "version": str(device.version)}
-            for name in SECTIONS:
-                for path, value in patches.fields(getattr(device, name)).items():
-                    row[_title(name + patches.pointer(path))] = cell_of(value)
-            titles |= row.keys()
-            if len(titles) > COLUMNS_MAX:
-                raise CommandError(f"the devices have more than {COLUMNS_MAX} fields: choose another format")
-            rows.write((line := patches.dumps(row)) + "\n")
-            is_ascii, count = is_ascii and line.isascii(), count + 1
+        async for lines in pages:
+            rows.write(text := "\n".join(lines) + "\n")
+            is_ascii, count = is_ascii and text.isascii(), count + len(lines)
         output.write("" if is_ascii else "\ufeff")  # Excel needs the BOM to read the file as UTF-8
         fields = sorted(titles - {"device", "version"})
         writer = csv.DictWriter(output, ["device", "version", *fields, *[MORE] * bool(count)])

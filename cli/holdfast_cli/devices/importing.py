@@ -7,32 +7,26 @@ delete are counted before the first write.
 
 from __future__ import annotations
 
-import secrets
 import sqlite3
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
 from holdfast._admin.clients import call_devices
+from holdfast._admin.devices import call_many_devices
 from holdfast._shared.documents import checks, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import is_transient
 from holdfast.client import Client
-from holdfast.errors import (
-    ConditionFailedError,
-    HoldfastError,
-    MethodNotSupportedError,
-    PermissionDeniedError,
-    Reason,
-    error,
-)
+from holdfast.errors import HoldfastError, MethodNotSupportedError, PermissionDeniedError
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_cli.bulk.pipeline import Page, Pipeline, all_of, patient
+from holdfast_cli.bulk.pipeline import PAGE_BYTES, Page, Pipeline, patient
 from holdfast_cli.commands import (
     EXIT_ERROR,
     EXIT_REFUSED,
@@ -44,6 +38,7 @@ from holdfast_cli.commands import (
     run,
 )
 from holdfast_cli.data.client import call_cluster, open_client
+from holdfast_cli.devices import merging
 from holdfast_cli.files.devices import effects
 from holdfast_cli.files.devices.entries import shown
 from holdfast_cli.files.devices.headers import TableOptions
@@ -53,21 +48,21 @@ from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.output import count_text, print_json, print_table
 
-PAGE_DEVICES, PAGE_BYTES = 256, 512 << 10
+PAGE_DEVICES, READING_PAGE_DEVICES = 2048, 128
+"""The most devices in a page. Their stored documents may be far larger than the file's, so fewer are read."""
 SHOWN: Final = 10
 MISTAKES_MAX: Final = 1000
 WARNINGS_MAX: Final = 100
-MERGE_ATTEMPTS: Final = 10
-
-_RESULT = pb.DevicesImportResponse.Result
-_OUTCOMES: Final = {
-    _RESULT.RESULT_CREATED: "created", _RESULT.RESULT_REPLACED: "replaced",
-    _RESULT.RESULT_UNCHANGED: "unchanged", _RESULT.RESULT_KEPT: "kept",
-}  # fmt: skip
 _AZURE_LIST_DEFAULT: Final = 1000
 
-_Work = Callable[[Client, pb.DevicesImportRequest], Awaitable[None]]
+_Requests = list[pb.DevicesImportRequest]
+_Work = Callable[[Client, _Requests], Awaitable[list[Any]]]
+"""Works on a page of devices, and returns an outcome for each, which may be a HoldfastError."""
 _Failures = list[tuple[str, HoldfastError]]
+
+
+class _StoppedError(Exception):
+    """Ends the pipeline after a page in which devices have failed."""
 
 
 class Import:
@@ -202,18 +197,22 @@ class Import:
             if number < SHOWN:
                 note(f"warning: {change}")
 
-    async def _compare(self, client: Client, request: pb.DevicesImportRequest) -> None:
-        before = effects.sections_of((await self._get(client, request.device)).document)
-        after = effects.sections_of(request.document)
-        if self._merge:
-            after = effects.merged(before, after)
-            effects.check(before, after, self._rules)
-        self._deletions.add(before, after)
-        self._compared += 1
-
-    async def _get(self, client: Client, device: str) -> pb.DevicesGetResponse:
-        response: pb.DevicesGetResponse = await call_devices(client, pb.DevicesGetRequest(device=device))
-        return response
+    async def _compare(self, client: Client, requests: _Requests) -> list[Any]:
+        outcomes = await merging.read(client, requests)
+        for at, (request, stored) in enumerate(zip(requests, outcomes, strict=True)):
+            if isinstance(stored, HoldfastError):
+                continue
+            before, after = effects.sections_of(stored.document), effects.sections_of(request.document)
+            if self._merge:
+                after = effects.merged(before, after)
+                try:
+                    effects.check(before, after, self._rules)
+                except HoldfastError as exc:
+                    outcomes[at] = exc
+                    continue
+            self._deletions.add(before, after)
+            self._compared += 1
+        return outcomes
 
     # ---- writing ----
 
@@ -266,44 +265,19 @@ class Import:
                     raise checks.unfinished_upgrade("device import") from None
                 raise
 
-    async def _store(self, client: Client, request: pb.DevicesImportRequest) -> None:
-        outcome = await (self._merge_one if self._merge else self._import_one)(client, request)
-        self._counts[outcome] += 1
-        if outcome in self._names and len(self._names[outcome]) <= SHOWN:
-            self._names[outcome].append(request.device)
-
-    async def _import_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
-        request.overwrite, request.dry_run = self._overwrite, self._dry_run
-        request.request_id = secrets.token_urlsafe(6)
-        return _OUTCOMES[(await call_devices(client, request)).result]
-
-    async def _merge_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
-        """Merges one device, retrying if another writer changes it between the read and the write."""
-        for _ in range(MERGE_ATTEMPTS - 1):
-            with suppress(ConditionFailedError):
-                return await self._merge_once(client, request)
-        return await self._merge_once(client, request)
-
-    async def _merge_once(self, client: Client, request: pb.DevicesImportRequest) -> str:
-        stored = await self._get(client, request.device)
-        before = effects.sections_of(stored.document)
-        after = effects.merged(before, effects.sections_of(request.document))
-        if not stored.HasField("document"):  # create it by import, to keep the file's version and times
-            new = pb.DevicesImportRequest(device=request.device, document=request.document, partial=True)
-            for name, values in after.items():
-                getattr(new.document, name).json = patches.dumps(values)
-            if (outcome := await self._import_one(client, new)) == "kept":
-                raise error(Reason.CONDITION_FAILED, "another writer created it during the import")
-            return outcome
-        texts: dict[str, Any] = effects.changes(before, after)
-        if texts and not self._dry_run:
-            update = pb.DevicesUpdateRequest(
-                device=request.device, **texts, unheard=True,
-                if_revision=max(getattr(stored.document, name).revision for name in texts),
-                request_id=secrets.token_urlsafe(6), first_attempt=True,
-            )  # fmt: skip
-            await call_devices(client, update)
-        return "merged" if texts else "unchanged"
+    async def _store(self, client: Client, requests: _Requests) -> list[Any]:
+        if self._merge:
+            outcomes = await merging.merge(client, requests, dry_run=self._dry_run)
+        else:
+            for request in requests:
+                request.overwrite, request.dry_run = self._overwrite, self._dry_run
+            outcomes = [*map(merging.outcome_of, await call_many_devices(client, requests))]
+        for request, outcome in zip(requests, outcomes, strict=True):
+            if type(outcome) is str:
+                self._counts[outcome] += 1
+                if outcome in self._names and len(self._names[outcome]) <= SHOWN:
+                    self._names[outcome].append(request.device)
+        return outcomes
 
     # ---- calling ----
 
@@ -313,21 +287,25 @@ class Import:
         """Runs `work` for the devices that no earlier run has imported, and returns the failures."""
         failures: _Failures = []
 
-        async def work_on(client: Client, place: str, request: pb.DevicesImportRequest) -> None:
-            try:
-                await work(client, request)
-            except HoldfastError as exc:
-                failures.append((f"{place}: device {shown(request.device)}", exc))
-                raise
+        async def work_on(client: Client, page: list[tuple[str, pb.DevicesImportRequest]]) -> bool:
+            outcomes = await work(client, [request for _, request in page])
+            failures.extend(
+                (f"{place}: device {shown(request.device)}", outcome)
+                for (place, request), outcome in zip(page, outcomes, strict=True)
+                if isinstance(outcome, HoldfastError)
+            )
+            if failures:
+                raise _StoppedError
+            return True
 
         async def send() -> None:
             async with open_client(self._options, self._namespace) as client:
-                with patient(client, self._options), suppress(HoldfastError):  # it is among the failures
-                    await pipeline.run(
-                        _pages(staging, self._skipped),
-                        lambda page: all_of(work_on(client, *each) for each in page),
-                        lambda: progress.show(done()),
-                    )
+                with patient(client, self._options), suppress(_StoppedError):
+                    await pipeline.bind(client)
+                    is_reading = self._merge or pipeline is not self._pipeline
+                    most = READING_PAGE_DEVICES if is_reading else PAGE_DEVICES
+                    pages = _pages(staging, self._skipped, partial(pipeline.page_size, most))
+                    await pipeline.run(pages, partial(work_on, client), lambda: progress.show(done()))
 
         with LoadProgress(staging.forms.total() - self._skipped, done, title, "devices") as progress:
             run(send())
@@ -337,7 +315,8 @@ class Import:
 
     def _summarize(self, staging: Staging, seconds: float) -> None:
         counts = {
-            name: self._counts[name] if self._is_online else None for name in (*_OUTCOMES.values(), "merged")
+            name: self._counts[name] if self._is_online else None
+            for name in (*merging.OUTCOMES.values(), "merged")
         }
         if self._options.is_json:
             notes = [
@@ -378,15 +357,15 @@ class Import:
             note(f"  {text} ({f'{count} times, first ' * (count > 1)}in {self._first_places[text]})")
 
 
-async def _pages(staging: Staging, skipped: int) -> AsyncIterator[Page]:
+async def _pages(staging: Staging, skipped: int, page_size: Callable[[], int]) -> AsyncIterator[Page]:
     """Yields the staged devices after the first ones. A position is the number of devices before it."""
-    items, size = [], 0
+    items, size, count, total = [], 0, page_size(), staging.forms.total()
     for position, item in enumerate(islice(staging, skipped, None), skipped + 1):
         items.append(item)
         size += item[1].ByteSize()
-        if len(items) == PAGE_DEVICES or size >= PAGE_BYTES or position == staging.forms.total():
+        if len(items) == count or size >= PAGE_BYTES or position == total:
             yield Page(items, position)
-            items, size = [], 0
+            items, size, count = [], 0, page_size()
 
 
 def _some(names: list[str], count: int) -> str:

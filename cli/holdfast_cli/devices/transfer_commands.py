@@ -113,7 +113,7 @@ def import_devices(
         raise click.UsageError("give --merge or --overwrite, not both")
     if state and (dry_run or not all(Path(path).is_file() for path in paths)):
         raise click.UsageError("--state needs files that can be read again, and no --dry-run")
-    versions = [bulk.version_of(Path(path)) for path in paths if state]
+    versions = [bulk.digest_of(Path(path)) for path in paths if state]
     pipeline = bulk.Pipeline(state, repr(("import", versions, namespace, merge, overwrite, encoding, table)))
     importing.Import(options, namespace, pipeline, merge=merge, overwrite=overwrite, dry_run=dry_run).run(
         paths, encoding, headers.TableOptions(**table)

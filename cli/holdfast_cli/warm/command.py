@@ -128,7 +128,7 @@ def warm(
     start = parse_bytes(prefix)
 
     async def fill() -> None:
-        size, at = max(1, min(warming.PAGE_ROWS_MAX, rate // 20)), pipeline.position
+        size, at = max(1, min(work.page_rows_max, rate // 20)), pipeline.position
         if file is not None:
             pages = sources.of_file(file, file_settings, start, size, at)
         elif cluster is not None:
@@ -161,6 +161,6 @@ def _report(options: Options, work: warming.Warming) -> None:
 
 
 def _version(file: Path, file_settings: FileOptions) -> tuple[object, ...]:
-    """Returns the file's version, and any options for reading it."""
-    version = bulk.version_of(file)
+    """Returns the file's version, and any options for reading it, as the state files of 0.6.0 have them."""
+    version = str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns
     return version if file_settings == FileOptions() else (*version, *file_settings)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
+import zlib
 from contextlib import closing
 from functools import partial
 from typing import Any, Final
@@ -20,7 +21,7 @@ from holdfast.patterns import BYTES, BadValueError
 from holdfast.patterns._values.codec import Codec
 from holdfast.patterns._values.default import TAGGED
 
-from holdfast_cli.bulk.pipeline import Page
+from holdfast_cli.bulk.pipeline import PAGE_BYTES, Page
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import BadRow, Row, check_sizes
@@ -61,14 +62,36 @@ async def pages(
                 f"warning: {spool.conflicts} rows differ from an earlier row of their key, such as"
                 f" {spool.conflict[:80]!r}; the first is kept. Without ORDER BY, any row may be the first"
             )
-        if after is None:  # rows without a key come first
-            cursor = spool.file.execute("SELECT * FROM rows ORDER BY key")
-        else:
-            cursor = spool.file.execute("SELECT * FROM rows WHERE key > ? ORDER BY key", [after])
-        while page := cursor.fetchmany(size):
-            rows = [BadRow(0, why, why) if why else Row(0, key, value, None) for key, value, why in page]
-            last = page[-1][0]
-            yield Page(rows, {"after": last.hex()} if last else None)
+        after, check = _resumed(spool.file, after, at)
+        # Rows without a key come first.
+        rest, values = ("FROM rows", []) if after is None else ("FROM rows WHERE key > ?", [after])
+        (left,) = spool.file.execute(f"SELECT count(*) {rest}", values).fetchone()
+        rows, size_bytes = list[Row | BadRow](), 0
+        for key, value, why in spool.file.execute(f"SELECT * {rest} ORDER BY key", values):
+            rows.append(BadRow(0, why, why) if why else Row(0, key, value, None))
+            check = _checksum(check, key, value) if key is not None else check
+            left, size_bytes = left - 1, size_bytes + len(value or b"")
+            if len(rows) == size or size_bytes >= PAGE_BYTES or not left:
+                yield Page(rows, {"after": key.hex(), "check": check} if key else None, left=left)
+                rows, size_bytes = [], 0
+
+
+def _resumed(rows: sqlite3.Connection, after: bytes | None, at: Any) -> tuple[bytes | None, int]:
+    """Returns the key after which to continue, and the checksum of the rows up to it."""
+    if after is None:
+        return None, 0
+    check = 0
+    for key, value in rows.execute("SELECT key, value FROM rows WHERE key <= ? ORDER BY key", [after]):
+        check = _checksum(check, key, value)
+    if at.get("check", check) != check:
+        note("the rows before the saved position have changed: starting over")
+        return None, 0
+    note(f"continuing after the key {after[:80]!r}")
+    return after, check
+
+
+def _checksum(before: int, key: bytes, value: bytes | None) -> int:
+    return zlib.crc32(value or b"", zlib.crc32(key, before))
 
 
 class _Spool:
@@ -108,10 +131,17 @@ class _Spool:
                 raise CommandError(f"cannot keep the rows in a temporary file (TMPDIR): {error}") from None
 
     def _add(self, key: bytes | None, value: bytes | None, error: str | None) -> None:
-        if not self.file.execute("INSERT OR IGNORE INTO rows VALUES (?, ?, ?)", (key, value, error)).rowcount:
-            first = self.file.execute("SELECT value FROM rows WHERE key = ?", [key]).fetchone()[0]
-            if first != value:
-                self.conflicts, self.conflict = self.conflicts + 1, self.conflict or key or b""
+        if self.file.execute("INSERT OR IGNORE INTO rows VALUES (?, ?, ?)", (key, value, error)).rowcount:
+            return
+        (first,) = self.file.execute("SELECT value FROM rows WHERE key = ?", [key]).fetchone()
+        if (precedence := self._precedence(value, first)) > 0:
+            self.file.execute("REPLACE INTO rows VALUES (?, ?, ?)", (key, value, error))
+        elif not precedence and first != value:
+            self.conflicts, self.conflict = self.conflicts + 1, self.conflict or key or b""
+
+    def _precedence(self, _later: bytes | None, _first: bytes | None, /) -> int:
+        """Returns above 0 if a later row of a key replaces the first, and below 0 if it is outdated."""
+        return 0
 
     def _row(
         self, result: drivers.Result, values: list[Any]
@@ -171,16 +201,11 @@ class _DeviceSpool(_Spool):
             )
         super().fill(result)
 
-    def _add(self, key: bytes | None, value: bytes | None, error: str | None) -> None:
-        known = self.file.execute("SELECT value FROM rows WHERE key = ?", [key]).fetchone()
-        if known and known[0]:
-            version = device_rows.version_of(known[0])
-            if value is None or device_rows.version_of(value) > version:
-                self.file.execute("DELETE FROM rows WHERE key = ?", [key])
-            elif device_rows.version_of(value) < version:
-                return
-        super()._add(key, value, error)
+    def _precedence(self, later: bytes | None, first: bytes | None, /) -> int:
+        if not first:
+            return 0
+        return 1 if later is None else device_rows.version_of(later) - device_rows.version_of(first)
 
     def _value(self, result: drivers.Result, values: list[Any], key: bytes) -> bytes:
-        del key
+        device_rows.check_name(key)
         return device_rows.encode(dict(zip(result.names[1:], values[1:], strict=True)))

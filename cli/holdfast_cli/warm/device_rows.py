@@ -10,9 +10,8 @@ from decimal import Decimal
 from typing import Any, Final
 
 from holdfast._shared.documents import patches
-from holdfast.client import Client
-from holdfast.devices import Updated
 from holdfast.errors import InvalidError
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 
 from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import Row
@@ -56,8 +55,17 @@ def version_of(value: bytes) -> int:
     return int.from_bytes(value[:_VERSION_BYTES])
 
 
-async def store(client: Client, row: Row) -> Updated:
-    """Writes an encoded row as a device's desired settings, or raises HoldfastError."""
-    device = row.key.decode(errors="surrogateescape")  # the SDK refuses a name that is not text
-    version, settings = version_of(row.value), row.value[_VERSION_BYTES:].decode()
-    return await client.devices.update(device, patches.loads(settings), row_version=version)
+def check_name(key: bytes) -> None:
+    """Raises RowError unless the key can name a device."""
+    try:
+        key.decode()
+    except UnicodeError:
+        raise RowError("device: the name is not UTF-8") from None
+
+
+def request_of(row: Row) -> DevicesUpdateRequest:
+    """Returns the update that makes an encoded row the desired settings of its device."""
+    request = DevicesUpdateRequest(device=row.key.decode(), first_attempt=True)
+    given = request.row
+    given.version, given.desired = version_of(row.value), row.value[_VERSION_BYTES:].decode()
+    return request

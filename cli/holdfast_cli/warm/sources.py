@@ -19,6 +19,7 @@ from holdfast_cli.bulk.pipeline import Page
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client
 from holdfast_cli.files.errors import FileError, RowReporter
+from holdfast_cli.files.load_progress import size_of
 from holdfast_cli.files.opening import FileOptions, open_file
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
@@ -42,11 +43,13 @@ async def of_file(
         with click.open_file(path, "rb") as source:
             # Read unbuffered, because a thread that waits for stdin must not hold a buffer's lock at exit.
             raw: Any = getattr(source, "raw", source)
+            total = size_of(raw)
             file = await in_new_thread(partial(open_file, raw, file_settings, warnings.add))
             file = file._replace(rows=with_prefix(file.rows))
             async with aclosing(pages_of(file, warnings, done, size)) as pages:
                 async for page in pages:
-                    yield page
+                    read = file.lines.bytes_read
+                    yield page._replace(left=total and page.position * (total - read) // max(1, read))
     except (FileError, TextFileError) as error:
         raise CommandError(f"{path}: {error}") from None
     warnings.finish()

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import time
+from datetime import timedelta
+from functools import partial
 from typing import Final
 
+from holdfast._admin.devices import call_many_devices
 from holdfast._shared.cached_values import jittered
 from holdfast._shared.retry import is_unstored
 from holdfast.client import Client
@@ -17,6 +20,8 @@ from holdfast.errors import (
     UnknownOutcomeError,
 )
 from holdfast.patterns._caching import caching
+from holdfast.types import Outcome
+from holdfast.v1.devices_pb2 import DevicesUpdateResponse
 
 from holdfast_cli.bulk.pipeline import Pipeline, all_of
 from holdfast_cli.commands import note
@@ -26,13 +31,14 @@ from holdfast_cli.warm import device_rows
 from holdfast_cli.warm.sources import Pages
 
 JITTER: Final = 0.1
-PAGE_ROWS_MAX: Final = 200
 NOTE_EVERY_S: Final = 10.0
 BAD_SHOWN: Final = 10
 
 
 class Warming:
     """One run of `holdfast warm`."""
+
+    page_rows_max = 200
 
     def __init__(self, pipeline: Pipeline, ttl_ms: int, stale_ms: int) -> None:
         self.counts = {"added": 0, "present": 0, "bad": 0}
@@ -44,20 +50,24 @@ class Warming:
         return not (self.counts["added"] or self.counts["present"] or self._pipeline.has_resumed)
 
     async def run(self, client: Client, pages: Pages) -> None:
-        await self._pipeline.run(
-            pages, lambda rows: all_of(self._add(client, row) for row in rows), self._show
-        )
+        await self._pipeline.bind(client)
+        await self._pipeline.run(pages, partial(self._write, client), self._show)
 
     def _show(self) -> None:
         if time.monotonic() >= self._noted_at + NOTE_EVERY_S:
-            self._noted_at = time.monotonic()
-            note(self.summary())
+            self._noted_at, left_s = time.monotonic(), self._pipeline.seconds_left
+            note(self.summary() + (f", about {timedelta(seconds=round(left_s))} left" if left_s else ""))
 
-    async def _add(self, client: Client, row: Row | BadRow) -> None:
-        if isinstance(row, BadRow):
-            self._skip(f"line {row.line}: {row.message}" if row.line else row.message)
-        else:
-            await self._store(client, row)
+    async def _write(self, client: Client, page: list[Row | BadRow]) -> bool:
+        """This is a `WritePage`."""
+        for row in page:
+            if isinstance(row, BadRow):
+                self._skip(f"line {row.line}: {row.message}" if row.line else row.message)
+        await self._store_all(client, [row for row in page if isinstance(row, Row)])
+        return True
+
+    async def _store_all(self, client: Client, rows: list[Row]) -> None:
+        await all_of(self._store(client, row) for row in rows)
 
     async def _store(self, client: Client, row: Row) -> None:
         ttl_ms = ttl_now_ms(row) or (
@@ -89,21 +99,34 @@ class Warming:
 class DeviceWarming(Warming):
     """Stores each row as the desired settings of a device."""
 
+    page_rows_max = 2048
     _superseded = 0
 
-    async def _store(self, client: Client, row: Row) -> None:
-        try:
-            done = await device_rows.store(client, row)
-        except HoldfastError as error:
-            is_invalid = isinstance(error, InvalidError) and error.field.startswith(("desired", "device"))
-            if not is_invalid and error.reason is not Reason.WRONG_TYPE:
-                raise  # the other rows would fail too
-            self._skip(f"{row.key[:80]!r}: {error.message}")
-            return
-        self.counts["added" if done.created or done.changed != {} else "present"] += 1
+    async def _store_all(self, client: Client, rows: list[Row]) -> None:
+        failures = []
+        outcomes = await call_many_devices(client, [*map(device_rows.request_of, rows)])
+        for row, outcome in zip(rows, outcomes, strict=True):
+            if not isinstance(outcome, HoldfastError):
+                self._count(row, outcome)
+            elif _is_about_row(outcome):
+                self._skip(f"{row.key[:80]!r}: {outcome.message}")
+            else:
+                failures.append(outcome)
+        if failures:  # the other rows would fail too
+            raise next((each for each in failures if each.outcome is not Outcome.REFUSED), failures[0])
+
+    def _count(self, row: Row, done: DevicesUpdateResponse) -> None:
+        is_known = done.HasField("changes") or (done.superseded and not done.repeated)
+        is_present = not done.created and is_known and not done.changes.desired
+        self.counts["present" if is_present else "added"] += 1
         self._superseded += done.superseded
         if done.superseded and self._superseded <= BAD_SHOWN:
             note(
                 f"{row.key[:80]!r} has a newer row_version than {device_rows.version_of(row.value)} and keeps"
                 " its settings: unless the row has changed since the query, raise its version"
             )
+
+
+def _is_about_row(error: HoldfastError) -> bool:
+    is_invalid = isinstance(error, InvalidError) and error.field.startswith(("desired", "device"))
+    return is_invalid or error.reason is Reason.WRONG_TYPE

@@ -66,6 +66,12 @@ def cluster_of(client: Client) -> KnownCluster:
     )
 
 
+async def connected_cluster(client: Client) -> KnownCluster:
+    """Like `cluster_of`, but it first waits for a connection. Raises HoldfastError."""
+    await cast("Session", client._backend).wait_for_cluster(client.timeout_s)
+    return cluster_of(client)
+
+
 def pin_of(client: Client) -> Pin:
     """Returns a `Pin` that restricts admin calls to the client's cluster, or an empty one for a fake."""
     if is_fake(client):

@@ -24,7 +24,7 @@ from typing import Final, TypeVar
 
 from holdfast._bulk.ranges import Backend
 from holdfast._session.binding import Binding
-from holdfast._session.call import WRITE, Answer
+from holdfast._session.call import WRITE, Answer, Call
 from holdfast._session.streams.stream import WIDE_FRAME_OPERATIONS_MAX
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast._shared.protocol.arguments import key_bytes, value_bytes
@@ -38,6 +38,7 @@ T = TypeVar("T")
 Items = Mapping[str, str | bytes] | Mapping[bytes, str | bytes] | Iterable[tuple[str | bytes, str | bytes]]
 
 IN_FLIGHT_MAX: Final = 1024  # eight full frames; more would only wait in the client
+DEVICES_IN_FLIGHT_MAX: Final = 256  # the write of a device takes a node four times as long
 IN_FLIGHT_BYTES_MAX: Final = 1 << 24  # a few frames of large values, so that none waits long to be sent
 SHARD_RUN: Final = 64  # consecutive operations for one shard; those in flight still keep 16 shards busy
 # The largest share of the remaining time to wait for a limit, so that the session can honour the retry delay.
@@ -107,6 +108,7 @@ async def run_all(
     result_of: Callable[[Answer], T],
     *,
     extend_deadline: bool = False,
+    make: type[Call] = Call,
 ) -> list[T]:
     """Runs operations and returns their results in order. Raises SomeFailedError if any has failed.
 
@@ -119,11 +121,12 @@ async def run_all(
         result_of: Converts a response to a result.
         extend_deadline: Restart the timeout after every response, until an operation fails because the
             cluster cannot serve it.
+        make: The class of the calls.
     """
     order = _order_of_sending(backend.map, namespace, operations)
     ordered = [operations[position] for position in order]
     outcomes = await _run_in_order(
-        backend, namespace, ordered, level, timeout_s, result_of, extend_deadline=extend_deadline
+        backend, namespace, ordered, level, timeout_s, result_of, extend_deadline=extend_deadline, make=make
     )
     return _results(outcomes, order, has_effect=level == WRITE)
 
@@ -137,12 +140,13 @@ async def _run_in_order(
     result_of: Callable[[Answer], T],
     *,
     extend_deadline: bool,
+    make: type[Call],
 ) -> list[T | HoldfastError]:
     """Runs the operations with a limited number in flight, and returns each result or error."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
     in_flight: deque[asyncio.Future[Answer]] = deque()
-    in_flight_bytes = 0
+    in_flight_bytes, in_flight_max = 0, IN_FLIGHT_MAX if make is Call else DEVICES_IN_FLIGHT_MAX
     deadlines: list[float] = []  # one for each operation
     outcomes: list[T | HoldfastError] = []
 
@@ -161,7 +165,7 @@ async def _run_in_order(
             if is_overtaken or _waits_for_limit(failure, operations, at, level, deadline - now):
                 key, kind = operations[at]
                 deadlines[at] = deadline
-                in_flight[0] = _submit(backend, namespace, key, kind, level, deadline - loop.time())
+                in_flight[0] = _submit(backend, namespace, key, kind, level, deadline - loop.time(), make)
                 return
             outcomes.append(failure)
             extend_deadline = extend_deadline and is_final(failure.reason)
@@ -172,11 +176,11 @@ async def _run_in_order(
         with Binding().applied():
             for key, kind in operations:
                 size = size_of(kind)
-                while len(in_flight) == IN_FLIGHT_MAX or (
+                while len(in_flight) == in_flight_max or (
                     in_flight and in_flight_bytes + size > IN_FLIGHT_BYTES_MAX
                 ):
                     await end_first()
-                in_flight.append(_submit(backend, namespace, key, kind, level, deadline - loop.time()))
+                in_flight.append(_submit(backend, namespace, key, kind, level, deadline - loop.time(), make))
                 deadlines.append(deadline)
                 in_flight_bytes += size
             while in_flight:
@@ -248,13 +252,13 @@ def put_result(answer: Answer) -> PutResult:
 
 
 def _submit(
-    backend: Backend, namespace: str, key: bytes, kind: Kind, level: int, left: float
+    backend: Backend, namespace: str, key: bytes, kind: Kind, level: int, left: float, make: type[Call]
 ) -> asyncio.Future[Answer]:
     """Submits an operation. Returns a failed future if it is too late or the client has been closed."""
     try:
         if left <= 0:
             raise error(Reason.DEADLINE, "not sent: the timeout for the whole list had passed")
-        return backend.submit(namespace, key, key, kind, level, left, paced=True)
+        return backend.submit(namespace, key, key, kind, level, left, paced=True, make=make)
     except HoldfastError as failure:
         failed: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         failed.set_exception(failure)

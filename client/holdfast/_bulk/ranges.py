@@ -18,7 +18,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
-from holdfast._session.call import WRITE, Answer
+from holdfast._session.call import WRITE, Answer, Call
 from holdfast._session.seen import Seen
 from holdfast._shared.protocol import wire
 from holdfast._shared.retry import backoff_ms
@@ -55,6 +55,7 @@ class Backend(Protocol):
         *,
         is_place: bool = False,
         paced: bool = False,
+        make: type[Call] = Call,
     ) -> asyncio.Future[Answer]: ...
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...

@@ -6,21 +6,21 @@ They validate arguments and convert results. `_remote.py` or `_fake.py` makes th
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
+from functools import partial
 from typing import Any, Literal, Protocol, Self
 
 from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast._process.home_loop import HomeLoop
-from holdfast._session.binding import Binding
 from holdfast._shared import system
-from holdfast._shared.documents import checks, listing, patches
+from holdfast._shared.documents import checks, patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, text, whole, wrong_type
 from holdfast._shared.protocol.arguments import checked_bound, checked_level, checked_revision
 from holdfast.devices._fleet_watch import FleetWatch, Responses, nodes_part
+from holdfast.devices._listing import Listing, list_request, pages_of, warn_of_patterns
 from holdfast.devices._results import (
     Changes,
     Counts,
@@ -33,14 +33,11 @@ from holdfast.devices._results import (
     counts_of,
     desired_of,
     device_of,
-    doubt_of,
     updated_of,
 )
 from holdfast.errors import ClientUnusableError, MethodNotSupportedError
 from holdfast.types import Level
 from holdfast.v1 import devices_pb2 as pb
-
-log = logging.getLogger("holdfast.devices")
 
 Patch = Mapping[str, Any]
 
@@ -49,6 +46,12 @@ class Service(Protocol):
     """The interface to the `holdfast.v1.Devices` service. Its methods raise HoldfastError."""
 
     async def call(self, request: Any, timeout_s: float) -> Any: ...
+
+    async def call_many(self, namespace: str, requests: Sequence[Any], timeout_s: float) -> list[Any]:
+        """Sends writes, or else gets, to all their shards at once. Returns each response or error.
+
+        The timeout begins again with each response.
+        """
 
     async def counts_once(self, request: Any, timeout_s: float) -> bool:
         """Returns whether a retry of this write is recognised without help from its document."""
@@ -329,21 +332,12 @@ class Devices:
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
         if not (on_doubt is None or callable(on_doubt)):
             raise wrong_type("on_doubt", "a function", on_doubt)
-        request: Any = pb.DevicesFindRequest(selection=chosen) if chosen.where else _list_request(chosen)
-        request.limit, request.with_fields, tally = listing.PAGE_MAX, flag(stamps, "stamps"), Tally()
-        has_found = False
-        async for page in self._pages(request, timeout_s):
-            tally.add_doubts(getattr(page, "doubts", ()))
-            has_found |= bool(page.documents)
+        ask = partial(self._call, timeout_s=timeout_s)
+        listing = Listing(ask, chosen, with_fields=flag(stamps, "stamps"))
+        async for page in listing.pages():
             for document in page.documents:
                 yield device_of(document, page.age_ms)
-        if not has_found:
-            _warn_of_patterns(chosen)
-        for doubt in map(doubt_of, tally.message().doubts):
-            if on_doubt is not None:
-                on_doubt(doubt)
-            elif doubt.kind != "missing" or not has_found:
-                log.warning("%s", doubt)
+        listing.finish(on_doubt)
 
     async def count(
         self,
@@ -366,18 +360,18 @@ class Devices:
         """
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
         request = pb.DevicesCountRequest(selection=chosen, by=texts_of(by, "by"), paged=True)
-        tally, age_ms = Tally(), 0
+        ask, tally, age_ms = partial(self._call, timeout_s=timeout_s), Tally(), 0
         try:
-            async for page in self._pages(request, timeout_s):
+            async for page in pages_of(ask, request):
                 tally.add(page)
                 age_ms = max(age_ms, page.age_ms)
         except MethodNotSupportedError:
             if request.by or chosen.where:
                 raise
-            pages = self._pages(_list_request(chosen), timeout_s)
+            pages = pages_of(ask, list_request(chosen))
             tally.total = sum([len(page.documents) async for page in pages])
         if not tally.total:
-            _warn_of_patterns(chosen)
+            warn_of_patterns(chosen)
         return counts_of(tally.message(), age_ms, by_one=isinstance(by, str))
 
     async def delete(
@@ -430,16 +424,6 @@ class Devices:
         """Raises if the client is unusable. Watches hold this bound method, which keeps the client alive."""
         self._client._home.check()
 
-    async def _pages(self, request: Any, timeout_s: float | None) -> AsyncIterator[Any]:
-        binding = Binding()
-        while True:
-            with binding.applied():
-                page = await self._call(request, timeout_s)
-            yield page
-            if not page.next:
-                return
-            request.page = page.next
-
     def _completed(self, request: Any) -> Any:
         self._client._home.check()
         checks.check_request(request)
@@ -471,19 +455,6 @@ def _make_row(request: pb.DevicesUpdateRequest, version: int) -> None:
     if not 0 <= (number := whole(version, "row_version")) < 1 << 64:
         raise invalid("row_version", f"must be 0 to 2^64 - 1, not {number}")
     request.row.version, request.row.desired, request.desired = number, request.desired, ""
-
-
-def _list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:
-    """Builds a List request for a selection without `where`. Older nodes have neither Find nor Count."""
-    fields: Any = {field.name: value for field, value in chosen.ListFields()}
-    return pb.DevicesListRequest(**fields, limit=listing.PAGE_MAX)
-
-
-def _warn_of_patterns(chosen: pb.DeviceSelection) -> None:
-    """Warns if a selection that matched nothing contains a `*`, which is legal in names but no wildcard."""
-    for given in (chosen.prefix, *chosen.labels.values()):
-        if "*" in given:
-            log.warning("no device was found. %r is not a pattern: its * matches only a literal *", given)
 
 
 def _json(given: object, section: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 from typing import Any
 
@@ -18,6 +18,7 @@ from holdfast._shared.documents.writing import Attempt, Write, decide
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.rpcs import rpc_of
+from holdfast.devices._many import one_by_one
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import EventKind
 from holdfast.v1 import cache_pb2 as pb
@@ -52,7 +53,7 @@ class FakeDevices:
     """
 
     has_queues = has_connections = has_trials = has_tombstones = has_rows = has_answers = True
-    searches_at_shards = found_tombstone = False
+    searches_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     home = Home(0)
 
@@ -76,6 +77,9 @@ class FakeDevices:
         if method == "SetSchema":
             self._backend.device_rules = DeviceRules(request.schema)
         return response
+
+    async def call_many(self, namespace: str, requests: Sequence[Any], timeout_s: float) -> list[Any]:
+        return await one_by_one(self.call, namespace, requests, timeout_s)
 
     async def counts_once(self, _request: Any, _timeout_s: float) -> bool:
         return False

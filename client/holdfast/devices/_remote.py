@@ -15,10 +15,12 @@ import copy
 import logging
 import math
 import random
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
+from operator import itemgetter
 from typing import Any, Final
 
+from holdfast._bulk.many import run_all
 from holdfast._session import unary
 from holdfast._session.call import LINEARIZABLE, WRITE
 from holdfast._session.claims import Span
@@ -31,7 +33,9 @@ from holdfast._shared.documents.methods import WRITES
 from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
+from holdfast._shared.varints import varint
+from holdfast.devices._many import one_by_one
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError, error
 from holdfast.keys import KeyRange
 from holdfast.types import Outcome
 from holdfast.units import EVERYWHERE
@@ -52,6 +56,10 @@ _FIELDS: Final[dict[type, str]] = {
     pb.DevicesImportRequest: "import_device",
 }
 """The field of Operation, and of Result, for each type of request."""
+_TAGS: Final = {
+    kind: varint(wire.OperationMessage.DESCRIPTOR.fields_by_name[name].number << 3 | 2)
+    for kind, name in _FIELDS.items()
+}
 
 
 def _add_request_id(request: Any) -> None:
@@ -63,10 +71,9 @@ def _add_request_id(request: Any) -> None:
 
 def _kind_of(request: Any) -> bytes:
     """Encodes a request as `Operation.kind`, omitting the namespace because the frame carries it."""
-    field = _FIELDS[type(request)]
-    message = wire.OperationMessage(**{field: request})
-    getattr(message, field).ClearField("namespace")
-    return message.SerializeToString()
+    namespace, request.namespace = request.namespace, ""
+    data, request.namespace = request.SerializeToString(), namespace
+    return b"".join((_TAGS[type(request)], varint(len(data)), data))
 
 
 def _level_of(request: Any) -> int:
@@ -90,13 +97,16 @@ class RemoteDevices:
         self._session = session
 
     def _leader(self, request: Any) -> int:
-        """Returns the leader of the device's shard according to the map, or 0 if the shard is unknown.
+        """Returns the leader of the device's or page's shard according to the map, or 0 if it is unknown.
 
         Responses do not name the leader, so a small share of calls refreshes the map.
         """
         if random.random() < MAP_SHARE:
             self._session.refresh_map()
-        shard = self._session.map.locate(request.namespace, getattr(request, "device", "").encode())
+        if hasattr(request, "page"):
+            shard = self._session.map.at(request.namespace, request.page)
+        else:
+            shard = self._session.map.locate(request.namespace, getattr(request, "device", "").encode())
         return (shard.leader or shard.replicas[0].node) if shard else 0
 
     async def _check_level(self, field: str, timeout_s: float) -> None:
@@ -129,6 +139,31 @@ class RemoteDevices:
             return await self._call_on_stream(request, timeout_s)
         with tracer.span(f"Devices/{rpc_of(request).name}"):
             return await self._call_on_stream(request, timeout_s)
+
+    async def call_many(self, namespace: str, requests: Sequence[Any], timeout_s: float) -> list[Any]:
+        session = self._session
+        await session.wait_for_cluster(timeout_s)
+        if not (requests and self._is_recorded() and session.map.at(namespace, b"")):
+            return await one_by_one(self.call, namespace, requests, timeout_s)
+        operations = [(request.device.encode(), _kind_of(request)) for request in requests]
+        level, result_of = _level_of(requests[0]), itemgetter(0)
+        try:
+            results: Sequence[Any] = await run_all(
+                session,
+                namespace,
+                operations,
+                level,
+                timeout_s,
+                result_of,
+                extend_deadline=True,
+                make=DeviceCall,
+            )
+        except SomeFailedError as failure:
+            results = failure.outcomes
+        return [
+            result if isinstance(result, HoldfastError) else getattr(result, _FIELDS[type(request)])
+            for request, result in zip(requests, results, strict=True)
+        ]
 
     async def _call_on_stream(self, request: Any, timeout_s: float) -> Any:
         session, deadline = self._session, system.monotonic() + timeout_s

@@ -262,9 +262,12 @@ class Formats:
         entry.row_version = value.get("row_version")
         for section in value.keys() & {*_SECTIONS, "labels"}:
             setattr(entry, section, object_at(value, section))
-            stamps = object_at(object_at(value, "stamps"), section)
-            of_stamps: Json = {path: object_at(stamps, path).get("time_ms") for path in stamps}
-            entry.times[section] = object_at(object_at(value, "times"), section) or of_stamps
+            if "stamps" in value:
+                stamps = object_at(object_at(value, "stamps"), section)
+                of_stamps: Json = {path: object_at(stamps, path).get("time_ms") for path in stamps}
+                entry.times[section] = of_stamps
+            if "times" in value and (given := object_at(object_at(value, "times"), section)):
+                entry.times[section] = given
         return entry
 
 

@@ -24,6 +24,7 @@ from holdfast_cli.files.devices.entries import Entry, WarningCallback, shown
 from holdfast_cli.files.errors import RowError
 
 _DAY_MS: Final = 86_400_000
+_CACHE_KIB: Final = 16 << 10
 
 
 class Staging:
@@ -47,6 +48,7 @@ class Staging:
         self.forms: Counter[str] = Counter()
         # The empty name makes a file that is gone when the process ends, however it ends.
         self._database = sqlite3.connect("", check_same_thread=False)
+        self._database.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
         self._database.execute(
             "CREATE TABLE devices (name TEXT UNIQUE, place TEXT, request BLOB, message_version INTEGER)"
         )
@@ -110,14 +112,12 @@ class Staging:
             values, section = getattr(entry, name), getattr(request.document, name)
             if values is None:
                 continue
-            text = patches.dumps(values)
-            if "null" in text and not self._as_patches and (without := patches.merged({}, values)) != values:
+            if not self._as_patches and _has_null(values):
                 self._warn("left out: fields that are null")
-                values, text = without, patches.dumps(without)
-            section.json = text
-            if values:
-                patches.patch_of(text, name)
-                self._add_times(section, values, entry.times.get(name, {}))
+                values = patches.merged({}, values)
+            section.json = patches.text_of(values, name)
+            if values and (times := entry.times.get(name)):
+                self._add_times(section, values, times)
             if values and name == "desired" and self._rules:
                 schema.check(self._rules, values)
         return request
@@ -142,3 +142,10 @@ def _add_row_version(document: pb.DeviceDocument, entry: Entry) -> None:
             f"device {shown(entry.name)}", f"row_version must be from 0 to 2^64 - 1, not {shown(version)}"
         )
     document.row_version = version
+
+
+def _has_null(values: patches.Json) -> bool:
+    for value in values.values():  # noqa: SIM110 - a generator takes twice as long
+        if value is None or (type(value) is dict and _has_null(value)):
+            return True
+    return False

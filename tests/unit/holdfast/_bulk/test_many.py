@@ -32,8 +32,8 @@ class Slow:
         self.map = ShardMap(0, ())
         self.sent = []
 
-    def submit(self, *asked, paced):
-        assert paced
+    def submit(self, *asked, paced, make):
+        assert (paced, make) == (True, many.Call)
         if self.closed:
             raise error(Reason.STOPPED, "the client is closed")
         self.sent.append(asked[2:4])

@@ -1,6 +1,7 @@
 """The order, the bound and the saved position of bulk writes."""
 
 import asyncio
+import gc
 
 import pytest
 from holdfast_cli.bulk.pipeline import PAGES_MAX, Page, Pipeline
@@ -79,3 +80,38 @@ def test_the_position_is_on_disk_while_a_page_hangs(tmp_path):
         await running
 
     counted_time.run(main())
+
+
+def test_the_time_left_follows_from_the_rate_so_far(monkeypatch):
+    monkeypatch.setattr("holdfast_cli.bulk.pipeline.PAGES_MAX", 1)
+
+    async def pages():
+        for number in (1, 2):
+            yield Page([number], number, left=10 - number)
+
+    run(pipeline := Pipeline(), pages(), Writer({1: 3, 2: 5}))
+
+    assert pipeline.seconds_left == pytest.approx(32)
+
+
+def test_no_failure_of_a_page_is_left_for_asyncio_to_log(caplog):
+    with pytest.raises(OSError, match="first"):
+        run(Pipeline(), source(3), Writer({}, {1: OSError("first"), 2: OSError("second")}))
+    gc.collect()
+
+    assert not caplog.records
+
+
+def test_pages_grow_with_the_rate():
+    async def pages():
+        yield Page([*range(1000)], 1)
+
+    async def write(_):
+        await asyncio.sleep(1)
+        return True
+
+    pipeline = Pipeline()
+    first = pipeline.page_size(2048)
+    run(pipeline, pages(), write)
+
+    assert (first, pipeline.page_size(2048), pipeline.page_size(100)) == (128, 500, 100)

@@ -7,7 +7,7 @@ import json
 import pytest
 from holdfast._shared.documents.edits import Edit
 from holdfast.errors import Reason, error
-from holdfast_cli.devices.importing import Import
+from holdfast_cli.devices import merging
 
 from tests.unit.holdfast_cli.console import Console
 
@@ -122,15 +122,15 @@ def test_the_schema_judges_the_merged_documents_before_the_first_write(console):
 @pytest.mark.parametrize("device", ["p-1", "new"])
 def test_a_merge_begins_again_after_another_write(console, monkeypatch, device):
     """The row is applied whole, whether the other writer changes or creates the device."""
-    get, reads = Import._get, []
+    read, reads = merging.read, []
 
-    async def overtaken(run, client, name):
-        reads.append(found := await get(run, client, name))
+    async def overtaken(client, requests):
+        reads.append(found := await read(client, requests))
         if len(reads) == 2:
-            await client.devices.update(name, {"brightness": 1, "other": 1})
+            await client.devices.update(device, {"brightness": 1, "other": 1})
         return found
 
-    monkeypatch.setattr(Import, "_get", overtaken)
+    monkeypatch.setattr(merging, "read", overtaken)
 
     load(console, f"device,desired/a,desired/brightness\n{device},1,80\n", "--merge")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from holdfast.devices._fake import FakeDevices
 from holdfast.errors import Reason, error
 from holdfast_cli.bulk import pipeline
 from holdfast_cli.devices import importing
@@ -250,15 +251,15 @@ def test_an_import_resumes_after_the_pages_that_it_has_finished(console, monkeyp
     monkeypatch.setattr(importing, "PAGE_DEVICES", 2)
     (tmp_path / "fleet").write_text(lines(*(SHADOW | {"thingName": f"lamp-{number}"} for number in range(9))))
     words = "device", "import", str(tmp_path / "fleet"), "--state", str(tmp_path / "state")
-    import_one = importing.Import._import_one
+    call = FakeDevices.call
 
-    async def refuse_one(work, client, request):
-        if request.device == "lamp-5":
+    async def refuse_one(service, request, timeout_s):
+        if getattr(request, "device", "") == "lamp-5":
             raise error(Reason.OUT_OF_SPACE, "the namespace is full")
-        return await import_one(work, client, request)
+        return await call(service, request, timeout_s)
 
     with monkeypatch.context() as patch:
-        patch.setattr(importing.Import, "_import_one", refuse_one)
+        patch.setattr(FakeDevices, "call", refuse_one)
         assert console.run(*words).exit_code == 1
     resumed = console.json(*words)
 

@@ -122,15 +122,28 @@ def test_the_query_has_ended_before_rows_are_written(console, monkeypatch):
     console.sql(
         "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 700) INSERT INTO t SELECT i, i FROM n"
     )
-    add = warming.Warming._add
+    add = warming.Warming._store
 
     def add_after_a_writer(*arguments):
         console.sql("DELETE FROM t")
         return add(*arguments)
 
-    monkeypatch.setattr(warming.Warming, "_add", add_after_a_writer)
+    monkeypatch.setattr(warming.Warming, "_store", add_after_a_writer)
 
     assert json.loads(console.warm("SELECT * FROM t", "--rate", "1000000").stdout)["added"] == 700
+
+
+def test_it_starts_over_if_the_rows_before_its_position_have_changed(console, monkeypatch):
+    """Otherwise it would report success without them."""
+    console.sql(
+        "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 300) INSERT INTO t SELECT i, i FROM n"
+    )
+    words = "SELECT * FROM t", "--state", str(console.state), "--rate", "1000000"
+    interrupt_after_a_page(monkeypatch)
+    assert console.warm(*words).exit_code == 4
+    console.sql("INSERT INTO t VALUES (0, 0)")
+
+    assert json.loads(console.warm(*words).stdout) == {"added": 101, "present": 200, "bad": 0}
 
 
 def test_it_continues_although_rows_come_in_another_order(console, monkeypatch):

@@ -1,0 +1,83 @@
+"""Merges imported devices into their stored documents, a page at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from holdfast._admin.devices import call_many_devices
+from holdfast._shared.documents import patches
+from holdfast.client import Client
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_cli.files.devices import effects
+
+ATTEMPTS: Final = 10
+_RESULT = pb.DevicesImportResponse.Result
+OUTCOMES: Final = {
+    _RESULT.RESULT_CREATED: "created", _RESULT.RESULT_REPLACED: "replaced",
+    _RESULT.RESULT_UNCHANGED: "unchanged", _RESULT.RESULT_KEPT: "kept",
+}  # fmt: skip
+
+Outcome = str | HoldfastError
+
+
+def outcome_of(response: Any) -> Outcome:
+    """Names what an import or a merging update has done. An error stays as it is."""
+    if type(response) is pb.DevicesImportResponse:
+        return OUTCOMES[response.result]
+    return response if isinstance(response, HoldfastError) else "merged"
+
+
+async def read(client: Client, requests: Sequence[pb.DevicesImportRequest]) -> list[Any]:
+    """Returns the response to a Get of each device, or its error."""
+    view = pb.DevicesGetRequest.VIEW_VALUES
+    gets = [pb.DevicesGetRequest(device=request.device, view=view) for request in requests]
+    return await call_many_devices(client, gets)
+
+
+async def merge(
+    client: Client, requests: Sequence[pb.DevicesImportRequest], *, dry_run: bool
+) -> list[Outcome]:
+    """Merges each device, and tries again if another writer changes it between the read and the write."""
+    outcomes: list[Outcome] = [""] * len(requests)
+    left = list(range(len(requests)))
+    for _ in range(ATTEMPTS):
+        writes = {}
+        for at, stored in zip(left, await read(client, [requests[at] for at in left]), strict=True):
+            if isinstance(stored, HoldfastError):
+                outcomes[at] = stored
+            elif (write := _write_of(requests[at], stored, dry_run=dry_run)) is None:
+                outcomes[at] = "unchanged"
+            elif dry_run and type(write) is pb.DevicesUpdateRequest:
+                outcomes[at] = "merged"
+            else:
+                writes[at] = write
+        for at, response in zip(writes, await call_many_devices(client, [*writes.values()]), strict=True):
+            outcomes[at] = outcome_of(response)
+            if outcomes[at] == "kept":
+                outcomes[at] = error(Reason.CONDITION_FAILED, "another writer created it during the import")
+        if not (left := [at for at in writes if isinstance(outcomes[at], ConditionFailedError)]):
+            break
+    return outcomes
+
+
+def _write_of(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, *, dry_run: bool) -> Any:
+    """Returns the request that merges a device into what is stored, or None if nothing would change."""
+    before = effects.sections_of(stored.document)
+    after = effects.merged(before, effects.sections_of(request.document))
+    if not stored.HasField("document"):  # create it by import, to keep the file's version and times
+        new = pb.DevicesImportRequest(
+            device=request.device, document=request.document, partial=True, dry_run=dry_run
+        )
+        for name, values in after.items():
+            getattr(new.document, name).json = patches.dumps(values)
+        return new
+    texts: dict[str, Any] = effects.changes(before, after)
+    if not texts:
+        return None
+    revision = max(getattr(stored.document, name).revision for name in texts)
+    return pb.DevicesUpdateRequest(
+        device=request.device, **texts, unheard=True, if_revision=revision, first_attempt=True
+    )

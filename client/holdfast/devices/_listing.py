@@ -1,0 +1,80 @@
+"""Reads the pages of a listing, and reports at its end what may have gone wrong with its selection."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
+
+from holdfast._session.binding import Binding
+from holdfast._shared.documents.listing import PAGE_MAX
+from holdfast._shared.documents.search import Tally
+from holdfast.devices._results import Doubt, doubt_of
+from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
+from holdfast.v1 import devices_pb2 as pb
+
+log = logging.getLogger("holdfast.devices")
+
+Ask = Callable[[Any], Awaitable[Any]]
+"""Sends a request, and returns its response."""
+
+
+async def pages_of(ask: Ask, request: Any, binding: Binding | None = None) -> AsyncIterator[Any]:
+    """Yields the pages of a List, Find or Count, all from one cluster."""
+    binding = binding or Binding()
+    while True:
+        with binding.applied():
+            page = await ask(request)
+        yield page
+        if not page.next:
+            return
+        request.page = page.next
+
+
+def list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:
+    """Builds a List request for a selection without `where`. Older nodes have neither Find nor Count."""
+    fields: Any = {field.name: value for field, value in chosen.ListFields()}
+    return pb.DevicesListRequest(**fields, limit=PAGE_MAX)
+
+
+def warn_of_patterns(chosen: pb.DeviceSelection) -> None:
+    """Warns if a selection that matched nothing contains a `*`, which is legal in names but no wildcard."""
+    for given in (chosen.prefix, *chosen.labels.values()):
+        if "*" in given:
+            log.warning("no device was found. %r is not a pattern: its * matches only a literal *", given)
+
+
+class Listing:
+    """The documents of a selection. Several ranges of places may be read at once."""
+
+    def __init__(
+        self, ask: Ask, chosen: pb.DeviceSelection, *, with_fields: bool, as_export: bool = False
+    ) -> None:
+        """Set `as_export` only from feature level 8, like the end of a range."""
+        self._ask, self._chosen, self._with_fields, self._as_export = ask, chosen, with_fields, as_export
+        self._tally, self._has_found, self._binding = Tally(), False, Binding()
+
+    async def pages(self, places: KeyRange = EVERYWHERE) -> AsyncIterator[Any]:
+        request: Any
+        if self._chosen.where or places.end or self._as_export:
+            request = pb.DevicesFindRequest(
+                selection=self._chosen, until=places.end, limit=PAGE_MAX, as_export=self._as_export
+            )
+        else:
+            request = list_request(self._chosen)
+        request.page, request.with_fields = places.start, self._with_fields
+        async for page in pages_of(self._ask, request, self._binding):
+            self._tally.add_doubts(getattr(page, "doubts", ()))
+            self._has_found |= bool(page.documents or getattr(page, "exported", ()))
+            yield page
+
+    def finish(self, on_doubt: Callable[[Doubt], object] | None) -> None:
+        """Passes the doubts of all pages to `on_doubt`, or else logs them."""
+        if not self._has_found:
+            warn_of_patterns(self._chosen)
+        for doubt in map(doubt_of, self._tally.message().doubts):
+            if on_doubt is not None:
+                on_doubt(doubt)
+            elif doubt.kind != "missing" or not self._has_found:
+                log.warning("%s", doubt)
