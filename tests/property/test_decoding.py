@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 
 import pytest
@@ -13,12 +14,13 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding import operations as decoding
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.encoding.plain import decode_plain
-from holdfast_node.cache.op import Op
+from holdfast_node.cache.encoding.plain import decode_plain, encode_document_write
+from holdfast_node.cache.op import COMPARE_AND_SET, Op
 from holdfast_node.rpc.cache import unary
 from holdfast_node.v1 import command_pb2 as stored
 from hypothesis import example, given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 HEAD_BYTES = 10  # of an entry
 UNITS = st.sampled_from([None, Units(1, b"/", hashed=True)])
@@ -169,12 +171,15 @@ def test_a_damaged_operation_of_a_device_is_decoded_as_by_protobuf_or_left_to_it
     st.integers(1, 2**63 - 1), st.text(min_size=1, max_size=150), st.binary(min_size=4, max_size=300), UNITS
 )
 def test_followers_decode_the_write_of_a_document_as_its_leader_has_made_it(number, device, value, units):
-    swap = {"revision": number, "value": value, "ends_with_revision": True}
-    write = pb.Operation(sequence=number, key=device.encode(), not_after_ms=number, compare_and_set=swap)
+    place = device.encode() if units is None else units.placed(device.encode())
+    for revision, is_sealed, answer in itertools.product((0, number), (True, False), (b"", value)):
+        write = Op(number, COMPARE_AND_SET, place, number, number % 2**32, value, 0, revision)
+        write = replace(write, ends_with_revision=is_sealed, answer=answer)
 
-    assert decode_operation(data := write.SerializeToString(), units) == decode_plain(data, units)
-    write.answer.check, write.answer.result = number % (2**32 - 1) + 1, value
-    assert decode_operation(data := write.SerializeToString(), units) == decode_plain(data, units)
+        data, made = encode_document_write(write, device.encode())
+
+        assert decode_operation(data, units) == made
+        assert decode_plain(data, units) == (made if is_sealed else None)
 
 
 @pytest.mark.parametrize("key", [{"key": b"key"}, {"namespace": "fleet", "key_text": "key"}])

@@ -9,15 +9,21 @@ from typing import Any
 
 from holdfast._shared.documents import checks
 from holdfast._shared.documents.store import FULL
+from holdfast._shared.documents.writing import Draft, Swap
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
+from holdfast.units import Units
 from holdfast.v1 import devices_pb2 as pb
 
+from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.encoding.plain import encode_document_write
+from holdfast_node.cache.op import COMPARE_AND_SET, Op
 from holdfast_node.cache.policy import Mirror
 from holdfast_node.devices import repeats
 from holdfast_node.devices.store import UNKNOWN_AGE_MS
 from holdfast_node.requests.batch import Batch
-from holdfast_node.requests.messages import invalid
+from holdfast_node.requests.messages import invalid, refusal_of
 
 log = logging.getLogger(__name__)
 
@@ -67,6 +73,26 @@ def check_of(field: str, request: Any) -> int:
                 (same := kind()).CopyFrom(request)
             same.ClearField(name)
     return zlib.crc32(field.encode() + same.SerializeToString())
+
+
+def write_of_draft(
+    draft: Draft, call: Op, not_after: int, check: int, answer: bytes, units: Units | None
+) -> tuple[bytes, Op]:
+    """Returns the write of a device call, encoded and decoded. `check` counts only with an answer."""
+    try:
+        if isinstance(swap := draft.change, Swap):
+            write = Op(
+                call.sequence, COMPARE_AND_SET, call.key, not_after, check, swap.value, 0, swap.revision,
+                ends_with_revision=swap.ends_with_revision, answer=answer,
+            )  # fmt: skip
+            return encode_document_write(write, draft.document.device.encode())
+        operation = draft.operation()
+        operation.sequence, operation.not_after_ms = call.sequence, not_after
+        if answer:
+            operation.answer.check, operation.answer.result = check, answer
+        return (data := operation.SerializeToString()), decode_operation(data, units)
+    except DecodeError as refusal:
+        raise refusal_of(refusal) from None
 
 
 def add_age(response: Any, age_ms: int, mirror: Mirror, *, needs_primary: bool = False) -> None:

@@ -37,7 +37,6 @@ from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.operations import decode
 from holdfast_node.cache.op import DEVICE_METHODS, GET, DeviceCall, Op
 from holdfast_node.cache.operations import get_result
 from holdfast_node.cache.results import OpResult
@@ -140,7 +139,10 @@ class _Part:
         calls: Those that have no outcome yet.
         due: Those that can be computed now.
         ended: The outcomes that have not been passed to the batch yet.
+        time_ms: The shard's time when its calls were last computed.
     """
+
+    time_ms = 0
 
     def __init__(self, writer: DeviceWriter, batch: Batch, shard: Shard, inputs: Inputs) -> None:
         self.writer, self.batch, self.shard, self.inputs = writer, batch, shard, inputs
@@ -242,6 +244,7 @@ class DeviceWriter:
         # A leader that has just won may not have applied the latest rules, which no condition would notice.
         reads_first = is_mirror or not part.shard.group.is_leader
         part.read_rules()
+        part.time_ms = part.shard.time_ms()
         reads: list[_Call] = []
         writes: dict[bytes, list[tuple[_Call, bytes, Op]]] = {}  # by session
         for call in calls:
@@ -277,8 +280,8 @@ class DeviceWriter:
 
     def _refusal_of(self, call: _Call) -> HoldfastError | None:
         context, batch, op = self._context, call.part.batch, call.op
-        if op.not_after and op.not_after < (stamp_ms := call.part.shard.time_ms()):
-            return messages.error_of(untimely(op, stamp_ms))  # its record may be gone
+        if op.not_after and op.not_after < call.part.time_ms:
+            return messages.error_of(untimely(op, call.part.time_ms))  # its record may be gone
         has_large_answer = op.return_previous or len(call.given.data) > limits.KIB
         if has_large_answer and not operations.is_from_gateway(batch) and not context.unsent.has_room_aside:
             message = "the node holds too many results for clients that do not read them"
@@ -326,16 +329,13 @@ class DeviceWriter:
         except HoldfastError as exc:
             call.draft = exc.with_traceback(None)
             return None
-        if (operation := draft.operation) is None:
+        if draft.change is None:
             return None
-        operation.sequence = call.op.sequence
-        if attempt.in_session and part.shard.state.level >= ANSWERS_LEVEL:
-            operation.answer.check = call.check
-            operation.answer.result = _result_of(given.field, call.write.answer(draft))
-        operation.not_after_ms = call.op.not_after or now_ms + max(1, int(1000 * (batch.deadline - now)))
-        if not isinstance(op := decode(data := operation.SerializeToString(), batch.units), Op):
-            raise messages.refusal_of(op)
-        return data, op
+        answer = b""
+        if in_session and part.shard.state.level >= ANSWERS_LEVEL:
+            answer = _result_of(given.field, call.write.answer(draft))
+        not_after = call.op.not_after or now_ms + max(1, int(1000 * (batch.deadline - now)))
+        return operations.write_of_draft(draft, call.op, not_after, call.check, answer, batch.units)
 
     def _session_of(self, call: _Call) -> bytes:
         """Returns the session that records the call's write, or b'' if none does."""
@@ -347,7 +347,7 @@ class DeviceWriter:
         stored = get_result(state.pages.get(op.key), state.stamp_ms, state.stamp_ms)
         is_deleted, kept_version = False, 0
         if stored.value is None:
-            is_deleted, kept_version, _ = state.tombstone(op.key, call.part.shard.time_ms())
+            is_deleted, kept_version, _ = state.tombstone(op.key, call.part.time_ms)
         found = Found(stored.value or b"", stored.revision, is_deleted, call.age_ms or 0)
         earlier = (
             state.sessions.result_of(call.part.batch.session, op, call.check, state.stamp_ms)

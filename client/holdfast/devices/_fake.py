@@ -35,8 +35,8 @@ async def carry_out(write: Write, store: Store) -> Any:
         attempt = Attempt(inputs, store.now_ms, may_write and not found.age_ms)
         draft = await inputs.supply(partial(decide, write, found, attempt))
         try:
-            if draft.operation is not None:
-                draft.document.key_revision = (await store.ask(draft.operation)).revision
+            if draft.change is not None:
+                draft.document.key_revision = (await store.ask(draft.operation())).revision
         except HoldfastError as refusal:
             if draft.can_do_without(refusal):
                 may_write = False

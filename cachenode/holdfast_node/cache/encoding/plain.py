@@ -2,7 +2,7 @@
 
 These are gets, puts with no other option than a time to live, and the gets and writes of device documents.
 This module knows only the shortest encoding, with the fields in their order, and operations.py decodes all
-other bytes.
+other bytes. It also encodes the write of a document, which its leader makes.
 
 tests/property/test_decoding.py compares it with protobuf.
 Source: Operation, Get, Put, CompareAndSet and DeviceAnswer in proto/holdfast/v1/cache.proto.
@@ -17,12 +17,13 @@ from zlib import crc32
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.revised import REVISION_BYTES
+from holdfast._shared.varints import varint
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.devices_pb2 import DevicesGetRequest
 from msgspec.structs import replace
 
-from holdfast_node.cache.bounds import DecodeError, check_known, checked_level
+from holdfast_node.cache.bounds import DecodeError, check_known, checked_level, checked_value
 from holdfast_node.cache.op import COMPARE_AND_SET, GET, PUT, DeviceCall, Op
 from holdfast_node.limits import (
     KEY_BYTES_MAX,
@@ -154,6 +155,25 @@ def _decode_document_write(sequence: int, key: bytes, data: bytes, key_end: int)
         sequence, COMPARE_AND_SET, key, _frequent[not_after], check, data[write.end() : value_end], 0,
         _number(revision), ends_with_revision=True, answer=answer,
     )  # fmt: skip
+
+
+def encode_document_write(write: Op, name: bytes) -> tuple[bytes, Op]:
+    """Encodes the compare-and-set of a device with this name. Also returns what its bytes decode to.
+
+    Raises DecodeError if a follower would refuse them.
+    """
+    value, answer = checked_value("compare_and_set.value", write.value), write.answer
+    if len(answer) > REPEAT_VALUE_BYTES_MAX:
+        raise DecodeError("answer", "is too large")
+    condition = b"\x08" + varint(write.if_revision) if write.if_revision else b""
+    swap = b"%b\x12%b%b%b" % (condition, varint(len(value)), value, b"\x20\x01" * write.ends_with_revision)
+    data = b"\x08%b\x12%b%b\x18%b\x5a%b%b" % (
+        varint(write.sequence), varint(len(name)), name, varint(write.not_after), varint(len(swap)), swap,
+    )  # fmt: skip
+    if not answer:
+        return data, replace(write, check=crc32(data))
+    recorded = b"\x0d%b\x12%b%b" % (write.check.to_bytes(4, "little"), varint(len(answer)), answer)
+    return b"%b\xfa\x01%b%b" % (data, varint(len(recorded)), recorded), write
 
 
 def _decode_device_get(data: bytes, units: Units | None) -> Op | None:

@@ -165,11 +165,14 @@ class Document(StoredDocument):
             return 0
         if 0 < (last := revisions[-1]) < self.key_revision and not self._is_copy:
             return last
-        if self._is_copy or last or max(stored.trail[:1] or revisions[:]) >= self.key_revision:
-            revisions[:] = [self.key_revision] * len(revisions)  # they were counted by another shard
+        known, key_revision = revisions[:], self.key_revision
+        if self._is_copy or last or max(stored.trail[:1] or known) >= key_revision:
+            revisions[:] = [key_revision] * len(known)  # they were counted by another shard
             stored.ClearField("trail")
+        elif known.count(0) == 1:
+            revisions[-1] = key_revision
         else:
-            revisions[:] = [revision or self.key_revision for revision in revisions[:]]
+            revisions[:] = [revision or key_revision for revision in known]
         return self.key_revision
 
     def _complete_row_revision(self) -> None:

@@ -33,12 +33,12 @@ class Update(Patching):
     counts_once = True
 
     def __init__(self, request: pb.DevicesUpdateRequest, store: Store) -> None:
-        if request.HasField("row") and not store.has_rows:
+        if (has_row := request.HasField("row")) and not store.has_rows:
             raise unfinished_upgrade("row", 7)
         if not store.home.seals and (field := new_field(request)):
             raise unfinished_upgrade(field)
         self.request, self._home = request, store.home
-        self._row = row = _checked_row(request) if request.HasField("row") else None
+        self._row = row = _checked_row(request) if has_row else None
         self.texts, self._patches = {}, {}
         for name in SECTIONS:
             if text := row.desired if row and name == "desired" else getattr(request, name):
@@ -133,7 +133,7 @@ class Update(Patching):
         else:
             response = self._repeated(self.earlier, document)
         if self.request.with_documents and document.key_revision:
-            if draft.operation is not None:  # the write has given its new fields their revision
+            if draft.change is not None:  # the write has given its new fields their revision
                 revision, now_ms = document.key_revision, document.now_ms
                 document = Document(document.device, draft.stored(), revision, now_ms, self._home)
             response.current.CopyFrom(document.message(with_fields=True))

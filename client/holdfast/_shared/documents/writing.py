@@ -13,6 +13,9 @@ from abc import ABC, abstractmethod
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import asdict
+
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import FULL, Found
@@ -59,17 +62,32 @@ class Attempt(NamedTuple):
     kept_version: int = 0
 
 
-class Draft(NamedTuple):
+class Swap(Struct, gc=False):
+    """The fields of the CompareAndSet that stores a document. A message would cost far more."""
+
+    revision: int
+    value: bytes
+    ends_with_revision: bool
+
+
+class Draft(Struct):
     """A document to which a request has been applied in memory.
 
     Attributes:
-        operation: The conditional write that stores it, or None if nothing is to be written.
+        change: The conditional write of its key, or None if nothing is to be written.
     """
 
     found: Found
     document: Document
     effect: Effect
-    operation: cache.Operation | None
+    change: Swap | cache.Delete | None
+
+    def operation(self) -> cache.Operation:
+        """Returns the change as an operation. There must be one."""
+        key = self.document.device.encode()
+        if isinstance(self.change, Swap):
+            return cache.Operation(key=key, compare_and_set=cache.CompareAndSet(**asdict(self.change)))
+        return cache.Operation(key=key, delete=self.change)
 
     def can_do_without(self, refusal: HoldfastError) -> bool:
         """Returns whether the request can be answered although its write was refused."""
@@ -77,10 +95,9 @@ class Draft(NamedTuple):
 
     def stored(self) -> bytes:
         """Returns the key's value after the request. After a write, set `document.key_revision` first."""
-        if self.operation is None:
-            return self.found.value
-        swap, revision = self.operation.compare_and_set, self.document.key_revision
-        return ending_with(swap.value, revision) if swap.ends_with_revision else swap.value
+        if not isinstance(swap := self.change, Swap):
+            return self.found.value if swap is None else b""
+        return ending_with(swap.value, self.document.key_revision) if swap.ends_with_revision else swap.value
 
 
 class Write(ABC):
@@ -119,17 +136,13 @@ def decide(write: Write, found: Found, attempt: Attempt) -> Draft:
     document = found.document(write.request.device, store, attempt.now_ms)
     if (effect := write.apply(document, attempt)) is Effect.NONE:
         return Draft(found, document, effect, None)
-    operation = cache.Operation(key=document.device.encode())
     if effect is Effect.RECORD:
-        operation.delete.if_revision = 0
-    elif effect is Effect.REMOVE:
-        removal = operation.delete
-        removal.if_revision = found.revision
-        removal.removes, removal.leaves_tombstone = store.has_queues, store.has_tombstones
-        if found.revision and (store.has_answers or attempt.inputs.rules.is_adopted):
-            removal.kept_version = document.version
-    else:
-        swap = operation.compare_and_set  # faster than arguments
-        swap.revision, swap.value = found.revision, document.encoded()
-        swap.ends_with_revision = document.version > 0
-    return Draft(found, document, effect, operation)
+        return Draft(found, document, effect, cache.Delete(if_revision=0))
+    if effect is not Effect.REMOVE:
+        return Draft(found, document, effect, Swap(found.revision, document.encoded(), document.version > 0))
+    removal = cache.Delete(
+        if_revision=found.revision, removes=store.has_queues, leaves_tombstone=store.has_tombstones
+    )
+    if found.revision and (store.has_answers or attempt.inputs.rules.is_adopted):
+        removal.kept_version = document.version
+    return Draft(found, document, effect, removal)
