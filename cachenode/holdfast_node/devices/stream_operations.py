@@ -9,6 +9,7 @@ from typing import Any
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import views
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.preface import settings_response
 from holdfast._shared.documents.stored import StoredDocument
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as pb
@@ -94,18 +95,25 @@ class _Reader:
         ):
             return None
         try:
-            response = views.copied(
-                StoredDocument(call.device, value, result.revision, self._home), call.view
-            )
-            if response is None:
-                document = Document(call.device, value, result.revision, origin.stamp_ms, self._home)
-                if document.has_leapt or views.needs_bridge_run(document, call.view):
-                    return None
-                response = views.response(document, call.view)
+            response = self._encoded(call, value, result.revision, origin.stamp_ms)
         except HoldfastError:
             return None
         except Exception:  # anyone who may write the key can forge a document, which must not end the stream
             log.exception("devices.failed operation=get_device")
             return None
-        self._count()
+        if response is not None:
+            self._count()
+        return response
+
+    def _encoded(self, call: DeviceCall, value: bytes, revision: int, now_ms: int) -> bytes | None:
+        if call.view == views.DESIRED and (
+            data := settings_response(call.device, value, revision, self._home)
+        ):
+            return data
+        response = views.copied(StoredDocument(call.device, value, revision, self._home), call.view)
+        if response is None:
+            document = Document(call.device, value, revision, now_ms, self._home)
+            if document.has_leapt or views.needs_bridge_run(document, call.view):
+                return None
+            response = views.response(document, call.view)
         return response.SerializeToString()

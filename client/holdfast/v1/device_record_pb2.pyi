@@ -24,6 +24,7 @@ class DeviceRecord(_message.Message):
     """A document is the value of the key that has the device's name. The value is FF 44 01 followed by this message, or FF
     44 02 followed by this message compressed with raw deflate. Writers preserve fields that they do not know. A revision
     of 0 means the key's own revision, which is not known before the write. All other times are relative to `created_ms`.
+    A plain record may begin with a preface of fields that it repeats later, which parsers ignore: see preface.py.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

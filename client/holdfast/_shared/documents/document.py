@@ -14,6 +14,7 @@ from typing import Any, Final
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.documents import confirmation, intents, marks, patches
 from holdfast._shared.documents.home import Home
+from holdfast._shared.documents.preface import preface_of
 from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast._shared.documents.stored import DEFLATE_BYTES, StoredDocument
 from holdfast.errors import Reason, error
@@ -198,6 +199,13 @@ class Document(StoredDocument):
             del receipts[0]
         data = record.SerializeToString()
         seal = self._home.seal(self.device, 0) if self.version and self._home else b""
+        if (
+            record.stays_plain
+            and seal
+            and not record.unsealed_until
+            and (revisions := record.desired.revisions)
+        ):
+            data = preface_of(record, self._tag_of("desired", is_at_home=True), revisions[-1]) + data
         if record.stays_plain or len(data) not in DEFLATE_BYTES or len(receipts) > DEFLATE_RECEIPTS_MAX:
             return PLAIN + data + seal
         packer = zlib.compressobj(1, wbits=-12, memLevel=4)  # the default tables take longer than the work

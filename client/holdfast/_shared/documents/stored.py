@@ -114,11 +114,14 @@ class StoredDocument:
         Its tag matches no other section, device or home, and no deleted document.
         """
         until = self._unsealed_until
-        if self.version and self._home and self.key_revision and (not until or revision > until):
+        is_at_home = bool(self.version and self.key_revision) and (not until or revision > until)
+        return (b"%x.%b" % (revision, self._tag_of(name, is_at_home=is_at_home))).decode()
+
+    def _tag_of(self, name: str, *, is_at_home: bool) -> bytes:
+        if is_at_home and self._home:
             origin = f"{self._home.number}/{self._created_ms} {name} {self.device}"
         else:
             origin = f"{self.key_revision and self._created_ms} {name} {self.device}"
         if self._is_withheld and name == "desired":
             origin += " withheld"
-        tag = b2a_base64(blake2s(origin.encode()).digest())[:6].translate(_URL_SAFE)
-        return (b"%x.%b" % (revision, tag)).decode()
+        return b2a_base64(blake2s(origin.encode()).digest())[:6].translate(_URL_SAFE)
