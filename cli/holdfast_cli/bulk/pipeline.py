@@ -27,7 +27,7 @@ from holdfast._admin.clients import connected_cluster, is_fake
 from holdfast.client import Client
 
 from holdfast_cli.commands import CommandError, Options
-from holdfast_cli.data.state_files import SAVE_INTERVAL_S, read_state, write_state
+from holdfast_cli.state_files import SAVE_INTERVAL_S, read_state, write_state
 
 PAGES_MAX: Final = 4
 PAGE_S, PAGE_ITEMS_MIN = 2.0, 128

@@ -17,8 +17,8 @@ from holdfast.types import Level
 
 from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import CommandError, Function, Options, cluster_options, namespace_option, run
-from holdfast_cli.data.state_files import StateFile, exclusively, read_state, write_state
 from holdfast_cli.parameters import MILLISECONDS
+from holdfast_cli.state_files import StateFile, exclusively, read_state, write_state
 
 if TYPE_CHECKING:
     from holdfast.client import Client

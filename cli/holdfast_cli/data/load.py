@@ -31,7 +31,6 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data import evictions, loader
 from holdfast_cli.data.client import client_options, open_client
-from holdfast_cli.data.state_files import StateFile
 from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.load_progress import LoadProgress, size_of
 from holdfast_cli.files.opening import FileOptions, OpenFile, open_file
@@ -41,6 +40,7 @@ from holdfast_cli.files.redis.servers import Server
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 from holdfast_cli.output import bytes_field, bytes_text, count_text, print_json, print_table
+from holdfast_cli.state_files import StateFile
 
 if TYPE_CHECKING:
     from holdfast_cli.data.loader import Loader

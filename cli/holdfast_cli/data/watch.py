@@ -24,8 +24,8 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data.client import open_client
 from holdfast_cli.data.options import warn_if_pattern
-from holdfast_cli.data.state_files import StateFile, read_state, saving, write_state
 from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_json_line
+from holdfast_cli.state_files import StateFile, read_state, saving, write_state
 
 if TYPE_CHECKING:
     from holdfast.watch import Watch

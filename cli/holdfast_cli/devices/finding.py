@@ -22,10 +22,10 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data.client import call_cluster
 from holdfast_cli.data.options import warn_if_pattern
-from holdfast_cli.data.state_files import StateFile, read_state, saving, write_state
 from holdfast_cli.devices import showing
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.output import Fields, count_text, print_json, print_json_line, print_table, time_text
+from holdfast_cli.state_files import StateFile, read_state, saving, write_state
 
 if TYPE_CHECKING:
     from holdfast import Client

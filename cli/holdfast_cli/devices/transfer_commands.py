@@ -9,11 +9,11 @@ import click
 
 from holdfast_cli.bulk import pipeline as bulk
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, subcommand
-from holdfast_cli.data.state_files import StateFile
 from holdfast_cli.devices import exporting, importing
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.files.devices import headers
 from holdfast_cli.files.options import encoding_option, separator_option
+from holdfast_cli.state_files import StateFile
 
 IMPORT_EXAMPLES = """
 # Preview, then import a folder of AWS shadows, where each file is named after its thing

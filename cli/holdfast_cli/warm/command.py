@@ -20,11 +20,11 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data import evictions
 from holdfast_cli.data.client import open_client
-from holdfast_cli.data.state_files import StateFile
 from holdfast_cli.files.opening import FileOptions
 from holdfast_cli.files.options import file_options
 from holdfast_cli.output import parse_bytes, print_json
 from holdfast_cli.parameters import MILLISECONDS, TTL_MS
+from holdfast_cli.state_files import StateFile
 from holdfast_cli.warm import database, sources, warming
 
 EXAMPLES = """

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 from holdfast._session.binding import Binding
-from holdfast._shared.documents.listing import PAGE_MAX
+from holdfast._shared.documents import listing
 from holdfast._shared.documents.search import Tally
 from holdfast.devices._results import Doubt, doubt_of
 from holdfast.keys import KeyRange
@@ -35,7 +35,7 @@ async def pages_of(ask: Ask, request: Any, binding: Binding | None = None) -> As
 def list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:
     """Builds a List request for a selection without `where`. Older nodes have neither Find nor Count."""
     fields: Any = {field.name: value for field, value in chosen.ListFields()}
-    return pb.DevicesListRequest(**fields, limit=PAGE_MAX)
+    return pb.DevicesListRequest(**fields, limit=listing.PAGE_MAX)
 
 
 def warn_of_patterns(chosen: pb.DeviceSelection) -> None:
@@ -59,7 +59,7 @@ class Listing:
         request: Any
         if self._chosen.where or places.end or self._as_export:
             request = pb.DevicesFindRequest(
-                selection=self._chosen, until=places.end, limit=PAGE_MAX, as_export=self._as_export
+                selection=self._chosen, until=places.end, limit=listing.PAGE_MAX, as_export=self._as_export
             )
         else:
             request = list_request(self._chosen)

@@ -1,11 +1,11 @@
-"""holdfast_cli.data.state_files: files that commands leave for the next one, or for one beside them."""
+"""holdfast_cli.state_files: files that commands leave for the next one, or for one beside them."""
 
 from __future__ import annotations
 
 import pytest
 from holdfast.testing import FakeClient
 from holdfast_cli.commands import CommandError
-from holdfast_cli.data.state_files import read_state, write_state
+from holdfast_cli.state_files import read_state, write_state
 
 from tests.unit.holdfast_cli.console import Console
 
