@@ -98,7 +98,7 @@ def take(step: Checked, measuring: Iterable[AbstractContextManager[object]], fig
 def of_holdfast(fleet: Fleet, name: str, servers: Sequence[int], reads: float) -> Figures:
     figures: Figures = {}
     with holdfast.connect_blocking(fleet.cluster.endpoints, namespace="fleet") as reader:
-        measuring = [meters.of_processes(figures, fleet), meters.of_terms(figures, fleet.cluster)]
+        measuring = [meters.of_processes(figures, fleet), meters.of_leaders(figures, fleet.cluster)]
         if reads:
             measuring.append(meters.of_reads(figures, reader, fleet.devices, reads))
         take(STEPS[name].ours(fleet), [*measuring, meters.timed(figures, servers)], figures)

@@ -11,20 +11,17 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
-import grpc
 import holdfast
 
 from bench import percentiles, processes
-from bench.turns import elections
 from bench.whole_fleet import records
 from bench.whole_fleet.steps import Fleet
 from tests.integration.process_cluster import ProcessCluster
 
 Figures = dict[str, Any]
-TERMS_EVERY_S = 2.0
 READERS = 64
 
 
@@ -62,31 +59,25 @@ def of_processes(figures: Figures, fleet: Fleet) -> Iterator[None]:
 
 
 @contextmanager
-def of_terms(figures: Figures, cluster: ProcessCluster) -> Iterator[None]:
-    """Counts the terms that begin in all groups, and the shards that the planner creates.
+def of_leaders(figures: Figures, cluster: ProcessCluster) -> Iterator[None]:
+    """Counts elections, the planner's transfers of leadership, and the growth in shards.
 
-    Terms are polled, because shards also end. A new shard counts from the term in which it is first seen.
+    Both an election and a transfer begin a term, so only the logs tell them apart.
     """
-    first: dict[str, float] = {}
-    highest: dict[str, float] = {}
 
-    def poll(_: float = 0) -> None:
-        for node in cluster.nodes.values():
-            with suppress(grpc.RpcError):  # the other nodes know the terms too
-                for replica in (*node.replicas(), *node.placement()):
-                    group = str(replica.shard.group)
-                    first.setdefault(group, max(1, replica.term))
-                    highest[group] = max(highest.get(group, 1), replica.term)
+    def counts() -> dict[str, int]:
+        nodes = cluster.nodes.values()
+        return {
+            "elections": sum(len(node.log_lines("because no leader is heard")) for node in nodes),
+            "transfers": sum(len(node.log_lines("because the leader has asked")) for node in nodes),
+            "new_shards": len({replica.shard.group for node in nodes for replica in node.replicas()}),
+        }
 
-    poll()
-    first |= highest
-    groups = len(first)
+    before = counts()
     try:
-        with _repeated(poll, TERMS_EVERY_S):
-            yield
+        yield
     finally:
-        poll()
-        figures |= {"elections": elections(first, highest), "new_shards": len(first) - groups}
+        figures |= {name: count - before[name] for name, count in counts().items()}
 
 
 @contextmanager

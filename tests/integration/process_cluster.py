@@ -148,6 +148,10 @@ class NodeProcess:
     def log(self) -> str:
         return self._node.log_tail()
 
+    def log_lines(self, part: str) -> list[str]:
+        """Returns the lines of the whole log that contain `part`."""
+        return [line for line in self._node.spec.log.read_text(errors="replace").splitlines() if part in line]
+
 
 class ProcessCluster:
     """A cluster of `nodes` initial nodes, and of those that join later."""

@@ -9,10 +9,14 @@ the first member, which leads as soon as its own record is durable.
 
 from __future__ import annotations
 
+import logging
+
 from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.election import Election
 from holdfast_raft.status import Role
 from holdfast_raft.transport.messages import PreVote, PreVoteReply, Vote, VoteReply
+
+logger = logging.getLogger(__name__)
 
 FIRST_LEADER_TIMEOUT = 2.0
 """Seconds that the other members of a new, empty group wait for the first member to lead it."""
@@ -141,6 +145,8 @@ class Candidacy:
         """
         self.election.campaigned(self._clock.monotonic())
         self._engine.campaign()
+        cause = "the leader has asked for it" if transfer else "no leader is heard"
+        logger.info("group %d: campaigning in term %d, because %s", self._group.id, self._engine.term, cause)
         journal = self._engine.journal
         request = Vote(journal.last_index, journal.last_term, transfer)
         for peer in self._group.others():
