@@ -55,10 +55,8 @@ from holdfast_node.shard.errors import deadline_passed
 from holdfast_node.shard.reads import PrecedingWrites, Read
 from holdfast_node.shard.shard import Shard
 
-PASS_CALLS_MAX, TURN_CALLS_MAX = 256, 64
-"""The most calls that are computed in one pass of the event loop, and for one batch and shard in a row."""
-SCHEMA_WEIGHT: Final = 4
-"""The number of calls for which one counts that is checked against a schema."""
+PASS_CALLS_MAX: Final = 64
+"""The most calls that are computed in one pass of the event loop. More would delay the heartbeats."""
 _RESULT_TAGS: Final = {each.name: varint(each.number << 3 | 2) for each in pb.Result.DESCRIPTOR.fields}
 _WITH_TOKEN: Final = frozenset(
     each.name
@@ -230,11 +228,11 @@ class DeviceWriter:
         while self._due and self._calls_left > 0:
             part = next(iter(self._due))
             del self._due[part]
-            calls, part.due = part.due[:TURN_CALLS_MAX], part.due[TURN_CALLS_MAX:]
+            calls, part.due = part.due[: self._calls_left], part.due[self._calls_left :]
             if part.due:
                 self._due[part] = None
+            self._calls_left -= len(calls)
             self._advance(part, [call for call in calls if call in part.calls])
-            self._calls_left -= len(calls) * (SCHEMA_WEIGHT if part.inputs.has_schema else 1)
             self._plan_pass()
 
     def _advance(self, part: _Part, calls: list[_Call]) -> None:

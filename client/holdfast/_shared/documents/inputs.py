@@ -29,11 +29,10 @@ class Inputs:
 
     Attributes:
         has_turn: Whether other work has just run, so that the present computation may be long.
-        has_schema: Whether a computation has used a schema.
         rules: The rules for the present computation. A writer sets those of its shard.
     """
 
-    has_turn = has_schema = False
+    has_turn = False
 
     def __init__(self, store: Store) -> None:
         self.store, self.rules = store, store.rules
@@ -72,7 +71,6 @@ class Inputs:
         text = self.rules.schema
         if not self.rules.is_adopted:
             text = self.fetched("schema", partial(stored_schema, self.store)) or text
-        self.has_schema = bool(text)
         if text and not schema.is_ready(text):
             raise Lacking(partial(schema.prepare, text, self.store.take_turn))
         if text and schema.is_slow(text):
