@@ -274,7 +274,6 @@ async def test_updates_that_write_nothing_count_against_the_work_of_a_pass(clust
     names, computed, decide = [str(n) for n in range(30)], Counter(), writer.decide
     stream = await with_devices(cluster, *names)
     monkeypatch.setattr(writer, "PASS_CALLS_MAX", 10)
-    monkeypatch.setattr(writer, "TURN_CALLS_MAX", 5)
     await stream.ask(report("0", 0))  # the next pass has the lower limit
     monkeypatch.setattr(
         writer, "decide", lambda *given: computed.update([cluster.world.now]) or decide(*given)
