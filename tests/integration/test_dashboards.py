@@ -218,9 +218,13 @@ def test_a_full_cache_raises_no_alert_but_a_full_store_does(site):
     # These depend on the machine, or wait for hours for what has not happened yet.
     ignored = "Holdfast(SlowSync|CpuHigh|LoopStalls|MemoryNearlyFull|ReplicasNotCompared|BackupMissing)"
     query = f'ALERTS{{alertname!~"{ignored}", kind!~"planner-paused|unchecked|link-broken"}}'
-    wanted = f"HoldfastShardNearlyFull blue {store['group']}"
 
-    becomes(lambda: list(site.series(query, "{{alertname}} {{cluster}} {{shard}}")), [wanted])
+    def alerts():
+        """A new namespace has pending alerts of its own until its leader has been scraped."""
+        found = [row["metric"] for row in site.ask("query", query=query)["result"]]
+        return [(labels["alertname"], labels["cluster"], labels.get("shard")) for labels in found]
+
+    becomes(alerts, [("HoldfastShardNearlyFull", "blue", str(store["group"]))])
 
 
 def test_every_query_gives_numbers(site):
