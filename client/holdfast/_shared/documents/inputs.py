@@ -37,7 +37,7 @@ class Inputs:
     def __init__(self, store: Store) -> None:
         self.store, self.rules = store, store.rules
         self._known: dict[Hashable, Any] = {}
-        self._locks: dict[Hashable, asyncio.Lock] = {}
+        self._fetching: dict[Hashable, asyncio.Event] = {}
 
     async def supply(self, compute: Callable[[], T]) -> T:
         """Returns the result of `compute`, after fetching what it lacks."""
@@ -57,9 +57,15 @@ class Inputs:
         return self._known[name]  # type: ignore[no-any-return]
 
     async def _fetch(self, name: Hashable, fetch: Callable[[], Awaitable[object]]) -> None:
-        async with self._locks.setdefault(name, asyncio.Lock()):
-            if name not in self._known:
+        """All that wait for one input continue in the same pass, so that their writes share a log entry."""
+        if (ended := self._fetching.get(name)) is not None:
+            await ended.wait()  # if that fetch has failed, the input is lacking again
+        elif name not in self._known:
+            self._fetching[name] = asyncio.Event()
+            try:
                 self._known[name] = await fetch()
+            finally:
+                self._fetching.pop(name).set()
 
     def make_way(self) -> None:
         """Lets other work run before a long computation. Several in a row would cause elections."""
