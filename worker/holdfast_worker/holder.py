@@ -13,7 +13,7 @@ import importlib
 import logging
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -33,12 +33,13 @@ from holdfast_worker.run import RetryError, Run, StoppedError
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
+    from weakref import WeakValueDictionary
 
     from holdfast.client import Client
 
 LEASE_MS: Final = 5000
-TICK_S: Final = 0.1
-"""The interval at which a holder checks for a lost lease or a new phase."""
+RENEW_S: Final = 1.0
+"""The interval at which a worker renews the leases of all its jobs together."""
 PUBLISH_S: Final = 1.0
 """The interval between writes of a status whose phase has not changed."""
 SILENT_S: Final = 5.0
@@ -71,20 +72,21 @@ class Holder:
         worker: str,
         connect: Callable[..., AbstractAsyncContextManager[Client]],
         hide: Callable[[str], str],
+        shared: WeakValueDictionary[Hashable, Any],
     ) -> None:
         self.job, self.revision, self.destination = entry.job, entry.revision, destination
         self.phase = self.problem = ""
         self.failures = 0
         self.claimed_at, self.has_lost_lease = 0.0, False
         self._jobs, self._client = jobs, jobs.client
-        self._worker, self._connect, self._hide = worker, connect, hide
+        self._worker, self._connect, self._hide, self._shared = worker, connect, hide, shared
         self._lease: Lease
         self._run: Run | None = None
         self._earlier_items = 0
         self._progress, self._reported_at = Progress(), 0.0
         self._since_ms = now_ms()
         self._published: Status | None = None
-        self._leaving = asyncio.Event()
+        self._leaving, self._has_new_phase = asyncio.Event(), asyncio.Event()
 
     @property
     def items(self) -> int:
@@ -123,13 +125,12 @@ class Holder:
         self.claimed_at = time.monotonic()
         self._enter("starting")
         working, publishing = asyncio.create_task(self._work()), asyncio.create_task(self._keep_publishing())
+        leaving = asyncio.create_task(self._leaving.wait())
         try:
-            while not working.done() and not self._leaving.is_set():
-                await asyncio.wait([working], timeout=TICK_S)
-                self._collect_report()
-                if not self._lease.is_held:
-                    self.has_lost_lease = True
-                    self.leave("its lease has ended: this worker or the cluster was too slow")
+            await asyncio.wait([working, leaving, self._lease._keeper], return_when=asyncio.FIRST_COMPLETED)
+            if not self._lease.is_held:
+                self.has_lost_lease = True
+                self.leave("its lease has ended: this worker or the cluster was too slow")
         finally:
             self._leaving.set()
             working.cancel()
@@ -152,8 +153,9 @@ class Holder:
         if not claim:
             return False
         self._lease = Lease(
-            client, (LEASES + path).encode(), claim.revision, LEASE_MS, sent_ms, origin=binding.origin
-        )
+            client, (LEASES + path).encode(), claim.revision, LEASE_MS, sent_ms, origin=binding.origin,
+            beat_s=RENEW_S,
+        )  # fmt: skip
         status = decoded(claim.results[1].value, Status)
         has_ended = Entry(self.job, self.revision, status).phase != "waiting"  # it ended since the last poll
         if has_ended or not self._lease.is_held:  # the response may have taken longer than the lease
@@ -213,8 +215,9 @@ class Holder:
         connecting = self._connect(namespace=self.job.namespace, name=f"job {self.job.path}")
         async with pinned(connecting, pin_of(self._client)) as client:
             self._run = Run(
-                self.job, client, self.destination, state, self._save, is_held=lambda: self._lease.is_held
-            )
+                self.job, client, self.destination, state, self._save, is_held=lambda: self._lease.is_held,
+                shared=self._shared, on_report=self._collect_report,
+            )  # fmt: skip
             if not self._leaving.is_set():
                 await kind.work(self._run)
 
@@ -256,6 +259,7 @@ class Holder:
         problem = self._hide(problem).encode(errors="replace").decode()[:PROBLEM_CHARS_MAX]
         if phase != self.phase:
             self._since_ms = now_ms()
+            self._has_new_phase.set()
         elif problem == self.problem:
             return
         self.phase, self.problem = phase, problem
@@ -265,13 +269,13 @@ class Holder:
             log.info("job.%s job=%s", phase, self.job.path)
 
     async def _keep_publishing(self) -> None:
-        due_at = 0.0
         while True:
-            if self._published is None or self._published.phase != self.phase or time.monotonic() >= due_at:
-                with contextlib.suppress(HoldfastError):  # the worker logs when the cluster does not answer
-                    await self._publish()
-                due_at = time.monotonic() + PUBLISH_S
-            await asyncio.sleep(TICK_S)
+            self._has_new_phase.clear()
+            with contextlib.suppress(HoldfastError):  # the worker logs when the cluster does not answer
+                await self._publish()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(PUBLISH_S):
+                    await self._has_new_phase.wait()
 
     async def _publish(self) -> None:
         """Writes the job's status to the cluster if it has changed."""

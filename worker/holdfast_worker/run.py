@@ -18,9 +18,10 @@ Rules for a kind:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 from holdfast._shared.jobs.records import Job, Progress
@@ -57,6 +58,9 @@ class Run:
         progress: The latest report, or None until the first one.
         items: The number of items that this call has delivered.
         is_held: Returns whether the lease has time left.
+        shared: Objects that this worker's jobs have in common, under keys that their kinds choose. One lasts
+            while a job refers to it.
+        on_report: Is called after each report.
     """
 
     job: Job
@@ -67,6 +71,8 @@ class Run:
     progress: Progress | None = None
     items: int = 0
     is_held: Callable[[], bool] = lambda: True
+    shared: WeakValueDictionary[Hashable, Any] = field(default_factory=WeakValueDictionary)
+    on_report: Callable[[], None] = lambda: None
 
     def settings(self, form: type[Settings]) -> Settings:
         """Returns the job's settings as a dataclass or Struct. Raises StoppedError if they do not fit."""
@@ -95,6 +101,7 @@ class Run:
         `retrying`, and the next failure has the shortest pause again. Others see it within a second.
         """
         self.progress = msgspec.structs.replace(self.progress or Progress(), **changes)
+        self.on_report()
 
     def count(self, items: int) -> None:
         """Adds delivered items to the job's metric."""

@@ -12,8 +12,9 @@ import os
 import secrets
 import socket
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Hashable
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakValueDictionary
 
 import holdfast
 import msgspec
@@ -80,6 +81,7 @@ class WorkerProcess:
         self._left_alone: dict[str, str] = {}
         self._look_again = asyncio.Event()
         self._backoff = Backoff()
+        self._shared: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
 
     async def run(self) -> None:
         """Runs jobs until it is cancelled, and then releases them.
@@ -197,7 +199,7 @@ class WorkerProcess:
     def _start(self, jobs: Jobs, entry: Entry) -> None:
         holder = Holder(
             jobs, entry, self._destination(entry.job), worker=self.name, connect=self._connect,
-            hide=self._config.hide,
+            hide=self._config.hide, shared=self._shared,
         )  # fmt: skip
         after_s = min(YIELD_S * len(self.holders), YIELD_S_MAX)
         if (last := entry.latest) and (last.phase, last.worker) == ("retrying", self.name):

@@ -27,7 +27,6 @@ def hold(monkeypatch):
     module = types.ModuleType("probe_kind")
     monkeypatch.setitem(sys.modules, module.__name__, module)
     monkeypatch.setitem(kinds.KINDS, "probe", kinds.Kind(module.__name__))
-    monkeypatch.setattr(holder, "TICK_S", 0.001)
     monkeypatch.setattr(holder, "PAUSE_LAST_S", 0.001)
 
     async def run(work, beside):
@@ -36,7 +35,7 @@ def hold(monkeypatch):
             await client.put("v1/jobs/default/a", msgspec.json.encode(JOB))
             connect = lambda **_: contextlib.nullcontext(client)
             held = holder.Holder(
-                jobs, await jobs.get("default", "a"), None, worker="w", connect=connect, hide=str
+                jobs, await jobs.get("default", "a"), None, worker="w", connect=connect, hide=str, shared={}
             )
             await asyncio.gather(held.hold(0), beside(held, jobs) if beside else asyncio.sleep(0))
             return await jobs.get("default", "a"), await jobs.state(JOB)
@@ -150,7 +149,6 @@ def test_a_status_with_an_impossible_time_is_ignored():
 def test_a_job_does_not_start_under_a_lease_that_ended_before_its_answer_came(hold, monkeypatch):
     """Another worker may hold it by then."""
     monkeypatch.setattr(holder, "clock_ms", lambda client: client._backend.clock_ms() - holder.LEASE_MS)
-    monkeypatch.setattr(holder, "TICK_S", 60)
 
     async def work(run):
         await run.save({"has_run": True})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Container, Iterable, Iterator
+from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -16,6 +17,8 @@ from holdfast._shared.protocol.arguments import check_name, checked_namespace
 from holdfast.errors import InvalidError
 from holdfast.keys import NAMESPACE
 
+CACHED_BYTES_MAX: Final = 4096
+"""The size up to which a decoded definition is kept for the next reader."""
 DEFINITION_BYTES_MAX: Final = 256 << 10
 SILENT_MS_MAX: Final = 5000
 """The silence after which a worker no longer counts as running. By then its leases have expired."""
@@ -104,16 +107,21 @@ def entries_in(items: Iterable[Any]) -> Iterator[Entry]:
 
 def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, lease: bytes | None) -> Entry:
     """Builds a job's `Entry` from its stored definition, status and lease."""
+    job, flaw = (_job_in if len(definition) <= CACHED_BYTES_MAX else _job_in.__wrapped__)(path, definition)
+    holder = "" if lease is None else (decoded(lease, Worker) or Worker(name="unknown")).name
+    return Entry(job, revision, decoded(status, Status), holder, flaw, definition)
+
+
+@lru_cache(maxsize=1024)
+def _job_in(path: str, definition: bytes) -> tuple[Job, str]:
+    """Returns a job and its flaw. It is cached, because workers keep reading all definitions."""
     namespace, _, name = path.partition("/")
     try:
         job = msgspec.json.decode(definition, type=Job)
         flaw = _flaw(job, path, msgspec.json.decode(definition, type=dict[str, msgspec.Raw]))
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         flaw = str(error)
-    if flaw:
-        job = Job(namespace=namespace, name=name, kind="", id="", created_ms=0)
-    holder = "" if lease is None else (decoded(lease, Worker) or Worker(name="unknown")).name
-    return Entry(job, revision, decoded(status, Status), holder, flaw, definition)
+    return Job(namespace=namespace, name=name, kind="", id="", created_ms=0) if flaw else job, flaw
 
 
 def _flaw(job: Job, path: str, fields: Container[str]) -> str:

@@ -81,8 +81,10 @@ class Lease:
         *,
         is_renewed: bool = True,
         origin: Origin | None = None,
+        beat_s: float = 0,
     ) -> None:
-        self.token = token
+        """With `beat_s`, renewals begin on multiples of it, so that those of many leases travel together."""
+        self.token, self._beat_s = token, beat_s
         self._binding = Binding(origin or client._backend.seen.origin)
         self.fence: Compare = Fence(key, revision_is=token, origin=self._binding.origin)
         self._client, self._key, self._ttl_ms = client, key, ttl_ms
@@ -124,7 +126,10 @@ class Lease:
     async def _keep(self) -> None:
         """Renews the lease until it ends."""
         while self.is_held:
-            await asyncio.sleep(min(self._left_s() / 4, RENEW_S_MAX))
+            pause_s = min(self._left_s() / 4, RENEW_S_MAX)
+            if self._beat_s:
+                pause_s = min(pause_s, self._beat_s - system.monotonic() % self._beat_s)
+            await asyncio.sleep(pause_s)
             sent_ms = self._client._backend.clock_ms()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._left_s()):
