@@ -72,6 +72,7 @@ FEATURES: Final = {
         "writes of devices can have idempotency keys, and count once in a session, also across a delete",
         "a write of a device needs only its own shard, and emptying a namespace keeps its schema",
         "deleting a device that is not cached wakes its watches",
+        "namespaces can name paths to index, and a rollout reads only its own devices",
     ),
 }
 """The features that each level adds, as `holdfast cluster upgrade` lists them."""
@@ -123,6 +124,7 @@ UNCACHED_ROWS_LEVEL: Final = 7
 
 ANSWERS_LEVEL: Final = 8
 RULES_LEVEL: Final = 8
+INDEX_LEVEL: Final = 8
 
 
 def known(level: int) -> int:

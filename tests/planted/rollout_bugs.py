@@ -85,7 +85,11 @@ _BY_SCHEDULE = (
         "A write of the step meets a conflict after the undo, and is computed again.",
         (
             Edit(_STEPS, "mark.step >= request.step", "request.step == mark.step"),
-            Edit(_STEPS, "inputs.fetched((self, revision), allow)", "pass  # the rollout is not read again"),
+            Edit(
+                _STEPS,
+                "inputs.fetched((self, revision), self._read_rollout)",
+                "pass  # the rollout is not read again",
+            ),
         ),
     ),
     Bug(

@@ -14,7 +14,7 @@ import json
 import random
 import sys
 from collections import Counter, defaultdict
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 
 import msgspec
 from holdfast._admin.methods import Admin
@@ -35,6 +35,7 @@ from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import Records
 from holdfast_node.rollouts.steps import DeviceStep
 from holdfast_worker.rollout.job import Rollout
+from holdfast_worker.rollout.news import Feed
 from holdfast_worker.run import Run
 
 from tests import counted_time
@@ -54,13 +55,13 @@ class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
     has_queues = has_connections = has_trials = has_rows = has_answers = True
-    searches_at_shards = has_tombstones = found_tombstone = is_hashed = False
+    searches_at_shards = judges_at_shards = has_tombstones = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     is_full = False
     home, rules = Home(0), NO_RULES
 
-    def __init__(self, written=None, store=None, delay=None):
-        self.written, self.store, self.delay = written, store or FakeStore(), delay
+    def __init__(self, written=None, store=None, delay=None, feed=None):
+        self.written, self.store, self.delay, self.feed = written, store or FakeStore(), delay, feed
 
     @property
     def now_ms(self):
@@ -78,7 +79,9 @@ class Keys:
         await asyncio.sleep(self.delay() if self.delay and is_swap else 0)
         if is_swap and self.is_full:
             raise error(Reason.OUT_OF_SPACE, "no room")
-        result = self.store.apply(operation, self.now_ms)
+        revision, result = self.store.revision, self.store.apply(operation, self.now_ms)
+        for event in self.store.events_after(revision) if self.feed else ():
+            self.feed.handle(event.key, event.previous, event.value)
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
         if is_swap:
@@ -99,6 +102,30 @@ class Keys:
     def place_of(self, key):
         return key
 
+    def ranges_of(self, prefix):
+        return shards_of(prefix.encode())
+
+
+class Cluster:
+    """What a rollout's job sees of the world."""
+
+    def __init__(self, admin, feed):
+        self.admin, self.feed = admin, feed
+
+    async def has_current_nodes(self):
+        return True
+
+    async def ranges_of(self, prefix):
+        return shards_of(prefix.encode())
+
+    @asynccontextmanager
+    async def following(self, news):
+        self.feed.add(news)
+        try:
+            yield
+        finally:
+            self.feed.remove(news)
+
 
 class World:
     """A namespace of devices, with its jobs.
@@ -110,7 +137,9 @@ class World:
     """
 
     def __init__(self):
-        self.keys, self.jobs = Keys(self._written), Keys()
+        self.feed = Feed()
+        self.feed.set_live(is_live=True)
+        self.keys, self.jobs = Keys(self._written, feed=self.feed), Keys()
         self.history, self.writes = defaultdict(list), Counter()
         self.delay = lambda: 0
 
@@ -159,7 +188,7 @@ class World:
         async def prepare():
             pass
 
-        keys = Keys(self._written, self.keys.store, self.delay)
+        keys = Keys(self._written, self.keys.store, self.delay, self.feed)
         methods = Methods(keys, Records(self.jobs, "fleet"), prepare, lambda: 7)
         keys.allow = methods.allow
         return await getattr(methods, method.lower())(request)
@@ -202,9 +231,7 @@ class World:
         state = json.loads((await self.jobs.read(state_key))[0] or "{}")
         await self.jobs.ask(cache_pb2.Operation(key=lease_key, put={"value": b"{}"}))
         with suppress(TimeoutError):
-            rollout = Rollout(
-                Run(job, None, None, state, save), Nodes(), lambda prefix: shards_of(prefix.encode())
-            )
+            rollout = Rollout(Run(job, None, None, state, save), Cluster(Nodes(), self.feed))
             await asyncio.wait_for(rollout.work(), for_s)
         return await self.get(name)
 

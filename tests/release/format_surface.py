@@ -22,6 +22,20 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.PlacementSetNamespace device_rules": 8,
     "messages holdfast_node.v1.Policy device_rules": 8,
     "messages holdfast_node.v1.Report unsettled_rules": 8,
+    "messages holdfast.v1.IndexedPaths": 8,
+    "messages holdfast_node.v1.NamespaceMetadata indexed_paths": 8,
+    "messages holdfast_node.v1.PlacementNamespace indexed_paths": 8,
+    "messages holdfast_node.v1.PlacementSetNamespace indexed_paths": 8,
+    "messages holdfast.v1.DeviceSearch marks": 8,
+    "messages holdfast.v1.DeviceSearch only_marked": 8,
+    "messages holdfast.v1.DeviceSearch rollout": 8,
+    # These travel between nodes only inside DeviceSearch.rollout and its tally.
+    "messages holdfast.v1.RolloutDevice": 8,
+    "messages holdfast.v1.RolloutPlan": 8,
+    "messages holdfast_node.v1.RolloutSearch": 8,
+    "messages holdfast_node.v1.RolloutSearch.Home": 8,
+    "messages holdfast_node.v1.RolloutTally": 8,
+    **{f"messages holdfast_node.v1.RolloutTally.{name}Entry": 8 for name in ("Counts", "Ranks", "Unmarked")},
 }
 """What was added since the latest release -> the level from which nodes store or send it.
 

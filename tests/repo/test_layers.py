@@ -22,7 +22,8 @@ PURE = (
     "holdfast.shardmap",
     "holdfast.token",
     "holdfast.errors",
-    "holdfast._shared.documents.[!i]*",  # `inputs` waits for what the others lack
+    "holdfast._shared.documents.[!iw]*",  # `inputs` waits for what the others lack, and `walk` for shards
+    "holdfast._shared.documents.writing",
     "holdfast._shared.documents.importing",
     "holdfast._shared.documents.intents",
     "holdfast._shared.hosts",
@@ -200,6 +201,8 @@ STOPS_AT = {
         "holdfast._admin.*",
         "holdfast.admin.*",
         "holdfast._shared.device_rules",
+        "holdfast._shared.indexed_paths",
+        "holdfast_node.node.indexes",
         "holdfast._shared.documents.*",
         "holdfast.devices.*",
         "holdfast.changes.*",
@@ -266,6 +269,7 @@ STOPS_AT = {
         "holdfast_node.recovery.*",
         "holdfast_node.requests.events",
         "holdfast_node.requests.peer_links",
+        "holdfast_node.rollouts.*",
         "holdfast_node.rpc.*",
         "holdfast_node.placement.node_messages",
     ),

@@ -56,7 +56,6 @@ class SimShard(Shard):
             policy=policy,
             clock=SimClock(cluster.world, node.number),
             encode_event=lambda *_: b"",
-            filter_page=lambda _search, page, *_: page,
             **more,
         )
         self._cluster = cluster

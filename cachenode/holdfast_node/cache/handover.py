@@ -149,7 +149,7 @@ def restore(space: Content, keys: RestoredKeys) -> None:
             if deadline_ms <= keys.stamp_ms:
                 continue
             deadline_ms = min(space.stamp_ms + deadline_ms - keys.stamp_ms, INT64_MAX)
-        space.pages.set(place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:])
+        space.restore(place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:])
     for queue in space.queues.values():
         queue.copy_again(space.revision)
         queue.first_revision = space.revision

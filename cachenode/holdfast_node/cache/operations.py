@@ -331,8 +331,10 @@ def _make_room_for(
     return make_room(space, Size(growth, new_keys), Size(written, kept), tuple(before))
 
 
-def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpResult:
-    """Serves a Get, GetMany or Scan. Changes nothing."""
+def read(
+    space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0, only: Iterable[KeyRange] | None = None
+) -> OpResult:
+    """Serves a Get, GetMany or Scan. Changes nothing. `only` is as for `scan`."""
     if op.kind == GET:
         return get_result(space.pages.get(op.key), now_ms or space.stamp_ms, hide_expired_at)
     if op.many is not None:
@@ -340,7 +342,7 @@ def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpRe
     assert op.range is not None, "the remaining read is Scan"
     page = scan(
         space, op.range.start, op.range.end, op.limit, limits.SCAN_BYTES_MAX, op.keys_only, hide_expired_at,
-        op.among, now_ms,
+        op.among, now_ms, only,
     )  # fmt: skip
     return OpResult(page=page)
 
@@ -375,15 +377,17 @@ def scan(
     hide_expired_at: int = 0,
     among: KeyRange | None = None,
     now_ms: int = 0,
+    only: Iterable[KeyRange] | None = None,
 ) -> Page:
     """Returns a page of the keys in [start, end), in order.
 
-    The page ends after `items_max` items, or with the item that reaches `bytes_max` of values.
+    The page ends after `items_max` items, or with the item that reaches `bytes_max` of values. If
+    `only` is given, the scan skips all but these ascending parts of its range.
     """
     items: list[Item] = []
     size = 0
     stamp_ms = now_ms or space.stamp_ms
-    for visited, (key, record) in enumerate(space.pages.items(start, end)):
+    for visited, (key, record) in enumerate(space.pages.items_in([(start, end)] if only is None else only)):
         # Keys that are not returned count too, so that the cost of a page is bounded.
         if len(items) >= items_max or size >= bytes_max or visited >= limits.SCAN_VISITS_MAX:
             return Page(tuple(items), key if among is None else _next_among(key, among, end))

@@ -24,7 +24,7 @@ Source: Schneider, "Implementing fault-tolerant services using the state machine
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple
 
@@ -43,6 +43,7 @@ from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction, tombstones
 from holdfast_node.cache.keyspace.event_log import Change
 from holdfast_node.cache.keyspace.history import Chunk, Event, RemainingEvents, event_of
+from holdfast_node.cache.keyspace.keyspace import Observer
 from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES, RECORD_OVERHEAD
 from holdfast_node.cache.mirror import mirror_state
@@ -413,15 +414,18 @@ class State:
 
     # ---- reads -----------------------------------------------------------------------------------------
 
-    def read(self, op: Op, hide_expired_at: int = 0, now_ms: int = 0) -> OpResult:
+    def read(
+        self, op: Op, hide_expired_at: int = 0, now_ms: int = 0, only: Iterable[KeyRange] | None = None
+    ) -> OpResult:
         """Serves a Get, GetMany, Scan or Take from the current state.
 
         Keys whose deadline is at or before `hide_expired_at` are hidden. TTLs count from `now_ms`, which is
-        the group's time, or from the last stamp if that is 0.
+        the group's time, or from the last stamp if that is 0. With `only`, a Scan skips all but these
+        ascending parts of its range.
         """
         if op.kind == TAKE:
             return consuming.take(self._space, op, now_ms)
-        return operations.read(self._space, op, hide_expired_at, now_ms)
+        return operations.read(self._space, op, hide_expired_at, now_ms, only)
 
     def read_bytes(self, op: Op, hide_expired_at: int) -> int:
         """Returns the size of the values that a Get or GetMany requests, or 0 for a Scan or Take."""
@@ -521,6 +525,10 @@ class State:
     def keep_events(self, keep: bool) -> None:
         if keep != self.keep_events:
             self._space.new_events = [] if keep else None
+
+    def observe(self, observer: Observer | None) -> None:
+        """Sets the function that learns of every change of a value. States made from this one have none."""
+        self._space.observer = observer
 
     def pop_events(self) -> list[Event]:
         """Returns and clears the new events. Call it after every `apply` while `keep_events` is set."""

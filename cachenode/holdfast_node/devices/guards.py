@@ -1,4 +1,4 @@
-"""Warns when a change of a namespace would make it evict the documents of devices."""
+"""Checks the indexed paths of a namespace, and warns when a change would make it evict documents."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from holdfast._shared import indexed_paths
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as cache
-from holdfast.v1.placement_pb2 import Namespace, SetNamespaceRequest
+from holdfast.v1.placement_pb2 import CreateNamespaceRequest, Namespace, SetNamespaceRequest
 
 from holdfast_node.devices.store import ClusterStore
 from holdfast_node.node.node import NodeCore
@@ -24,7 +25,16 @@ _KEEPING: Final = (Namespace.EVICTION_UNSPECIFIED, Namespace.EVICTION_NOEVICT)
 
 
 def device_guards(core: NodeCore, store_of: Callable[[str, Call], ClusterStore]) -> Guards:
-    return {"Placement/SetNamespace": partial(_set_namespace, core, store_of)}
+    return {
+        "Placement/CreateNamespace": _create_namespace,
+        "Placement/SetNamespace": partial(_set_namespace, core, store_of),
+    }
+
+
+async def _create_namespace(proceed: Handler, request: CreateNamespaceRequest, call: Call) -> Any:
+    if paths := request.namespace.indexed_paths:
+        paths[:] = indexed_paths.checked(paths, "namespace.indexed_paths")
+    return await proceed(request, call)
 
 
 async def _set_namespace(
@@ -34,6 +44,8 @@ async def _set_namespace(
     request: SetNamespaceRequest,
     call: Call,
 ) -> Any:
+    if paths := request.indexed_paths.paths:
+        paths[:] = indexed_paths.checked(paths, "indexed_paths")
     space, has_devices = core.namespaces.get(request.name), False
     if request.eviction not in _KEEPING and space and not space.eviction.evicts and not call.is_forwarded:
         sampling = Call(call.caller, call.began, min(SAMPLE_S, (call.deadline - call.began) / 4))

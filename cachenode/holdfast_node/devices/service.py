@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import checks, methods
@@ -71,7 +72,7 @@ class DevicesService:
         self._context, self._core = context, core
         routes = Routes(context, gateway, forwarder, self.in_task)
         copies = VersionCopies(core, self.own_store, self.in_task)
-        self._shared = Shared(routes, copies.write, asyncio.Lock(), set(), {})
+        self._shared = Shared(routes, copies.write, asyncio.Lock(), Counter(), WeakValueDictionary(), {})
         self._rules = RuleKeeper(context, core, LeaderCalls(context, core, forwarder), self)
         self.writer = DeviceWriter(context, self)
         context.start_device_calls = self.writer.start

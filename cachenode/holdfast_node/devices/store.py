@@ -6,15 +6,18 @@ It implements `holdfast._shared.documents.store.Store`.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from holdfast._shared.device_rules import NO_RULES, DeviceRules
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import read_bridge_run
+from holdfast._shared.documents.walk import shard_ranges
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.keys import position
+from holdfast.keys import KeyRange, position
 from holdfast.token import Token
 from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
@@ -28,6 +31,7 @@ from holdfast_node.feature_levels import (
     ANSWERS_LEVEL,
     CONNECTIONS_LEVEL,
     DEVICE_SEARCH_LEVEL,
+    INDEX_LEVEL,
     QUEUES_LEVEL,
     ROWS_LEVEL,
     TOMBSTONES_LEVEL,
@@ -53,14 +57,17 @@ class Shared(NamedTuple):
 
     Attributes:
         large: The lock held by the call whose turn it is to work on a large document.
-        scanning: The calls that wait for a scan, or for their turn to start one.
+        scanning: For each call, how many of its scans are under way or wait for their turn.
+        searched: For each group, the lock of the scan that is under way. So a shard's leader gets one at a
+            time from this node, however many calls are searching.
         runs: The run of each namespace's bridge, with the time until which it is valid.
     """
 
     routes: Routes
     copy_version: Callable[[ClusterStore, str, int], Awaitable[None]]
     large: asyncio.Lock
-    scanning: set[ClusterStore]
+    scanning: Counter[ClusterStore]
+    searched: WeakValueDictionary[int, asyncio.Lock]
     runs: dict[str, tuple[float, int]]
 
 
@@ -70,7 +77,7 @@ class ClusterStore:
     def __init__(
         self, shared: Shared, namespace: str, call: Call, home: Home, rules: DeviceRules = NO_RULES
     ) -> None:
-        self.routes, self._copy_version, self._large, self._scanning, self._runs = shared
+        self.routes, self._copy_version, self._large, self._scanning, self._searched, self._runs = shared
         self._context, self._gateway, self.in_task = (
             self.routes.context,
             self.routes.gateway,
@@ -95,6 +102,10 @@ class ClusterStore:
     @property
     def searches_at_shards(self) -> bool:
         return self._context.feature_level >= DEVICE_SEARCH_LEVEL
+
+    @property
+    def judges_at_shards(self) -> bool:
+        return self._context.feature_level >= INDEX_LEVEL
 
     @property
     def has_connections(self) -> bool:
@@ -214,13 +225,25 @@ class ClusterStore:
     async def ask(self, operation: pb.Operation) -> pb.Result:
         if not operation.HasField("scan"):
             return await self._ask(operation)
-        self._scanning.add(self)
+        self._scanning[self] += 1
         try:
-            if len(self._scanning) > 1:  # searches that start together would share one pass of the loop
-                await self.take_turn()
-            return await self._ask(operation)
+            await self.wait_for(lock := self._lock_of(operation.scan))
+            try:
+                if len(self._scanning) > 1:  # searches that start together would share one pass of the loop
+                    await self.take_turn()
+                return await self._ask(operation)
+            finally:
+                lock.release()
         finally:
-            self._scanning.remove(self)
+            self._scanning[self] -= 1
+            if not self._scanning[self]:
+                del self._scanning[self]
+
+    def _lock_of(self, scan: pb.Scan) -> asyncio.Lock:
+        known, keys = self._context.routing.map, scan.range
+        places = known.units_of(self.namespace).places_of(KeyRange.of_prefix(keys.prefix or keys.start))
+        entry = known.at(self.namespace, getattr(scan, "from") or (places.start if places else b""))
+        return self._searched.setdefault(entry.group if entry else 0, asyncio.Lock())
 
     async def _ask(self, operation: pb.Operation) -> pb.Result:
         step = self.step()
@@ -281,6 +304,9 @@ class ClusterStore:
     def place_of(self, key: bytes) -> bytes:
         units = self._context.routing.hashed_by(self.namespace)
         return key if units is None else units.placed(key)
+
+    def ranges_of(self, prefix: str) -> list[KeyRange]:
+        return shard_ranges(self._context.routing.map, self.namespace, prefix)
 
 
 def age_of(origin: Origin) -> int:

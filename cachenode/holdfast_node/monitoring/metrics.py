@@ -143,6 +143,12 @@ METRICS: tuple[MetricSpec, ...] = (
         "Estimated memory of the keys and queues of the shards that this node leads, after compression.",
     ),
     MetricSpec(
+        "holdfast_namespace_index_bytes",
+        "gauge",
+        ("namespace",),
+        "Memory of the index of devices, in all replicas on this node. Absent if none has devices.",
+    ),
+    MetricSpec(
         "holdfast_namespace_budget_bytes",
         "gauge",
         ("namespace",),
@@ -484,7 +490,7 @@ _LABELLED = (
     *("token_expiry_timestamp_seconds", "findings", "build_info"),
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
-    "namespace_memory_bytes",
+    *("namespace_memory_bytes", "namespace_index_bytes"),
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
     *("queue_uncopied_keys", "namespace_shards", "namespace_led_shards", "jobs_running"),
     *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld", "rollout_aborted"),

@@ -33,6 +33,7 @@ from holdfast_node.feature_levels import LEASES_LEVEL
 from holdfast_node.limits import BUDGET_BYTES_MAX
 from holdfast_node.listeners import Listeners
 from holdfast_node.node.addresses import AddressBook
+from holdfast_node.node.indexes import Indexes
 from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.local_replicas import LocalReplicas
 from holdfast_node.node.placement_agent import LevelStore, PlacementAgent, Stats
@@ -118,6 +119,7 @@ class NodeCore:
         """The handler of memory reports, which process/memory_keeper.py sets."""
         self.settle_rules: Callable[[str], None] = lambda _: None
         """The handler of a namespace in `Report.unsettled_rules`, which devices/rules.py sets."""
+        self.indexes = Indexes()
         self.addresses = AddressBook(known.nodes, known.placement, known.placement_group)
         self.routing: Routing[Shard] = Routing(known.map)
         self.namespaces = {space.name: space for space in known.namespaces}

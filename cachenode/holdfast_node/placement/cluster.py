@@ -122,6 +122,7 @@ class Namespace(NamedTuple):
         leases: Whether leaders may serve linearizable reads under a lease. Needs feature level 5.
         uncompressed: If set, nodes train no dictionary on the values. Needs feature level 7.
         device_rules: Needs feature level 8. devices/rules.py keeps them.
+        indexed_paths: The fields of devices that are indexed besides their labels. Needs feature level 8.
     """
 
     name: str
@@ -140,6 +141,7 @@ class Namespace(NamedTuple):
     leases: bool = False
     uncompressed: bool = False
     device_rules: DeviceRules = NO_RULES
+    indexed_paths: tuple[str, ...] = ()
 
     @property
     def eviction_name(self) -> str:

@@ -56,6 +56,7 @@ _OWN_CONVERTERS: Final[dict[Any, _Converter]] = {
     LimitChanges | None: _Converter(dict, lambda message: present_limits(message) or None),
     Mirror: _Converter(Mirror.message, Mirror.of),  # absent without a role, unlike `Mirror | None`
     DeviceRules: _Converter(DeviceRules.message, DeviceRules.of),
+    tuple[str, ...] | None: _Converter(lambda paths: {"paths": paths}, lambda message: tuple(message.paths)),
     Units | None: _Converter(units_message, units_of),
 }
 """Custom converters, keyed by the whole annotation of a field."""

@@ -137,6 +137,7 @@ class SetNamespace(NamedTuple):
     leases: bool | None = None
     uncompressed: bool | None = None
     device_rules: DeviceRules | None = None
+    indexed_paths: tuple[str, ...] | None = None
 
 
 class DeleteNamespace(NamedTuple):
@@ -243,6 +244,7 @@ def level_needed(command: Command) -> int:
             feature_levels.LEASES_LEVEL if space.leases else 0,
             feature_levels.PAGES_LEVEL if space.uncompressed else 0,
             feature_levels.RULES_LEVEL if any(space.device_rules) else 0,
+            feature_levels.INDEX_LEVEL if space.indexed_paths else 0,
             feature_levels.LIMITS_LEVEL if any(space.limits) else 0,
             feature_levels.MIRRORS_LEVEL if space.home or space.mirror.role else 0,
             feature_levels.EVICTION_LEVEL if space.eviction_policy else 0,
@@ -259,6 +261,7 @@ def level_needed(command: Command) -> int:
         feature_levels.LEASES_LEVEL if command.leases is not None else 0,
         feature_levels.PAGES_LEVEL if command.uncompressed is not None else 0,
         feature_levels.RULES_LEVEL if command.device_rules is not None else 0,
+        feature_levels.INDEX_LEVEL if command.indexed_paths is not None else 0,
     )
 
 

@@ -211,6 +211,9 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     changes = [f"eviction: {current.eviction_name} -> {changed.eviction_name}"] if eviction_fields else []
     if wanted.pop("device_rules", None):  # a schema is too long to show
         changes.append("new rules for devices")
+    if wanted.pop("indexed_paths", None) is not None:
+        before, after = (", ".join(each.indexed_paths) or "none" for each in (current, changed))
+        changes.append(f"indexed paths: {before} -> {after}")
     changes += [
         f"{name}: {getattr(current, name)} -> {value}"
         for name, value in wanted.items()

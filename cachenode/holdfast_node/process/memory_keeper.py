@@ -266,6 +266,8 @@ class MemoryKeeper:
         ceiling = self._ceiling.update(use.limit_bytes, use.used_bytes, keys_bytes)
         is_high = use.used_bytes > HIGH_SHARE * use.limit_bytes
         buffer_bytes = int(use.limit_bytes * BUFFER_SHARE) // (2 if is_high else 1)
+        # Caches make room for indexes, which in turn give way to keys that are never evicted.
+        with_indexes = [*replicas, Footprint(self._core.indexes.size_bytes(), False)]
         return MemoryReport(
             limit_bytes=use.limit_bytes,
             used_bytes=use.used_bytes,
@@ -273,8 +275,8 @@ class MemoryKeeper:
             keys_bytes_max=ceiling,
             kept_bytes=division.kept_bytes(replicas),
             is_full=division.is_full(ceiling, replicas, was_full=self._was_full(self._core.node)),
-            cache_bytes_max=division.cache_bytes_max(ceiling, replicas),
-            cache_bounds=division.near_bounds(ceiling, replicas),
+            cache_bytes_max=division.cache_bytes_max(ceiling, with_indexes),
+            cache_bounds=division.near_bounds(ceiling, with_indexes),
             history_bytes_max=division.fair_bound(buffer_bytes, [shard.history_bytes for shard in shards]),
             paused_groups=self._shorten_logs(buffer_bytes, hurries=is_high),
             replicas=_replicas_of(shards) if 2 * keys_bytes > ceiling else (),

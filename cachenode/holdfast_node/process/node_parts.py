@@ -32,7 +32,7 @@ from holdfast_node.backup.service import BackupService
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config, peer_address, split_address
 from holdfast_node.devices.guards import device_guards
-from holdfast_node.devices.reads import searched_page
+from holdfast_node.devices.index.keeper import IndexKeeper
 from holdfast_node.devices.same_settings import with_same_settings
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.stream_operations import StreamOperations
@@ -85,6 +85,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.reachability import Reachability
 from holdfast_node.requests.stages import REPLICATE, Stages
 from holdfast_node.rollouts.service import RolloutsService
+from holdfast_node.rollouts.survey import ShardSurvey
 from holdfast_node.rpc import convert, health_service, pages, reflection
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.guards import guarded
@@ -166,6 +167,7 @@ class NodeParts:
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
         self._core = self._make_core(saved_metadata)
+        self._core.indexes = self._indexes = IndexKeeper(self._core, ShardSurvey)
         self._core.agent.machine = machine_id(machine.root)
         self._open_authorizer()
         self._survivor = self._make_survivor()
@@ -420,13 +422,12 @@ class NodeParts:
 
     def make_shard(self, core: NodeCore, entry: MapEntry, state: State | None) -> Shard:
         space = core.namespaces.get(entry.namespace)
-        return Shard(
+        shard = Shard(
             entry,
             node=self.config.node,
             policy=core.policy_of(entry.namespace),
             clock=self._clock,
             encode_event=with_same_settings(convert.event_encoder(entry.units)),
-            filter_page=searched_page,
             strict_ttl=space.strict_ttl if space is not None else False,
             watch_budget=self._budget,
             traffic=self._traffic.namespaces.of(entry.namespace),
@@ -434,6 +435,7 @@ class NodeParts:
             sealing=core.local_replicas.sealing,
             replicas_of=core.addresses.replicas_of,
         )
+        return self._indexes.attach(shard)
 
     def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
         self._context.set_cluster(self._core.level, metadata.incarnation or FIRST_INCARNATION)
@@ -464,7 +466,7 @@ class NodeParts:
         background = [self._health.run(), self._address_updates.run(), self._reachability.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
         background += [self._make_keeper().run(), self._namespaces.mark_counters()]
-        background.append(Compression(self._core).run())
+        background += [Compression(self._core).run(), self._indexes.run()]
         background += self._machine.chores(self.config.data_dir)
         background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:

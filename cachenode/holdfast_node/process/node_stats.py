@@ -191,6 +191,7 @@ class NodeStats:
         by_kind["client-certificate"] = self._server.expiring_clients.problems(system.wall())
         by_kind["leftover-data"] = self._leftovers.problems(may_use_disk=not self._driver.disk.is_lagging)
         by_kind["shard-clock"] = shard_clock_problems(self._core.routing.local_shards())
+        by_kind["index-missing"] = self._core.indexes.problems()
         by_kind |= session_table_problems(self._config.node, self._core.routing.local_shards())
         return {kind: "; ".join(texts) for kind, texts in by_kind.items() if texts}
 
@@ -517,9 +518,10 @@ class NodeStats:
             yield "namespace_led_shards", (name,), len(led[name])
             yield "namespace_watches", (name,), self._tenants.watch_count(name)
             yield "namespace_evicts", (name,), float(space.eviction != Eviction.NOEVICT)
-            for limit, value in space.limits._asdict().items():
-                if value:
-                    yield "namespace_limit", (name, limit), value
+            limits = space.limits._asdict().items()
+            yield from (("namespace_limit", (name, limit), value) for limit, value in limits if value)
+            if (index := self._core.indexes.figures(name)) is not None:
+                yield "namespace_index_bytes", (name,), index.memory_bytes
             if not led[name]:
                 continue
             yield "namespace_keys", (name,), sum(state.key_count for state in led[name])

@@ -20,7 +20,7 @@ from typing import Final
 from holdfast.errors import HoldfastError, Reason
 from holdfast.shardmap import Shard as MapEntry
 
-from holdfast_node.cache.op import Op
+from holdfast_node.cache.op import SCAN, Op
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.request import Request
 from holdfast_node.shard.shard import Shard
@@ -58,7 +58,9 @@ class ReplicaChoice:
         if request.call.is_forwarded:
             return LOCAL
         if request.attempts is None and shard is not None:
-            if not request.is_write or shard.moved is not None:
+            # The leaders are spread over the nodes, so they can search several shards at the same time.
+            is_search = request.op.kind == SCAN and request.op.feature is not None
+            if not (request.is_write or is_search) or shard.moved is not None:
                 return LOCAL
             if (leader := shard.leader) not in leaders:
                 leaders[leader] = self._address_of_leader(leader)

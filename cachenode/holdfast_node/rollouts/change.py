@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -12,6 +11,7 @@ from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Field, Holder, Mark, Restored
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.documents.selection import Selection
+from holdfast._shared.rollouts import mark_id
 from holdfast.errors import InvalidError
 from holdfast.v1 import rollouts_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
@@ -21,6 +21,8 @@ from holdfast_node.rollouts.verdicts import undo_soak_ms
 
 SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
 """JSON up to this length cannot exceed a document's limits on fields and bytes."""
+PATCH_CHARS: Final = 200
+"""The length of a patch beyond which the work on a document grows with it."""
 
 
 class Draft(NamedTuple):
@@ -40,8 +42,9 @@ class Draft(NamedTuple):
     doubted: list[Path]
 
 
-def mark_id(job_id: str) -> int:
-    return int.from_bytes(hashlib.blake2s(job_id.encode(errors="replace"), digest_size=8).digest())
+def scaled(count: int, plan: pb.RolloutPlan) -> int:
+    """Returns how many documents take as long with this plan as `count` do with a short patch."""
+    return max(1, min(count, count * PATCH_CHARS // len(plan.desired)))
 
 
 class Change:
@@ -69,12 +72,12 @@ class Change:
     # ---- giving ----
 
     def may_refuse(self, document: Document) -> bool:
-        """Returns whether the document might not accept all of the rollout's fields.
+        """Returns whether the document might not accept all of the rollout's fields, even without a schema.
 
         False means that it is sure to get them all. This check is much cheaper than `draft`.
         """
         size = len(document.record.desired.json) + len(self.plan.desired)
-        return bool(self._rules or self.plan.standing or document.record.marks or size > SMALL_CHARS)
+        return bool(self.plan.standing or document.record.marks or size > SMALL_CHARS)
 
     def draft(self, document: Document) -> Draft:
         before, untried = document.values("desired"), confirmation.untried(document.record)

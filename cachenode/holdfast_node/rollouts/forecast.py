@@ -3,29 +3,36 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import aclosing
 from typing import Final
 
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.store import Store
+from holdfast._shared.documents.walk import SCAN_KEYS, visit_all
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import Outcome
 from holdfast.errors import DeadlineError, InvalidError, Reason, error
+from holdfast.keys import KeyRange
 from holdfast.v1 import rollouts_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceSearch
 
 from holdfast_node.rollouts.change import Change
-from holdfast_node.rollouts.fleet import Fleet, documents, overlap_error
-from holdfast_node.rollouts.ranks import rank_of
+from holdfast_node.rollouts.fleet import overlap_error
+from holdfast_node.rollouts.records import Record
+from holdfast_node.rollouts.selecting import Selector
+from holdfast_node.rollouts.surroundings import LookedUp
+from holdfast_node.v1.rollout_search_pb2 import RolloutSearch
 
 NAMED_MAX: Final = 3
 
 
-async def forecast(store: Store, fleet: Fleet, rivals: list[Change]) -> tuple[Counter[str], Counter[int]]:
+async def forecast(
+    record: Record, around: LookedUp, rivals: list[Change]
+) -> tuple[Counter[str], Counter[int]]:
     """Counts the devices by outcome, and the waiting ones by rank.
 
     `rivals` are the active rollouts that share a field with this one. Raises INVALID if the rollout cannot
     start.
     """
-    plan, counts, by_rank, missing = fleet.change.plan, Counter[str](), Counter[int](), []
+    plan = record.plan
     for rival in rivals:
         if plan.standing and rival.plan.standing and _contains_or_is_within(plan, rival.plan):
             advice = f"to replace it, run `holdfast rollout abort {rival.name}` first"
@@ -33,14 +40,19 @@ async def forecast(store: Store, fleet: Fleet, rivals: list[Change]) -> tuple[Co
                 "overlap",
                 f"standing rollout {rival.name} already sets one of these fields for this group: {advice}",
             )
+    selector = Selector(
+        record, around, DeviceSearch(), RolloutSearch(is_forecast=True, has_rivals=bool(rivals))
+    )
+    counts, missing = selector.survey.tally.counts, selector.missing
+
+    async def examine(places: KeyRange) -> None:
+        async with aclosing(selector.read(places, lambda: SCAN_KEYS)) as steps:
+            async for documents, _ in steps:
+                for document in documents:
+                    await _count(selector, rivals, document)
+
     try:
-        async for place, document in documents(store, plan):
-            if document is None and plan.devices:
-                missing.append(plan.devices[int.from_bytes(place)])
-            elif document is not None and fleet.change.selects(document):
-                counts[outcome := await _outcome(fleet, rivals, document)] += 1
-                if outcome is Outcome.WAITING:
-                    by_rank[rank_of(document, fleet.began_ms)] += 1
+        await visit_all(selector.ranges(), examine)
     except DeadlineError:
         message = f"the deadline passed after {counts.total()} devices were examined: give it more time"
         raise error(Reason.DEADLINE, message) from None
@@ -50,15 +62,16 @@ async def forecast(store: Store, fleet: Fleet, rivals: list[Change]) -> tuple[Co
     if not counts and not plan.standing:
         advice = "check the namespace, and try the selection with `holdfast device list`"
         raise invalid("selection", f"matches no device: {advice}")
-    return counts, by_rank
+    return counts, selector.survey.tally.ranks
 
 
-async def _outcome(fleet: Fleet, rivals: list[Change], document: Document) -> Outcome:
+async def _count(selector: Selector, rivals: list[Change], document: Document) -> None:
     for rival in rivals:
         if rival.selects(document):
-            raise overlap_error(rival.name, fleet.change.shared_path(rival.values) or (), document.device)
+            path = selector.survey.fleet.change.shared_path(rival.values)
+            raise overlap_error(rival.name, path or (), document.device)
     try:
-        return (await fleet.prospect(document)).outcome
+        await selector.count(document)
     except InvalidError as exc:
         if exc.field == "overlap":
             raise

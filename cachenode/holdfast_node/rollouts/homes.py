@@ -7,17 +7,21 @@ devices can prove that the rollout belongs here.
 
 from __future__ import annotations
 
-from contextlib import aclosing
 from typing import Final
 
 from holdfast._shared.documents import marks
+from holdfast._shared.documents.search import Search
 from holdfast._shared.documents.store import Store
+from holdfast._shared.documents.walk import SCAN_KEYS, Walk
 from holdfast._shared.jobs.records import Job
+from holdfast._shared.rollouts import mark_id
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.units import EVERYWHERE
+from holdfast.v1.device_record_pb2 import DeviceSearch
+from holdfast.v1.devices_pb2 import DeviceSelection
 
-from holdfast_node.rollouts.change import mark_id
-from holdfast_node.rollouts.fleet import documents
 from holdfast_node.rollouts.records import Record
+from holdfast_node.rollouts.survey import document_in
 
 FIRST_HOMES: Final = (0, 1)
 """The `Namespace.home` values of namespaces that are older than any rollout.
@@ -34,14 +38,19 @@ async def belongs(record: Record, store: Store, home: int) -> bool:
     job, mark = record.job, mark_id(record.job.id)
     if job.home is None and (home in FIRST_HOMES or not job.settings["total"]):
         return True  # it began without devices, so none could serve as proof
-    async with aclosing(documents(store, record.plan)) as scan:
-        async for _, document in scan:
-            if document is None:
-                continue
-            is_older = job.home is None and document.record.created_ms <= job.created_ms
-            if is_older or marks.find(document, mark) is not None:
-                return True
-    return False
+    query = DeviceSearch(selection=DeviceSelection(prefix=record.plan.selection.prefix))
+    names = {each.encode() for each in record.plan.devices}
+    with Walk(store, query, Search(query), EVERYWHERE, SCAN_KEYS) as walk:
+        while True:
+            for item in (await walk.next_part(SCAN_KEYS)).items:
+                document = document_in(item.key, item.value, item.revision, store.now_ms, store.home)
+                if document is None or (names and item.key not in names):
+                    continue
+                is_older = job.home is None and document.record.created_ms <= job.created_ms
+                if is_older or marks.find(document, mark) is not None:
+                    return True
+            if not walk.place:
+                return False
 
 
 def other_home(job: Job) -> HoldfastError:

@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
-from functools import partial
 from typing import Final
 
-from holdfast._shared.documents import marks
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import BATCH_MAX, VERDICTS, Action, Goal, Outcome, verdict_of
+from holdfast._shared.rollouts import BATCH_MAX, VERDICTS, Action, Goal, Outcome, mark_id
 from holdfast.errors import Reason, error
-from holdfast.keys import KEY_BYTES_MAX
+from holdfast.keys import KEY_BYTES_MAX, KeyRange
 from holdfast.v1 import rollouts_pb2 as pb
 from holdfast.v1.cache_pb2 import DeviceStep
+from holdfast.v1.device_record_pb2 import DeviceSearch
 
 from holdfast_node.rollouts import homes, plans
 from holdfast_node.rollouts.change import Change
-from holdfast_node.rollouts.fleet import Fleet, documents
 from holdfast_node.rollouts.forecast import forecast
 from holdfast_node.rollouts.records import Record, Records, new_record
-from holdfast_node.rollouts.steps import Allowed
+from holdfast_node.rollouts.selecting import Selector, fleet_of
+from holdfast_node.rollouts.steps import Allowed, run_step
+from holdfast_node.rollouts.surroundings import LookedUp
+from holdfast_node.v1.rollout_search_pb2 import RolloutSearch
 
 PAGE_DEVICES, PAGE_KEYS, PAGE_MS = 1000, 2000, 1000
 REQUEST_ID_BYTES_MAX: Final = 64
@@ -54,9 +54,9 @@ class Methods:
             await self._records.set_home(record, home)
         return record
 
-    async def _fleet(self, record: Record) -> Fleet:
+    async def _around(self, record: Record) -> LookedUp:
         inputs = Inputs(self._store)
-        return Fleet(inputs, self._records, record, await inputs.supply(inputs.schema))
+        return LookedUp(inputs, self._records, record, await inputs.supply(inputs.schema))
 
     async def _shown(self, record: Record) -> pb.Rollout:
         rollout = record.message()
@@ -66,7 +66,8 @@ class Methods:
     async def start(self, request: pb.RolloutsStartRequest) -> pb.RolloutsStartResponse:
         _check_start(request)
         records, record = self._records, new_record(request, self._store.now_ms, self._home())
-        fleet, is_examined, cleared = await self._fleet(record), False, set[str]()
+        around, is_examined, cleared = await self._around(record), False, set[str]()
+        change = around.change_of(record)
         while True:
             guard = await records.guard()
             if await records.is_taken(request.name):
@@ -77,9 +78,9 @@ class Methods:
                 for each in others
                 if each.job.name != request.name
             ]
-            rivals = [each for each in rivals if fleet.change.shared_path(each.values)]
+            rivals = [each for each in rivals if change.shared_path(each.values)]
             if rivals or not is_examined:
-                record.set_devices(*await forecast(self._store, fleet, rivals))
+                record.set_devices(*await forecast(record, around, rivals))
             is_examined = True
             cleared.update(each.job.id for each in others)
             response = pb.RolloutsStartResponse(rollout=record.message())
@@ -132,48 +133,45 @@ class Methods:
 
     async def survey(self, request: pb.RolloutsSurveyRequest) -> pb.RolloutsSurveyResponse:
         _check_survey(request)
-        store, record = self._store, await self._own(request.name)
-        fleet, response = await self._fleet(record), pb.RolloutsSurveyResponse()
-        judge = (
-            partial(fleet.candidate, rank_max=request.rank_max)
-            if request.HasField("rank_max")
-            else fleet.judgment
+        store, selector = self._store, await self._selector(request)
+        tally, following = selector.survey.tally, b""
+        steps = selector.read(
+            KeyRange(request.page, request.until), lambda: request.limit - len(tally.devices)
         )
-        wanted, counts, examined = set(request.outcomes), Counter[str](), 0
-        async with aclosing(documents(store, record.plan, request.page, request.until)) as scan:
-            async for place, document in scan:
-                judged = await judge(document) if document else None
-                verdict = verdict_of(judged.outcome, record.state, is_bad=judged.is_bad) if judged else ""
-                is_listed = judged and (judged.outcome in wanted or verdict in wanted)
-                is_long = examined >= PAGE_KEYS or (examined and store.elapsed_ms >= PAGE_MS)
-                if is_long or (is_listed and len(response.devices) >= request.limit):
-                    response.next = place
+        async with aclosing(steps):
+            async for documents, following in steps:  # noqa: B007 - the last one is the page's `next`
+                for document in documents:
+                    await selector.count(document)
+                is_long = tally.counts.total() >= PAGE_KEYS or store.elapsed_ms >= PAGE_MS
+                if is_long or len(tally.devices) >= request.limit:
                     break
-                examined += 1
-                if document is None or judged is None:
-                    continue
-                counts[judged.outcome] += 1
-                response.kept_bad += judged.is_bad
-                if mark := marks.find(document, fleet.change.id):
-                    response.step = max(response.step, mark.step)
-                if is_listed:
-                    response.devices.add(
-                        device=document.device, outcome=judged.outcome, detail=judged.detail, verdict=verdict
-                    )
-        response.counts.update(counts)
-        response.now_ms = store.now_ms
-        return response
+        if not selector.is_by_names:  # those that this node has judged came after their shard's
+            tally.devices.sort(key=lambda each: store.place_of(each.device.encode()))
+        return pb.RolloutsSurveyResponse(**tally.fields(), next=following, now_ms=store.now_ms)
+
+    async def _selector(self, request: pb.RolloutsSurveyRequest) -> Selector:
+        record = await self._own(request.name)
+        around, marks = await self._around(record), [mark_id(record.job.id)]
+        if (
+            record.plan.standing
+            and record.is_active
+            and not (request.only_marked or request.HasField("rank_max"))
+        ):
+            marks += await around.marks_of_group()
+        query = DeviceSearch(marks=marks, only_marked=request.only_marked)
+        rank_max = request.rank_max if request.HasField("rank_max") else None
+        search = RolloutSearch(outcomes=sorted(set(request.outcomes)), rank_max=rank_max)
+        return Selector(record, around, query, search, request.devices)
 
     async def step(self, request: pb.RolloutsStepRequest) -> pb.RolloutsStepResponse:
         record = await self._with_step(request)
-        return await (await self._fleet(record)).step(request, record.saved["batch"][:BATCH_MAX])
+        return await run_step(self._store, request, record.saved["batch"][:BATCH_MAX], record.plan)
 
     async def allow(self, request: DeviceStep, inputs: Inputs, rules: str, checked_ms: int) -> Allowed:
         """Reads a rollout for the writer of one of its devices. This is an `Allow`."""
         record = await self._with_step(request)
-        return Allowed(
-            Fleet(inputs, self._records, record, rules), Action(record.saved["action"]), checked_ms
-        )
+        fleet = fleet_of(record, LookedUp(inputs, self._records, record, rules))
+        return Allowed(fleet, Action(record.saved["action"]), checked_ms)
 
     async def _with_step(self, request: pb.RolloutsStepRequest | DeviceStep) -> Record:
         """Returns the rollout if it has saved this step and still allows it, or raises CONDITION_FAILED."""
@@ -213,4 +211,7 @@ def _check_survey(request: pb.RolloutsSurveyRequest) -> None:
         raise invalid("limit", f"must be at most {PAGE_DEVICES}, not {request.limit}")
     if len(request.page) > 2 * KEY_BYTES_MAX:
         raise invalid("page", "must be `next` of an earlier page")
+    if len(request.devices) > PAGE_DEVICES:
+        raise invalid("devices", f"has {len(request.devices)} names, at most {PAGE_DEVICES} are allowed")
+    plans.check_names(request.devices)
     request.limit = request.limit or PAGE_DEVICES

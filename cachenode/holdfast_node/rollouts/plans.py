@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import MutableSequence
 from typing import Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
@@ -32,15 +33,20 @@ def complete(plan: pb.RolloutPlan) -> None:
         plan.canary_percent = 1
     if not (plan.canary_devices or 0 < plan.canary_percent <= 100):
         raise invalid("canary", "must be at least one device, or a share above 0 % and up to 100 %")
-    if any(not 0 < len(name.encode()) <= DEVICE_BYTES_MAX for name in plan.devices):
-        raise invalid("devices", f"each name must have 1 to {DEVICE_BYTES_MAX} bytes")
-    plan.devices[:] = list(dict.fromkeys(plan.devices))
+    check_names(plan.devices)
     Selection(plan.selection)
     _check_values(plan)
     chosen = plan.selection
     if plan.standing and (plan.devices or chosen.where or chosen.differs or chosen.silent_ms):
         why = "a device could join the group by what it reports, and receive the group's settings"
         raise invalid("standing", f"selects only by prefix and labels. With conditions, {why}")
+
+
+def check_names(devices: MutableSequence[str]) -> None:
+    """Removes repeated names, and raises INVALID for one that no device can have."""
+    if any(not 0 < len(name.encode()) <= DEVICE_BYTES_MAX for name in devices):
+        raise invalid("devices", f"each name must have 1 to {DEVICE_BYTES_MAX} bytes")
+    devices[:] = list(dict.fromkeys(devices))
 
 
 def _check_values(plan: pb.RolloutPlan) -> None:

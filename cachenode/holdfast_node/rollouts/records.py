@@ -11,18 +11,19 @@ from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from google.protobuf import json_format
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.store import Store
 from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUSES
 from holdfast._shared.jobs.deletion import advising_if_full
-from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, Entry, entry_of
+from holdfast._shared.jobs.entries import CACHED_BYTES_MAX, DEFINITION_BYTES_MAX, Entry, entry_of
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import ENDS, KIND, Goal, state_of, verdicts_of
+from holdfast._shared.rollouts import ACTIVE, ENDS, KIND, Goal, state_of, verdicts_of
 from holdfast._shared.text import count_text, span_text
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
@@ -31,6 +32,7 @@ from holdfast.v1 import rollouts_pb2 as pb
 from holdfast_node.jobs.guards import remove_jobs, set_home
 from holdfast_node.jobs.listing import abort_reason, read_jobs
 from holdfast_node.rollouts import plans, ranks
+from holdfast_node.rollouts.change import Change
 
 GUARD: Final = ".rollouts"
 """The name of the guard key, which is stored among the job states. No job can have this name."""
@@ -78,7 +80,7 @@ class Record:
     @property
     def is_active(self) -> bool:
         """Whether the rollout may still give its change to a device."""
-        return self.state in {"running", "paused", "standing"}
+        return self.state in ACTIVE
 
     @property
     def seniority(self) -> tuple[int, str]:
@@ -189,6 +191,22 @@ def _record(entry: Entry) -> Record | None:
     return record if record is not None and _completed(record) is not None else None
 
 
+class Group(NamedTuple):
+    """What never changes about a standing rollout. `change` knows no schema."""
+
+    seniority: tuple[int, str]
+    change: Change
+
+
+@lru_cache(maxsize=1024)
+def _group_in(path: str, definition: bytes) -> Group | None:
+    """It is cached, because every group must look at all others whenever it gets a member."""
+    record = _record(entry_of(path, 1, definition, None, None))
+    if record is None or not record.plan.standing:
+        return None
+    return Group(record.seniority, Change(record.plan, record.job.name, record.job.id))
+
+
 async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
     """Returns the rollouts for Rollouts.List, decoding only the plans that are listed."""
     outlines, rollouts = [], list[pb.Rollout]()
@@ -255,6 +273,17 @@ class Records:
         outlines = filter(None, map(_outline, await self._entries(DEFINITIONS, STATES)))
         records = [each for each in outlines if each.is_active and _completed(each) is not None]
         return sorted(records, key=lambda each: each.seniority)
+
+    async def groups(self) -> list[Group]:
+        """Returns the standing rollouts, oldest first. It reads no states, so some may have ended."""
+        entries = await self._entries(DEFINITIONS)
+        groups = [
+            (_group_in if len(each.definition) <= CACHED_BYTES_MAX else _group_in.__wrapped__)(
+                each.job.path, each.definition
+            )
+            for each in entries
+        ]
+        return sorted(filter(None, groups), key=lambda each: each.seniority)
 
     async def listed(self, limit: int) -> list[pb.Rollout]:
         """Returns the namespace's rollouts for Rollouts.List."""

@@ -1,20 +1,30 @@
-"""Applies a rollout's step to one document, at the writer of that document."""
+"""Carries out a rollout's step: sends it to the writer of each of its documents, and applies it there."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from holdfast._shared.documents import marks
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.store import Found, Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
-from holdfast._shared.rollouts import Action
-from holdfast.errors import InvalidError
+from holdfast._shared.rollouts import BATCH_MAX, Action
+from holdfast.errors import HoldfastError, InvalidError, Reason
 from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1 import rollouts_pb2 as pb
 
+from holdfast_node.gather_all import gather_all
+from holdfast_node.rollouts.change import scaled
 from holdfast_node.rollouts.fleet import Fleet
+
+WRITES_AT_ONCE: Final = BATCH_MAX
+"""The number of documents in a group of writes. Other work runs between two groups."""
+_GONE: Final = cache.DeviceStepResult(given=True)
+"""The result without a document, which an earlier attempt may have written before it was deleted."""
 
 
 class Allowed(NamedTuple):
@@ -41,24 +51,63 @@ class DeviceStep(Write):
     def __init__(self, request: cache.DeviceStep, allow: Allow) -> None:
         self.request, self._allow = request, allow
 
+    def prepare(self, found: Found, attempt: Attempt) -> None:
+        self._first_revision = self._first_revision or found.revision  # before the rollout is read
+        if not found.revision:
+            return
+        request, inputs, rules = self.request, attempt.inputs, attempt.inputs.schema()
+        self._read_rollout = partial(self._allow, request, inputs, rules, attempt.now_ms)
+        self._allowed = inputs.fetched((request.name, request.id, request.step, rules), self._read_rollout)
+
     def apply(self, document: Document, attempt: Attempt) -> Effect:
-        request, inputs, revision = self.request, attempt.inputs, document.key_revision
-        self._first_revision = self._first_revision or revision
-        if not revision:
+        if not document.key_revision:
+            self._result = _GONE
             return Effect.NONE
-        rules = inputs.schema()
-        allow = partial(self._allow, request, inputs, rules, attempt.now_ms)
-        fleet, action, checked_ms = inputs.fetched((request.name, request.id, request.step, rules), allow)
+        fleet, has_changed = self._allowed.fleet, self._act(document, attempt.inputs)
+        judgment, mark = fleet.judgment(document), marks.find(document, fleet.change.id)
+        is_given = bool(judgment and mark and mark.step == self.request.step and not mark.withdrawn)
+        self._result = cache.DeviceStepResult(given=is_given, outcome=judgment.outcome if judgment else "")
+        return Effect.STORE if has_changed else Effect.NONE
+
+    def _act(self, document: Document, inputs: Inputs) -> bool:
+        request, revision, (fleet, action, checked_ms) = self.request, document.key_revision, self._allowed
         mark = marks.find(document, fleet.change.id)
         if mark is not None and mark.step >= request.step:
-            return Effect.NONE
+            return False
         if revision != self._first_revision or document.record.created_ms >= checked_ms:
             # A document that was replaced has lost the mark of a later step.
-            inputs.fetched((self, revision), allow)
+            inputs.fetched((self, revision), self._read_rollout)
         try:
-            return Effect.STORE if fleet.act(document, mark, request.step, action) else Effect.NONE
+            return fleet.act(document, mark, request.step, action)
         except InvalidError:  # its verdict has the reason
-            return Effect.NONE
+            return False
 
-    def response(self, draft: Draft) -> cache.KeyValue:
-        return cache.KeyValue(value=draft.stored(), revision=draft.document.key_revision)
+    def response(self, _draft: Draft) -> cache.DeviceStepResult:
+        return self._result
+
+
+async def run_step(
+    store: Store, request: pb.RolloutsStepRequest, devices: list[str], plan: pb.RolloutPlan
+) -> pb.RolloutsStepResponse:
+    """Has each device's writer apply a step, and counts their outcomes.
+
+    Repeating the step changes nothing, and returns the same `given`.
+    """
+    results = []
+    for first in range(0, len(devices), size := scaled(WRITES_AT_ONCE, plan)):
+        results += await gather_all(
+            _write(store, device, request) for device in devices[first : first + size]
+        )
+    counts = Counter(each.outcome for each in results if each.outcome)
+    return pb.RolloutsStepResponse(given=sum(each.given for each in results), counts=counts)
+
+
+async def _write(store: Store, device: str, request: pb.RolloutsStepRequest) -> cache.DeviceStepResult:
+    step = cache.DeviceStep(device=device, name=request.name, id=request.id, step=request.step)
+    try:
+        result: cache.DeviceStepResult = await store.write(step)
+    except HoldfastError as error:
+        if error.reason is not Reason.WRONG_TYPE:
+            raise
+        return _GONE
+    return result

@@ -5,6 +5,7 @@ Both use the same rule, which docs/guide/rollouts.md states.
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from holdfast._shared.documents import crash_signals, marks, patches
@@ -23,11 +24,13 @@ class Judgment(NamedTuple):
 
     Attributes:
         is_bad: Whether a KEPT device counts as bad rather than unknown.
+        due_ms: The earliest time at which it may change without a write, or 0 if it cannot.
     """
 
     outcome: Outcome
     detail: str = ""
     is_bad: bool = False
+    due_ms: int = 0
 
 
 class Judge:
@@ -45,12 +48,31 @@ class Judge:
         are valid, or is 0 if there is none.
         """
         self._plan, self._values, self._document, self._mark, self._run = plan, values, document, mark, run
-        self._record, self._confirmations = document.record, Confirmations(document.record)
+        self._record, self._awaited_ms = document.record, list[int]()
         self._now_ms = document.now_ms - document.record.created_ms
         self._received_ms = max(marks.sent_ms(mark), mark.trial.received_ms)
-        self._is_due = self._now_ms >= self._received_ms + plan.deadline_ms
+
+    @cached_property
+    def _confirmations(self) -> Confirmations:
+        return Confirmations(self._record)
+
+    @property
+    def _is_due(self) -> bool:
+        return self._has_come(self._received_ms + self._plan.deadline_ms)
+
+    def _has_come(self, time_ms: int) -> bool:
+        """Every comparison with the present is made here, so that `Judgment.due_ms` misses none."""
+        if self._now_ms < time_ms:
+            self._awaited_ms.append(time_ms)
+        return self._now_ms >= time_ms
 
     def judgment(self) -> Judgment:
+        judgment = self._judgment()
+        if not self._awaited_ms:
+            return judgment
+        return judgment._replace(due_ms=self._record.created_ms + min(self._awaited_ms))
+
+    def _judgment(self) -> Judgment:
         mark = self._mark
         if not mark.withdrawn and (refused := marks.paths_of(mark, Holder.DEVICE)):
             return Judgment(Outcome.FAILED, f"it has set {patches.where(refused[0])} to a value of its own")
@@ -59,9 +81,10 @@ class Judge:
         return self._of_undo() or _without_fields(mark)
 
     def _of_change(self, held: list[Path]) -> Judgment:
-        mark, confirmations = self._mark, self._confirmations
+        mark = self._mark
         if not (mark.unchanged or mark.HasField("fetched_ms")):
             return Judgment(Outcome.PENDING, "it has not received the change")
+        confirmations = self._confirmations
         objections = {path: confirmations.objection(path, self._values[path]) for path in held}
         of_value = next((it for path, it in objections.items() if it and self._values[path] is not None), "")
         objection = of_value or next(filter(None, objections.values()), "")
@@ -117,14 +140,16 @@ class Judge:
         if objection:
             return Judgment(Outcome.FAILED if self._is_due else Outcome.TRYING, objection)
         soaked_ms = crash_signals.soak_start(self._confirmations, self._mark) + soak_ms
-        if self._mark.trial.away or self._now_ms < soaked_ms:
+        if self._mark.trial.away or not self._has_come(soaked_ms):
             return self._soaking()
-        if crash_signals.is_unwatched(self._mark, self._run, self._now_ms):
+        if (until_ms := crash_signals.unwatched_until(self._mark, self._run)) and not self._has_come(
+            until_ms
+        ):
             detail = "it has restarted repeatedly, and the bridge cannot tell whether that has ended"
             return self._in_doubt(self._mark.trial.calm_ms, detail)
         if not self._plan.heard_again or self._mark.withdrawn or self._record.heard_ms > soaked_ms:
             return Judgment(Outcome.SUCCEEDED)
-        is_due = self._now_ms >= soaked_ms + self._plan.deadline_ms
+        is_due = self._has_come(soaked_ms + self._plan.deadline_ms)
         detail = "it has reported the change, but was not heard after the soak time"
         return Judgment(Outcome.FAILED if is_due else Outcome.TRYING, detail)
 
@@ -139,7 +164,7 @@ class Judge:
         what = "has lost its connection" if trial.away else "has restarted or connected again"
         first_sign_ms = min(trial.signs_ms, default=0)
         detail, due_ms = f"it {what} during the soak time", first_sign_ms + self._plan.deadline_ms
-        if self._now_ms < due_ms or not (trial.away or trial.calm_ms > due_ms):
+        if not self._has_come(due_ms) or not (trial.away or trial.calm_ms > due_ms):
             return Judgment(Outcome.TRYING, detail)
         if trial.grave:
             return Judgment(Outcome.FAILED, detail)
@@ -167,7 +192,7 @@ class Judge:
         Such a device never counts as bad, but holds up its stage for a while.
         """
         timeout_ms = max(self._plan.deadline_ms, 0 if self._mark.withdrawn else crash_signals.BRIEF_MS)
-        return Judgment(Outcome.TRYING if self._now_ms < since_ms + timeout_ms else Outcome.PENDING, detail)
+        return Judgment(Outcome.PENDING if self._has_come(since_ms + timeout_ms) else Outcome.TRYING, detail)
 
 
 def undo_soak_ms(plan: pb.RolloutPlan) -> int:

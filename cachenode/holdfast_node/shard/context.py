@@ -16,11 +16,11 @@ from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import Driver
 from holdfast_node.shard.hot_keys import HotKeys
 
-FilterPage = Callable[[bytes, Page, int, int], Page]
-"""A function that filters one page of a scan.
+Search = Callable[[Op, int, int], Page]
+"""A function that serves a scan with a search.
 
-It takes the scan's search, the page, the group's time, and the offset at which the key starts in a place. It
-raises HoldfastError if the search is invalid.
+It takes the scan, the time up to which keys are hidden as expired, and the group's time. It raises
+HoldfastError if the search is invalid.
 """
 
 
@@ -43,7 +43,7 @@ class ShardContext(Replica, Protocol):
     @property
     def traffic(self) -> NamespaceTraffic: ...
     @property
-    def filter_page(self) -> FilterPage: ...
+    def search(self) -> Search | None: ...
     @property
     def moved(self) -> HoldfastError | None:
         """The error with which a sealed shard refuses operations, or None if it still serves them."""

@@ -40,12 +40,11 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.token import Token
 from holdfast.types import Level
-from holdfast.units import HASH_BYTES
 from holdfast_raft.errors import DeadlinePassed, RaftError
 from msgspec import Struct
 from msgspec.structs import replace
 
-from holdfast_node.cache.op import GET, PAGED_KINDS, Op
+from holdfast_node.cache.op import GET, PAGED_KINDS, SCAN, Op
 from holdfast_node.cache.operations import get_result
 from holdfast_node.cache.results import OpResult
 from holdfast_node.eviction.driver import EvictionDriver
@@ -446,14 +445,12 @@ class Reads:
         return None
 
     def _read_several(self, op: Op, hide_at: int) -> OpResult:
-        """Runs a multi-key read, such as a scan or a bulk get, and applies a scan's search filter."""
-        units, now_ms = self._entry.units, self._shard.time_ms()
-        result = self._shard.state.read(op, hide_at, now_ms)
-        if type(op.feature) is not bytes or result.page is None:
-            return result
-        key_offset = HASH_BYTES if units and units.hashed else 0
+        """Runs a multi-key read, such as a scan, a search or a bulk get."""
+        search, now_ms = self._shard.search, self._shard.time_ms()
+        if search is None or op.kind != SCAN or op.feature is None:
+            return self._shard.state.read(op, hide_at, now_ms)
         try:
-            return OpResult(page=self._shard.filter_page(op.feature, result.page, now_ms, key_offset))
+            return OpResult(page=search(op, hide_at, now_ms))
         except HoldfastError as exc:
             return OpResult(Reason.INVALID, field=exc.field, message=exc.message)
 

@@ -1064,6 +1064,7 @@ class NamespaceMetadata(_message.Message):
     LEASES_FIELD_NUMBER: _builtins.int
     UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     DEVICE_RULES_FIELD_NUMBER: _builtins.int
+    INDEXED_PATHS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -1096,6 +1097,8 @@ class NamespaceMetadata(_message.Message):
     def device_rules(self) -> _types_pb2.DeviceRules:
         """Level 8."""
 
+    @_builtins.property
+    def indexed_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -1114,10 +1117,11 @@ class NamespaceMetadata(_message.Message):
         leases: _builtins.bool = ...,
         uncompressed: _builtins.bool = ...,
         device_rules: _types_pb2.DeviceRules | None = ...,
+        indexed_paths: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["device_rules", b"device_rules", "limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "device_rules", b"device_rules", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "device_rules", b"device_rules", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -140,6 +140,7 @@ class PlacementNamespace(_message.Message):
     LEASES_FIELD_NUMBER: _builtins.int
     UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     DEVICE_RULES_FIELD_NUMBER: _builtins.int
+    INDEXED_PATHS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -172,6 +173,8 @@ class PlacementNamespace(_message.Message):
     def device_rules(self) -> _types_pb2.DeviceRules:
         """Level 8."""
 
+    @_builtins.property
+    def indexed_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -191,10 +194,11 @@ class PlacementNamespace(_message.Message):
         leases: _builtins.bool = ...,
         uncompressed: _builtins.bool = ...,
         device_rules: _types_pb2.DeviceRules | None = ...,
+        indexed_paths: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["device_rules", b"device_rules", "limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "device_rules", b"device_rules", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "device_rules", b"device_rules", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -717,6 +721,7 @@ class PlacementSetNamespace(_message.Message):
     LEASES_FIELD_NUMBER: _builtins.int
     UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     DEVICE_RULES_FIELD_NUMBER: _builtins.int
+    INDEXED_PATHS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -748,6 +753,8 @@ class PlacementSetNamespace(_message.Message):
     def device_rules(self) -> _types_pb2.DeviceRules:
         """Level 8."""
 
+    @_builtins.property
+    def indexed_paths(self) -> _types_pb2.IndexedPaths: ...
     def __init__(
         self,
         *,
@@ -766,10 +773,11 @@ class PlacementSetNamespace(_message.Message):
         leases: _builtins.bool | None = ...,
         uncompressed: _builtins.bool | None = ...,
         device_rules: _types_pb2.DeviceRules | None = ...,
+        indexed_paths: _types_pb2.IndexedPaths | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "device_rules", b"device_rules", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "device_rules", b"device_rules", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "device_rules", b"device_rules", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "device_rules", b"device_rules", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015

@@ -44,6 +44,7 @@ def _settings(namespace: Namespace) -> list[str]:
         "leases" if namespace.leases else "no leases",
         "no compression" if namespace.uncompressed else "compression",
         "strict ttl" if namespace.strict_ttl else "no strict ttl",
+        f"index {' and '.join(namespace.indexed_paths)}" if namespace.indexed_paths else "no indexed paths",
         *limit_texts(namespace),
     ]
 

@@ -23,6 +23,7 @@ from holdfast_cli.commands import (
 from holdfast_cli.data.client import call_cluster
 from holdfast_cli.data.options import warn_if_pattern
 from holdfast_cli.devices import showing
+from holdfast_cli.devices.scans import noting_scans
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.output import Fields, count_text, print_json, print_json_line, print_table, time_text
 from holdfast_cli.state_files import StateFile, read_state, saving, write_state
@@ -105,7 +106,8 @@ def list_devices(
             else:
                 rows.append(row(each))
 
-    call_cluster(options, namespace, None, work)
+    with noting_scans():
+        call_cluster(options, namespace, None, work)
     print_staleness(ages_ms)
     if not options.is_json:
         print_table(("DEVICE", "HEARD", "DIFFERS", "LABELS", *map(patches.where, paths)), sorted(rows))
@@ -116,7 +118,10 @@ def list_devices(
 def _count(
     options: Options, namespace: str, selection: Fields, by: tuple[str, ...], limit: int | None
 ) -> None:
-    counts = call_cluster(options, namespace, None, lambda client: client.devices.count(**selection, by=by))
+    with noting_scans():
+        counts = call_cluster(
+            options, namespace, None, lambda client: client.devices.count(**selection, by=by)
+        )
     print_staleness([counts.age_ms])
     groups = counts.groups[: limit or (None if options.is_json else ROWS_DEFAULT)]
     total = counts.total if by else min(counts.total, limit or counts.total)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Literal
 
 import click
+from holdfast._shared.documents.patches import printable
+from holdfast.errors import InvalidError
 from holdfast.keys import NAMESPACE
 
 from holdfast_cli.calls import Work, call_admin, sendable
@@ -97,6 +99,9 @@ $ holdfast namespace set fleet --budget 512MiB
 # Evict the keys that were used least recently
 $ holdfast namespace set fleet --eviction lru
 
+# Find and count devices by their firmware without a scan
+$ holdfast namespace set fleet --index reported/firmware
+
 # Set one limit and remove another
 $ holdfast namespace set fleet --max-keys 1M --max-rate none
 
@@ -134,6 +139,7 @@ def namespace_fields(namespace: Namespace) -> Fields:
         **json_fields(namespace, "strict_ttl leases replicas unit_parts unit_separator"),
         **json_fields(namespace, "hashed shards"),
         "compression": not namespace.uncompressed,
+        "indexed_paths": list(namespace.indexed_paths),
         "keys": None if namespace.uncounted_shards else namespace.keys,
         "bytes": None if namespace.uncounted_shards else namespace.bytes,
         "memory_bytes": namespace.memory_bytes if _is_measured(namespace) else None,
@@ -167,6 +173,17 @@ def _set_eviction(message: Namespace | SetNamespaceRequest, name: str | None, no
         message.eviction, message.eviction_policy = pb.Namespace.EVICTION_CLOCK, name or ""
 
 
+def _set_indexed_paths(message: Namespace | SetNamespaceRequest, paths: tuple[str, ...]) -> None:
+    if not paths:
+        return
+    from holdfast._shared.indexed_paths import set_indexed_paths  # loads protobuf
+
+    try:
+        set_indexed_paths(message, () if paths == ("none",) else paths)
+    except InvalidError as error:
+        raise click.BadParameter(error.message.partition(": ")[2], param_hint="--index") from None
+
+
 def _policy_text(namespace: Namespace) -> str:
     budget = size_text(namespace.budget_bytes) if namespace.budget_bytes else "default"
     words = [f"eviction {eviction_name(namespace)}", f"budget {budget}", f"{namespace.replicas} replicas"]
@@ -176,6 +193,7 @@ def _policy_text(namespace: Namespace) -> str:
         words.append(f"unit of {namespace.unit_parts} key parts")
     words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
     words += ["leases"] * namespace.leases + ["no compression"] * namespace.uncompressed
+    words += [f"index {printable(path)}" for path in namespace.indexed_paths]
     return ", ".join(words + limit_texts(namespace) + _mirror_texts(namespace))
 
 
@@ -219,6 +237,9 @@ def show(options: Options, name: str) -> None:
         print_json(settings | stats.json_of(usage) | {"consumers": list(map(consumer_fields, consumers))})
         return
     rows = {field.replace("_", " "): value for field, value in settings.items()}
+    rows["indexed paths"] = printable(", ".join(namespace.indexed_paths)) or None
+    if usage["index"]:
+        rows["index"] = stats.index_text(usage)
     if namespace.limits.bytes:  # a byte quota replaces the budget
         del rows["budget bytes"]
     print_table(("FIELD", "VALUE"), list(rows.items()))
@@ -272,6 +293,11 @@ COMPRESSION = click.option(
     help="Whether nodes compress values in memory. Their dictionaries can keep pieces of deleted values."
     " Compression is on in a new namespace.",
 )  # fmt: skip
+INDEX = click.option(
+    "--index", "indexed_paths", metavar="PATH", multiple=True,
+    help="Find and count devices by this field, such as reported/firmware, without a scan. Give every path,"
+    " up to 8, or `none`. Labels are always indexed.",
+)  # fmt: skip
 EVICTION = click.option(
     "--eviction", metavar="POLICY",
     help="Eviction policy of a full shard: adaptive, lru, lfu, slru, lru-k, fifo, random or clock. A new"
@@ -292,6 +318,7 @@ EVICTION = click.option(
 )  # fmt: skip
 @LEASES
 @COMPRESSION
+@INDEX
 @click.option(
     "--replicas",
     type=click.IntRange(1, 7),
@@ -356,7 +383,7 @@ def _creation_request(
     name: str, budget_bytes: int | None, eviction: str | None, noevict: bool,
     strict_ttl: bool, replicas: int, unit_parts: int, unit_separator: bytes, hashed: bool,
     shards: int | Literal["auto"] | None, uncompressed: bool | None,
-    cuts: tuple[str, ...], leases: bool | None, **limits: int | None,
+    cuts: tuple[str, ...], leases: bool | None, indexed_paths: tuple[str, ...], **limits: int | None,
 ) -> CreateNamespaceRequest:  # fmt: skip
     if not NAMESPACE.match(name):
         raise click.UsageError(f"{name!r} is not a valid name: use 1 to 64 characters of a-z 0-9 . _ -")
@@ -375,6 +402,7 @@ def _creation_request(
             uncompressed=bool(uncompressed),
         )  # fmt: skip
         set_limits(wanted, limits)
+        _set_indexed_paths(wanted, indexed_paths)
         _set_eviction(wanted, "default" if eviction is None and not noevict else eviction, noevict or None)
     return pb.CreateNamespaceRequest(namespace=wanted, shards=count, shard_per_node=not count, cuts=at)
 
@@ -389,6 +417,7 @@ def _creation_request(
 )
 @LEASES
 @COMPRESSION
+@INDEX
 @click.option(
     "--replicas",
     type=click.IntRange(1, 7),
@@ -399,7 +428,7 @@ def _creation_request(
 def set_policy(
     options: Options, name: str, budget_bytes: int | None, eviction: str | None, noevict: bool | None,
     strict_ttl: bool | None, leases: bool | None, uncompressed: bool | None, replicas: int | None,
-    dry_run: bool, **limits: int | None,
+    indexed_paths: tuple[str, ...], dry_run: bool, **limits: int | None,
 ) -> None:  # fmt: skip
     """Changes the policy of a namespace.
 
@@ -407,7 +436,7 @@ def set_policy(
     created.
     """
     settings = (budget_bytes, eviction, noevict, strict_ttl, leases, uncompressed, replicas)
-    if {*settings, *limits.values()} == {None}:
+    if {*settings, *limits.values()} == {None} and not indexed_paths:
         raise click.UsageError("nothing to change: give an option, such as --max-bytes or --replicas")
     with sendable():
         request = pb.SetNamespaceRequest(
@@ -416,6 +445,7 @@ def set_policy(
         )  # fmt: skip
         request.drop_limits.extend(set_limits(request, limits))
         _set_eviction(request, eviction, noevict)
+        _set_indexed_paths(request, indexed_paths)
     text = f"namespace {name} is changed"
     _change(options, lambda admin: admin.set_namespace(request), text, request, dry_run=dry_run)
 

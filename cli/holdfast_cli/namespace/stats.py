@@ -11,11 +11,11 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import note
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import Fields, print_table, size_text
+from holdfast_cli.output import Fields, count_text, print_table, size_text
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
-    from holdfast.v1.placement_pb2 import GetNamespaceFiguresResponse
+    from holdfast.v1.placement_pb2 import GetNamespaceFiguresResponse, IndexFigures
 
 _PERCENTILES: Final = (50, 99)
 UNKNOWN: Final = "unknown"
@@ -31,7 +31,7 @@ async def fetch(admin: Connection, name: str) -> Fields:
         answer = await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))
     except HoldfastError as error:
         unanswered = [{"node": None, "problem": error.message}]
-        return {"watches": None, "total": None, "recent": None, "unanswered": unanswered}
+        return {"watches": None, "total": None, "recent": None, "index": None, "unanswered": unanswered}
     return fields_of(answer)
 
 
@@ -46,6 +46,7 @@ def fields_of(answer: GetNamespaceFiguresResponse) -> Fields:
         "watches": sum(node.watches for node in answer.nodes),
         "total": _period_fields(total, answer.latency_bounds_s, ""),
         "recent": _period_fields(rates, answer.latency_bounds_s, "_per_s"),
+        "index": _index_fields([node.index for node in answer.nodes if node.HasField("index")]),
         "unanswered": [{"node": node.node, "problem": node.problem} for node in answer.nodes if node.problem],
     }
 
@@ -57,8 +58,17 @@ def json_of(fields: Fields) -> Fields:
     """
     if not fields["unanswered"] or fields["total"] is None:
         return fields | {"partial": None}
-    unknown = {"watches": None, **{name: dict.fromkeys(fields[name]) for name in ("total", "recent")}}
+    unknown = {
+        "watches": None,
+        "index": None,
+        **{name: dict.fromkeys(fields[name]) for name in ("total", "recent")},
+    }
     return fields | unknown | {"partial": {name: fields[name] for name in unknown}}
+
+
+def _index_fields(nodes: Sequence[IndexFigures]) -> Fields | None:
+    names = ("memory_bytes", "ready", "building", "dropped")
+    return {name: sum(getattr(each, name) for each in nodes) for name in names} if nodes else None
 
 
 def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> Fields:
@@ -93,6 +103,16 @@ def print_stats(fields: Fields) -> None:
     unknown = [(name, UNKNOWN, UNKNOWN) for name in ("hit ratio", "reads", "writes", "evictions", "refusals")]
     print_table(("FIGURE", "RECENT", "TOTAL"), _stat_rows(recent, total, least) if total else unknown)
     print_unanswered(fields["unanswered"])
+
+
+def index_text(fields: Fields) -> str:
+    """Describes the size and state of the index of devices, over all replicas that have answered."""
+    index, states = (
+        fields["index"],
+        {"ready": "ready", "building": "being built", "dropped": "without memory"},
+    )
+    parts = [f"{count_text(index[name], 'replica')} {words}" for name, words in states.items() if index[name]]
+    return f"{'>= ' * bool(fields['unanswered'])}{size_text(index['memory_bytes'])}, {', '.join(parts)}"
 
 
 def _limit_rows(fields: Fields, least: str) -> Iterable[tuple[str, str, str, str | None]]:

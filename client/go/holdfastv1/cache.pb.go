@@ -219,7 +219,7 @@ func (x MirrorStep_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MirrorStep_Action.Descriptor instead.
 func (MirrorStep_Action) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{85, 0}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{86, 0}
 }
 
 // Identifies a key by its namespace and its name. Give the name either as bytes or as text.
@@ -3205,8 +3205,8 @@ type Result struct {
 	DeleteDevice *DevicesDeleteResponse `protobuf:"bytes,17,opt,name=delete_device,json=deleteDevice,proto3" json:"delete_device,omitempty"`
 	SyncDevice   *DevicesSyncResponse   `protobuf:"bytes,18,opt,name=sync_device,json=syncDevice,proto3" json:"sync_device,omitempty"`
 	ImportDevice *DevicesImportResponse `protobuf:"bytes,19,opt,name=import_device,json=importDevice,proto3" json:"import_device,omitempty"`
-	// Internal: the device's key after a DeviceStep. Its revision is 0 if there is no document.
-	StepDevice    *KeyValue `protobuf:"bytes,20,opt,name=step_device,json=stepDevice,proto3" json:"step_device,omitempty"`
+	// Internal.
+	StepDevice    *DeviceStepResult `protobuf:"bytes,20,opt,name=step_device,json=stepDevice,proto3" json:"step_device,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3374,7 +3374,7 @@ func (x *Result) GetImportDevice() *DevicesImportResponse {
 	return nil
 }
 
-func (x *Result) GetStepDevice() *KeyValue {
+func (x *Result) GetStepDevice() *DeviceStepResult {
 	if x != nil {
 		return x.StepDevice
 	}
@@ -5899,6 +5899,61 @@ func (x *DeviceStep) GetStep() uint64 {
 	return 0
 }
 
+// Internal: one device's part of a RolloutsStepResponse.
+type DeviceStepResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether it counts as `given`.
+	Given bool `protobuf:"varint,1,opt,name=given,proto3" json:"given,omitempty"`
+	// As in RolloutDevice. Empty if the rollout has nothing to do with the device.
+	Outcome       string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceStepResult) Reset() {
+	*x = DeviceStepResult{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceStepResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceStepResult) ProtoMessage() {}
+
+func (x *DeviceStepResult) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceStepResult.ProtoReflect.Descriptor instead.
+func (*DeviceStepResult) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *DeviceStepResult) GetGiven() bool {
+	if x != nil {
+		return x.Given
+	}
+	return false
+}
+
+func (x *DeviceStepResult) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
 // Reads many keys of one shard, at a fraction of the cost of one Get per key. Needs feature level 3.
 type GetMany struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5912,7 +5967,7 @@ type GetMany struct {
 
 func (x *GetMany) Reset() {
 	*x = GetMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5924,7 +5979,7 @@ func (x *GetMany) String() string {
 func (*GetMany) ProtoMessage() {}
 
 func (x *GetMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5937,7 +5992,7 @@ func (x *GetMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMany.ProtoReflect.Descriptor instead.
 func (*GetMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetMany) GetKeys() [][]byte {
@@ -5979,7 +6034,7 @@ type PutMany struct {
 
 func (x *PutMany) Reset() {
 	*x = PutMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5991,7 +6046,7 @@ func (x *PutMany) String() string {
 func (*PutMany) ProtoMessage() {}
 
 func (x *PutMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6004,7 +6059,7 @@ func (x *PutMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMany.ProtoReflect.Descriptor instead.
 func (*PutMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PutMany) GetKeys() [][]byte {
@@ -6058,7 +6113,7 @@ type OperationTrace struct {
 
 func (x *OperationTrace) Reset() {
 	*x = OperationTrace{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6070,7 +6125,7 @@ func (x *OperationTrace) String() string {
 func (*OperationTrace) ProtoMessage() {}
 
 func (x *OperationTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6083,7 +6138,7 @@ func (x *OperationTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationTrace.ProtoReflect.Descriptor instead.
 func (*OperationTrace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *OperationTrace) GetSequence() uint64 {
@@ -6136,7 +6191,7 @@ type StreamResponse struct {
 
 func (x *StreamResponse) Reset() {
 	*x = StreamResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6148,7 +6203,7 @@ func (x *StreamResponse) String() string {
 func (*StreamResponse) ProtoMessage() {}
 
 func (x *StreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6161,7 +6216,7 @@ func (x *StreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamResponse.ProtoReflect.Descriptor instead.
 func (*StreamResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *StreamResponse) GetWelcome() *Welcome {
@@ -6263,7 +6318,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6275,7 +6330,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6288,7 +6343,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Welcome) GetClusterId() string {
@@ -6416,7 +6471,7 @@ type GroupStamp struct {
 
 func (x *GroupStamp) Reset() {
 	*x = GroupStamp{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6428,7 +6483,7 @@ func (x *GroupStamp) String() string {
 func (*GroupStamp) ProtoMessage() {}
 
 func (x *GroupStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6441,7 +6496,7 @@ func (x *GroupStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStamp.ProtoReflect.Descriptor instead.
 func (*GroupStamp) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GroupStamp) GetGroup() uint64 {
@@ -6472,7 +6527,7 @@ type StoredPrefixes struct {
 
 func (x *StoredPrefixes) Reset() {
 	*x = StoredPrefixes{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6484,7 +6539,7 @@ func (x *StoredPrefixes) String() string {
 func (*StoredPrefixes) ProtoMessage() {}
 
 func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6497,7 +6552,7 @@ func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefixes.ProtoReflect.Descriptor instead.
 func (*StoredPrefixes) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *StoredPrefixes) GetEpoch() uint64 {
@@ -6525,7 +6580,7 @@ type StoredPrefix struct {
 
 func (x *StoredPrefix) Reset() {
 	*x = StoredPrefix{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6537,7 +6592,7 @@ func (x *StoredPrefix) String() string {
 func (*StoredPrefix) ProtoMessage() {}
 
 func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6550,7 +6605,7 @@ func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefix.ProtoReflect.Descriptor instead.
 func (*StoredPrefix) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *StoredPrefix) GetNamespace() string {
@@ -6601,7 +6656,7 @@ type Answers struct {
 
 func (x *Answers) Reset() {
 	*x = Answers{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6613,7 +6668,7 @@ func (x *Answers) String() string {
 func (*Answers) ProtoMessage() {}
 
 func (x *Answers) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6626,7 +6681,7 @@ func (x *Answers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answers.ProtoReflect.Descriptor instead.
 func (*Answers) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Answers) GetResults() []*Result {
@@ -6724,7 +6779,7 @@ type ManyResults struct {
 
 func (x *ManyResults) Reset() {
 	*x = ManyResults{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6736,7 +6791,7 @@ func (x *ManyResults) String() string {
 func (*ManyResults) ProtoMessage() {}
 
 func (x *ManyResults) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6749,7 +6804,7 @@ func (x *ManyResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManyResults.ProtoReflect.Descriptor instead.
 func (*ManyResults) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ManyResults) GetRevisions() []uint64 {
@@ -6831,7 +6886,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6843,7 +6898,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6856,7 +6911,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Change) GetKind() Event_Kind {
@@ -6986,7 +7041,7 @@ type RefusedKey struct {
 
 func (x *RefusedKey) Reset() {
 	*x = RefusedKey{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6998,7 +7053,7 @@ func (x *RefusedKey) String() string {
 func (*RefusedKey) ProtoMessage() {}
 
 func (x *RefusedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7011,7 +7066,7 @@ func (x *RefusedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedKey.ProtoReflect.Descriptor instead.
 func (*RefusedKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RefusedKey) GetKey() []byte {
@@ -7061,7 +7116,7 @@ type MirrorRange struct {
 
 func (x *MirrorRange) Reset() {
 	*x = MirrorRange{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7073,7 +7128,7 @@ func (x *MirrorRange) String() string {
 func (*MirrorRange) ProtoMessage() {}
 
 func (x *MirrorRange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7086,7 +7141,7 @@ func (x *MirrorRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorRange.ProtoReflect.Descriptor instead.
 func (*MirrorRange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *MirrorRange) GetPlaces() *Places {
@@ -7156,7 +7211,7 @@ type RangeRevision struct {
 
 func (x *RangeRevision) Reset() {
 	*x = RangeRevision{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7168,7 +7223,7 @@ func (x *RangeRevision) String() string {
 func (*RangeRevision) ProtoMessage() {}
 
 func (x *RangeRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7181,7 +7236,7 @@ func (x *RangeRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRevision.ProtoReflect.Descriptor instead.
 func (*RangeRevision) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RangeRevision) GetPlaces() *Places {
@@ -7211,7 +7266,7 @@ type ShardMap struct {
 
 func (x *ShardMap) Reset() {
 	*x = ShardMap{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7223,7 +7278,7 @@ func (x *ShardMap) String() string {
 func (*ShardMap) ProtoMessage() {}
 
 func (x *ShardMap) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7236,7 +7291,7 @@ func (x *ShardMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMap.ProtoReflect.Descriptor instead.
 func (*ShardMap) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ShardMap) GetEpoch() uint64 {
@@ -7272,7 +7327,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7284,7 +7339,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7297,7 +7352,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WatchRequest) GetWatch() uint64 {
@@ -7407,7 +7462,7 @@ type WatchStart struct {
 
 func (x *WatchStart) Reset() {
 	*x = WatchStart{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7419,7 +7474,7 @@ func (x *WatchStart) String() string {
 func (*WatchStart) ProtoMessage() {}
 
 func (x *WatchStart) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7432,7 +7487,7 @@ func (x *WatchStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchStart.ProtoReflect.Descriptor instead.
 func (*WatchStart) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WatchStart) GetNamespace() string {
@@ -7537,7 +7592,7 @@ type WatchPoint struct {
 
 func (x *WatchPoint) Reset() {
 	*x = WatchPoint{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7549,7 +7604,7 @@ func (x *WatchPoint) String() string {
 func (*WatchPoint) ProtoMessage() {}
 
 func (x *WatchPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7562,7 +7617,7 @@ func (x *WatchPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPoint.ProtoReflect.Descriptor instead.
 func (*WatchPoint) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WatchPoint) GetGroup() uint64 {
@@ -7601,7 +7656,7 @@ type WatchCancel struct {
 
 func (x *WatchCancel) Reset() {
 	*x = WatchCancel{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7613,7 +7668,7 @@ func (x *WatchCancel) String() string {
 func (*WatchCancel) ProtoMessage() {}
 
 func (x *WatchCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7626,7 +7681,7 @@ func (x *WatchCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCancel.ProtoReflect.Descriptor instead.
 func (*WatchCancel) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{80}
 }
 
 // Asks how fresh the watches on this stream are. Each watch whose freshness the node can prove gets a response with
@@ -7641,7 +7696,7 @@ type WatchProbe struct {
 
 func (x *WatchProbe) Reset() {
 	*x = WatchProbe{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7653,7 +7708,7 @@ func (x *WatchProbe) String() string {
 func (*WatchProbe) ProtoMessage() {}
 
 func (x *WatchProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[80]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7666,7 +7721,7 @@ func (x *WatchProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbe.ProtoReflect.Descriptor instead.
 func (*WatchProbe) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{80}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *WatchProbe) GetId() uint64 {
@@ -7712,7 +7767,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7724,7 +7779,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[81]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7737,7 +7792,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{81}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *WatchResponse) GetWatch() uint64 {
@@ -7850,7 +7905,7 @@ type Take struct {
 
 func (x *Take) Reset() {
 	*x = Take{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7862,7 +7917,7 @@ func (x *Take) String() string {
 func (*Take) ProtoMessage() {}
 
 func (x *Take) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[82]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7875,7 +7930,7 @@ func (x *Take) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Take.ProtoReflect.Descriptor instead.
 func (*Take) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{82}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Take) GetConsumer() uint64 {
@@ -7956,7 +8011,7 @@ type ChangePage struct {
 
 func (x *ChangePage) Reset() {
 	*x = ChangePage{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7968,7 +8023,7 @@ func (x *ChangePage) String() string {
 func (*ChangePage) ProtoMessage() {}
 
 func (x *ChangePage) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[83]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7981,7 +8036,7 @@ func (x *ChangePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage.ProtoReflect.Descriptor instead.
 func (*ChangePage) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{83}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ChangePage) GetChanges() []*Change {
@@ -8044,7 +8099,7 @@ type Confirm struct {
 
 func (x *Confirm) Reset() {
 	*x = Confirm{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8056,7 +8111,7 @@ func (x *Confirm) String() string {
 func (*Confirm) ProtoMessage() {}
 
 func (x *Confirm) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[84]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8069,7 +8124,7 @@ func (x *Confirm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirm.ProtoReflect.Descriptor instead.
 func (*Confirm) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{84}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Confirm) GetConsumer() uint64 {
@@ -8148,7 +8203,7 @@ type MirrorStep struct {
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8160,7 +8215,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[85]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8173,7 +8228,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{85}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *MirrorStep) GetAction() MirrorStep_Action {
@@ -8251,7 +8306,7 @@ type MirrorStepResult struct {
 
 func (x *MirrorStepResult) Reset() {
 	*x = MirrorStepResult{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[86]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8263,7 +8318,7 @@ func (x *MirrorStepResult) String() string {
 func (*MirrorStepResult) ProtoMessage() {}
 
 func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[86]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8276,7 +8331,7 @@ func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStepResult.ProtoReflect.Descriptor instead.
 func (*MirrorStepResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{86}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *MirrorStepResult) GetNext() []byte {
@@ -8591,7 +8646,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x0fPutManyResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12-\n" +
 	"\aresults\x18\x02 \x03(\v2\x13.holdfast.v1.ResultR\aresults\x12\x16\n" +
-	"\x06failed\x18\x03 \x01(\rR\x06failed\"\xff\x06\n" +
+	"\x06failed\x18\x03 \x01(\rR\x06failed\"\x87\a\n" +
 	"\x06Result\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12(\n" +
 	"\x05error\x18\x02 \x01(\v2\x12.holdfast.v1.ErrorR\x05error\x12\x1a\n" +
@@ -8615,8 +8670,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\rdelete_device\x18\x11 \x01(\v2\".holdfast.v1.DevicesDeleteResponseR\fdeleteDevice\x12A\n" +
 	"\vsync_device\x18\x12 \x01(\v2 .holdfast.v1.DevicesSyncResponseR\n" +
 	"syncDevice\x12G\n" +
-	"\rimport_device\x18\x13 \x01(\v2\".holdfast.v1.DevicesImportResponseR\fimportDevice\x126\n" +
-	"\vstep_device\x18\x14 \x01(\v2\x15.holdfast.v1.KeyValueR\n" +
+	"\rimport_device\x18\x13 \x01(\v2\".holdfast.v1.DevicesImportResponseR\fimportDevice\x12>\n" +
+	"\vstep_device\x18\x14 \x01(\v2\x1d.holdfast.v1.DeviceStepResultR\n" +
 	"stepDeviceB\b\n" +
 	"\x06_valueB\r\n" +
 	"\v_value_text\"\xca\x01\n" +
@@ -8831,7 +8886,10 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x04 \x01(\tR\x02id\x12\x12\n" +
-	"\x04step\x18\x05 \x01(\x04R\x04step\"A\n" +
+	"\x04step\x18\x05 \x01(\x04R\x04step\"B\n" +
+	"\x10DeviceStepResult\x12\x14\n" +
+	"\x05given\x18\x01 \x01(\bR\x05given\x12\x18\n" +
+	"\aoutcome\x18\x02 \x01(\tR\aoutcome\"A\n" +
 	"\aGetMany\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\"\n" +
 	"\x03get\x18\b \x01(\v2\x10.holdfast.v1.GetR\x03get\"\x8c\x01\n" +
@@ -9099,7 +9157,7 @@ func file_holdfast_v1_cache_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cache_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_holdfast_v1_cache_proto_goTypes = []any{
 	(LoadResponse_State)(0),       // 0: holdfast.v1.LoadResponse.State
 	(Event_Kind)(0),               // 1: holdfast.v1.Event.Kind
@@ -9165,54 +9223,55 @@ var file_holdfast_v1_cache_proto_goTypes = []any{
 	(*Operation)(nil),             // 61: holdfast.v1.Operation
 	(*DeviceAnswer)(nil),          // 62: holdfast.v1.DeviceAnswer
 	(*DeviceStep)(nil),            // 63: holdfast.v1.DeviceStep
-	(*GetMany)(nil),               // 64: holdfast.v1.GetMany
-	(*PutMany)(nil),               // 65: holdfast.v1.PutMany
-	(*OperationTrace)(nil),        // 66: holdfast.v1.OperationTrace
-	(*StreamResponse)(nil),        // 67: holdfast.v1.StreamResponse
-	(*Welcome)(nil),               // 68: holdfast.v1.Welcome
-	(*GroupStamp)(nil),            // 69: holdfast.v1.GroupStamp
-	(*StoredPrefixes)(nil),        // 70: holdfast.v1.StoredPrefixes
-	(*StoredPrefix)(nil),          // 71: holdfast.v1.StoredPrefix
-	(*Answers)(nil),               // 72: holdfast.v1.Answers
-	(*ManyResults)(nil),           // 73: holdfast.v1.ManyResults
-	(*Change)(nil),                // 74: holdfast.v1.Change
-	(*RefusedKey)(nil),            // 75: holdfast.v1.RefusedKey
-	(*MirrorRange)(nil),           // 76: holdfast.v1.MirrorRange
-	(*RangeRevision)(nil),         // 77: holdfast.v1.RangeRevision
-	(*ShardMap)(nil),              // 78: holdfast.v1.ShardMap
-	(*WatchRequest)(nil),          // 79: holdfast.v1.WatchRequest
-	(*WatchStart)(nil),            // 80: holdfast.v1.WatchStart
-	(*WatchPoint)(nil),            // 81: holdfast.v1.WatchPoint
-	(*WatchCancel)(nil),           // 82: holdfast.v1.WatchCancel
-	(*WatchProbe)(nil),            // 83: holdfast.v1.WatchProbe
-	(*WatchResponse)(nil),         // 84: holdfast.v1.WatchResponse
-	(*Take)(nil),                  // 85: holdfast.v1.Take
-	(*ChangePage)(nil),            // 86: holdfast.v1.ChangePage
-	(*Confirm)(nil),               // 87: holdfast.v1.Confirm
-	(*MirrorStep)(nil),            // 88: holdfast.v1.MirrorStep
-	(*MirrorStepResult)(nil),      // 89: holdfast.v1.MirrorStepResult
-	(*Token)(nil),                 // 90: holdfast.v1.Token
-	(Level)(0),                    // 91: holdfast.v1.Level
-	(*Error)(nil),                 // 92: holdfast.v1.Error
-	(*DevicesGetResponse)(nil),    // 93: holdfast.v1.DevicesGetResponse
-	(*DevicesUpdateResponse)(nil), // 94: holdfast.v1.DevicesUpdateResponse
-	(*DevicesDeleteResponse)(nil), // 95: holdfast.v1.DevicesDeleteResponse
-	(*DevicesSyncResponse)(nil),   // 96: holdfast.v1.DevicesSyncResponse
-	(*DevicesImportResponse)(nil), // 97: holdfast.v1.DevicesImportResponse
-	(*DevicesGetRequest)(nil),     // 98: holdfast.v1.DevicesGetRequest
-	(*DevicesUpdateRequest)(nil),  // 99: holdfast.v1.DevicesUpdateRequest
-	(*DevicesDeleteRequest)(nil),  // 100: holdfast.v1.DevicesDeleteRequest
-	(*DevicesSyncRequest)(nil),    // 101: holdfast.v1.DevicesSyncRequest
-	(*DevicesImportRequest)(nil),  // 102: holdfast.v1.DevicesImportRequest
-	(*TokenEntry)(nil),            // 103: holdfast.v1.TokenEntry
-	(*Shard)(nil),                 // 104: holdfast.v1.Shard
-	(*Mirror)(nil),                // 105: holdfast.v1.Mirror
+	(*DeviceStepResult)(nil),      // 64: holdfast.v1.DeviceStepResult
+	(*GetMany)(nil),               // 65: holdfast.v1.GetMany
+	(*PutMany)(nil),               // 66: holdfast.v1.PutMany
+	(*OperationTrace)(nil),        // 67: holdfast.v1.OperationTrace
+	(*StreamResponse)(nil),        // 68: holdfast.v1.StreamResponse
+	(*Welcome)(nil),               // 69: holdfast.v1.Welcome
+	(*GroupStamp)(nil),            // 70: holdfast.v1.GroupStamp
+	(*StoredPrefixes)(nil),        // 71: holdfast.v1.StoredPrefixes
+	(*StoredPrefix)(nil),          // 72: holdfast.v1.StoredPrefix
+	(*Answers)(nil),               // 73: holdfast.v1.Answers
+	(*ManyResults)(nil),           // 74: holdfast.v1.ManyResults
+	(*Change)(nil),                // 75: holdfast.v1.Change
+	(*RefusedKey)(nil),            // 76: holdfast.v1.RefusedKey
+	(*MirrorRange)(nil),           // 77: holdfast.v1.MirrorRange
+	(*RangeRevision)(nil),         // 78: holdfast.v1.RangeRevision
+	(*ShardMap)(nil),              // 79: holdfast.v1.ShardMap
+	(*WatchRequest)(nil),          // 80: holdfast.v1.WatchRequest
+	(*WatchStart)(nil),            // 81: holdfast.v1.WatchStart
+	(*WatchPoint)(nil),            // 82: holdfast.v1.WatchPoint
+	(*WatchCancel)(nil),           // 83: holdfast.v1.WatchCancel
+	(*WatchProbe)(nil),            // 84: holdfast.v1.WatchProbe
+	(*WatchResponse)(nil),         // 85: holdfast.v1.WatchResponse
+	(*Take)(nil),                  // 86: holdfast.v1.Take
+	(*ChangePage)(nil),            // 87: holdfast.v1.ChangePage
+	(*Confirm)(nil),               // 88: holdfast.v1.Confirm
+	(*MirrorStep)(nil),            // 89: holdfast.v1.MirrorStep
+	(*MirrorStepResult)(nil),      // 90: holdfast.v1.MirrorStepResult
+	(*Token)(nil),                 // 91: holdfast.v1.Token
+	(Level)(0),                    // 92: holdfast.v1.Level
+	(*Error)(nil),                 // 93: holdfast.v1.Error
+	(*DevicesGetResponse)(nil),    // 94: holdfast.v1.DevicesGetResponse
+	(*DevicesUpdateResponse)(nil), // 95: holdfast.v1.DevicesUpdateResponse
+	(*DevicesDeleteResponse)(nil), // 96: holdfast.v1.DevicesDeleteResponse
+	(*DevicesSyncResponse)(nil),   // 97: holdfast.v1.DevicesSyncResponse
+	(*DevicesImportResponse)(nil), // 98: holdfast.v1.DevicesImportResponse
+	(*DevicesGetRequest)(nil),     // 99: holdfast.v1.DevicesGetRequest
+	(*DevicesUpdateRequest)(nil),  // 100: holdfast.v1.DevicesUpdateRequest
+	(*DevicesDeleteRequest)(nil),  // 101: holdfast.v1.DevicesDeleteRequest
+	(*DevicesSyncRequest)(nil),    // 102: holdfast.v1.DevicesSyncRequest
+	(*DevicesImportRequest)(nil),  // 103: holdfast.v1.DevicesImportRequest
+	(*TokenEntry)(nil),            // 104: holdfast.v1.TokenEntry
+	(*Shard)(nil),                 // 105: holdfast.v1.Shard
+	(*Mirror)(nil),                // 106: holdfast.v1.Mirror
 }
 var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	3,   // 0: holdfast.v1.GetRequest.key:type_name -> holdfast.v1.Key
 	5,   // 1: holdfast.v1.GetRequest.get:type_name -> holdfast.v1.Get
-	90,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
-	91,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
+	91,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
+	92,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
 	23,  // 4: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
 	22,  // 5: holdfast.v1.GetResponse.item:type_name -> holdfast.v1.KeyValue
 	3,   // 6: holdfast.v1.PutRequest.key:type_name -> holdfast.v1.Key
@@ -9236,23 +9295,23 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	20,  // 24: holdfast.v1.TouchRequest.touch:type_name -> holdfast.v1.Touch
 	56,  // 25: holdfast.v1.TouchRequest.request_id:type_name -> holdfast.v1.RequestId
 	23,  // 26: holdfast.v1.TouchResponse.header:type_name -> holdfast.v1.Header
-	91,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
-	90,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
+	92,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
+	91,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
 	3,   // 29: holdfast.v1.LoadRequest.key:type_name -> holdfast.v1.Key
 	23,  // 30: holdfast.v1.LoadResponse.header:type_name -> holdfast.v1.Header
 	0,   // 31: holdfast.v1.LoadResponse.state:type_name -> holdfast.v1.LoadResponse.State
 	3,   // 32: holdfast.v1.FillRequest.key:type_name -> holdfast.v1.Key
 	23,  // 33: holdfast.v1.FillResponse.header:type_name -> holdfast.v1.Header
 	29,  // 34: holdfast.v1.ScanRequest.scan:type_name -> holdfast.v1.Scan
-	90,  // 35: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
+	91,  // 35: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
 	30,  // 36: holdfast.v1.Scan.range:type_name -> holdfast.v1.KeyRange
-	91,  // 37: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
+	92,  // 37: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
 	33,  // 38: holdfast.v1.KeyRange.places:type_name -> holdfast.v1.Places
 	23,  // 39: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
 	32,  // 40: holdfast.v1.ScanResponse.page:type_name -> holdfast.v1.ScanPage
 	22,  // 41: holdfast.v1.ScanPage.items:type_name -> holdfast.v1.KeyValue
 	5,   // 42: holdfast.v1.GetManyRequest.get:type_name -> holdfast.v1.Get
-	90,  // 43: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
+	91,  // 43: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
 	23,  // 44: holdfast.v1.GetManyResponse.header:type_name -> holdfast.v1.Header
 	39,  // 45: holdfast.v1.GetManyResponse.results:type_name -> holdfast.v1.Result
 	37,  // 46: holdfast.v1.PutManyRequest.rows:type_name -> holdfast.v1.PutRow
@@ -9260,17 +9319,17 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	8,   // 48: holdfast.v1.PutRow.put:type_name -> holdfast.v1.Put
 	23,  // 49: holdfast.v1.PutManyResponse.header:type_name -> holdfast.v1.Header
 	39,  // 50: holdfast.v1.PutManyResponse.results:type_name -> holdfast.v1.Result
-	92,  // 51: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
+	93,  // 51: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
 	32,  // 52: holdfast.v1.Result.page:type_name -> holdfast.v1.ScanPage
 	48,  // 53: holdfast.v1.Result.txn:type_name -> holdfast.v1.TxnResult
-	73,  // 54: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
-	86,  // 55: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
-	93,  // 56: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
-	94,  // 57: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
-	95,  // 58: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
-	96,  // 59: holdfast.v1.Result.sync_device:type_name -> holdfast.v1.DevicesSyncResponse
-	97,  // 60: holdfast.v1.Result.import_device:type_name -> holdfast.v1.DevicesImportResponse
-	22,  // 61: holdfast.v1.Result.step_device:type_name -> holdfast.v1.KeyValue
+	74,  // 54: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
+	87,  // 55: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
+	94,  // 56: holdfast.v1.Result.get_device:type_name -> holdfast.v1.DevicesGetResponse
+	95,  // 57: holdfast.v1.Result.update_device:type_name -> holdfast.v1.DevicesUpdateResponse
+	96,  // 58: holdfast.v1.Result.delete_device:type_name -> holdfast.v1.DevicesDeleteResponse
+	97,  // 59: holdfast.v1.Result.sync_device:type_name -> holdfast.v1.DevicesSyncResponse
+	98,  // 60: holdfast.v1.Result.import_device:type_name -> holdfast.v1.DevicesImportResponse
+	64,  // 61: holdfast.v1.Result.step_device:type_name -> holdfast.v1.DeviceStepResult
 	41,  // 62: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
 	44,  // 63: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
 	56,  // 64: holdfast.v1.TxnRequest.request_id:type_name -> holdfast.v1.RequestId
@@ -9295,7 +9354,7 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	39,  // 83: holdfast.v1.TxnResult.results:type_name -> holdfast.v1.Result
 	51,  // 84: holdfast.v1.WatchPrefixResponse.events:type_name -> holdfast.v1.Event
 	33,  // 85: holdfast.v1.WatchPrefixResponse.forget:type_name -> holdfast.v1.Places
-	90,  // 86: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
+	91,  // 86: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
 	1,   // 87: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
 	52,  // 88: holdfast.v1.Event.same_settings:type_name -> holdfast.v1.SameSettings
 	3,   // 89: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
@@ -9304,8 +9363,8 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	3,   // 92: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
 	60,  // 93: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
 	61,  // 94: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
-	90,  // 95: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
-	66,  // 96: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
+	91,  // 95: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
+	67,  // 96: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
 	44,  // 97: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
 	5,   // 98: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
 	8,   // 99: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
@@ -9315,56 +9374,56 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	20,  // 103: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
 	29,  // 104: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
 	41,  // 105: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
-	64,  // 106: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
-	65,  // 107: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
-	98,  // 108: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
-	99,  // 109: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
-	100, // 110: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
-	101, // 111: holdfast.v1.Operation.sync_device:type_name -> holdfast.v1.DevicesSyncRequest
-	102, // 112: holdfast.v1.Operation.import_device:type_name -> holdfast.v1.DevicesImportRequest
-	85,  // 113: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
-	87,  // 114: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
-	88,  // 115: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
+	65,  // 106: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
+	66,  // 107: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
+	99,  // 108: holdfast.v1.Operation.get_device:type_name -> holdfast.v1.DevicesGetRequest
+	100, // 109: holdfast.v1.Operation.update_device:type_name -> holdfast.v1.DevicesUpdateRequest
+	101, // 110: holdfast.v1.Operation.delete_device:type_name -> holdfast.v1.DevicesDeleteRequest
+	102, // 111: holdfast.v1.Operation.sync_device:type_name -> holdfast.v1.DevicesSyncRequest
+	103, // 112: holdfast.v1.Operation.import_device:type_name -> holdfast.v1.DevicesImportRequest
+	86,  // 113: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
+	88,  // 114: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
+	89,  // 115: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
 	63,  // 116: holdfast.v1.Operation.step_device:type_name -> holdfast.v1.DeviceStep
 	62,  // 117: holdfast.v1.Operation.answer:type_name -> holdfast.v1.DeviceAnswer
 	5,   // 118: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
-	68,  // 119: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
-	72,  // 120: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
-	70,  // 121: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
-	78,  // 122: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
-	69,  // 123: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
-	70,  // 124: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
-	71,  // 125: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
+	69,  // 119: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
+	73,  // 120: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
+	71,  // 121: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
+	79,  // 122: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
+	70,  // 123: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
+	71,  // 124: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
+	72,  // 125: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
 	39,  // 126: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
-	103, // 127: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
-	91,  // 128: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
-	92,  // 129: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
+	104, // 127: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
+	92,  // 128: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
+	93,  // 129: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
 	1,   // 130: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
 	33,  // 131: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
-	77,  // 132: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
+	78,  // 132: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
 	33,  // 133: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
-	104, // 134: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
-	80,  // 135: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
-	82,  // 136: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	83,  // 137: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
+	105, // 134: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
+	81,  // 135: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
+	83,  // 136: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	84,  // 137: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
 	30,  // 138: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
-	81,  // 139: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
+	82,  // 139: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
 	51,  // 140: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
-	81,  // 141: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
-	92,  // 142: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
-	84,  // 143: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
-	103, // 144: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
+	82,  // 141: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
+	93,  // 142: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
+	85,  // 143: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
+	104, // 144: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
 	33,  // 145: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
-	74,  // 146: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
+	75,  // 146: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
 	33,  // 147: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
 	33,  // 148: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
-	75,  // 149: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
+	76,  // 149: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
 	2,   // 150: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
 	33,  // 151: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
-	105, // 152: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
-	74,  // 153: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
-	74,  // 154: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
-	76,  // 155: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
+	106, // 152: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
+	75,  // 153: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
+	75,  // 154: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
+	77,  // 155: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
 	4,   // 156: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
 	7,   // 157: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
 	10,  // 158: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
@@ -9381,7 +9440,7 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	57,  // 169: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
 	59,  // 170: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
 	49,  // 171: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
-	79,  // 172: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
+	80,  // 172: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
 	6,   // 173: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
 	9,   // 174: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
 	12,  // 175: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
@@ -9396,9 +9455,9 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	27,  // 184: holdfast.v1.Cache.Fill:output_type -> holdfast.v1.FillResponse
 	54,  // 185: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
 	58,  // 186: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
-	67,  // 187: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
+	68,  // 187: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
 	50,  // 188: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
-	84,  // 189: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
+	85,  // 189: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
 	173, // [173:190] is the sub-list for method output_type
 	156, // [156:173] is the sub-list for method input_type
 	156, // [156:156] is the sub-list for extension type_name
@@ -9491,22 +9550,22 @@ func file_holdfast_v1_cache_proto_init() {
 		(*Operation_MirrorStep)(nil),
 		(*Operation_StepDevice)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[69].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[71].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[76].OneofWrappers = []any{
+	file_holdfast_v1_cache_proto_msgTypes[70].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[72].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[77].OneofWrappers = []any{
 		(*WatchRequest_Start)(nil),
 		(*WatchRequest_Cancel)(nil),
 		(*WatchRequest_Probe)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[77].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[84].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[78].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[85].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cache_proto_rawDesc), len(file_holdfast_v1_cache_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   87,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

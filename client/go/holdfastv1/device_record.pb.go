@@ -256,7 +256,14 @@ type DeviceSearch struct {
 	// The page ends after this many matches, which are its items. If 0, matches are only counted.
 	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The Connection.run that is valid. 0: none.
-	Run           uint64 `protobuf:"fixed64,4,opt,name=run,proto3" json:"run,omitempty"`
+	Run uint64 `protobuf:"fixed64,4,opt,name=run,proto3" json:"run,omitempty"`
+	// Level 8. An encoded holdfast_node.v1.RolloutSearch. The page's items are then the devices that the shard leaves to
+	// the caller, and its tally is a RolloutTally of the others.
+	Rollout []byte `protobuf:"bytes,5,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	// With `rollout`: devices with one of these marks are examined, whether they are selected or not.
+	Marks []uint64 `protobuf:"fixed64,6,rep,packed,name=marks,proto3" json:"marks,omitempty"`
+	// With `rollout`: no other devices are.
+	OnlyMarked    bool `protobuf:"varint,7,opt,name=only_marked,json=onlyMarked,proto3" json:"only_marked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -317,6 +324,27 @@ func (x *DeviceSearch) GetRun() uint64 {
 		return x.Run
 	}
 	return 0
+}
+
+func (x *DeviceSearch) GetRollout() []byte {
+	if x != nil {
+		return x.Rollout
+	}
+	return nil
+}
+
+func (x *DeviceSearch) GetMarks() []uint64 {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
+func (x *DeviceSearch) GetOnlyMarked() bool {
+	if x != nil {
+		return x.OnlyMarked
+	}
+	return false
 }
 
 type DeviceRecord_Section struct {
@@ -1117,12 +1145,16 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x11_initial_revisionB\v\n" +
 	"\t_heard_msB\x0e\n" +
 	"\f_row_versionB\x0f\n" +
-	"\r_row_revisionJ\x04\b\a\x10\b\"\x82\x01\n" +
+	"\r_row_revisionJ\x04\b\a\x10\b\"\xd3\x01\n" +
 	"\fDeviceSearch\x12:\n" +
 	"\tselection\x18\x01 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x10\n" +
-	"\x03run\x18\x04 \x01(\x06R\x03runB%\n" +
+	"\x03run\x18\x04 \x01(\x06R\x03run\x12\x18\n" +
+	"\arollout\x18\x05 \x01(\fR\arollout\x12\x14\n" +
+	"\x05marks\x18\x06 \x03(\x06R\x05marks\x12\x1f\n" +
+	"\vonly_marked\x18\a \x01(\bR\n" +
+	"onlyMarkedB%\n" +
 	"\vholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3"
 
 var (

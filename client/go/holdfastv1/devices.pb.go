@@ -309,7 +309,7 @@ func (x DeviceDoubt_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceDoubt_Kind.Descriptor instead.
 func (DeviceDoubt_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23, 0}
 }
 
 type DevicesUpdateRequest struct {
@@ -2215,7 +2215,9 @@ type DevicesListResponse struct {
 	// Send this as `page` to get the next page. Empty if this is the last page.
 	Next []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	// In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster.
-	AgeMs         uint32 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	AgeMs uint32 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// Present if the index could not narrow the search for this page.
+	Scan          *DeviceScan `protobuf:"bytes,4,opt,name=scan,proto3" json:"scan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2271,6 +2273,68 @@ func (x *DevicesListResponse) GetAgeMs() uint32 {
 	return 0
 }
 
+func (x *DevicesListResponse) GetScan() *DeviceScan {
+	if x != nil {
+		return x.Scan
+	}
+	return nil
+}
+
+// Reports that a query has read documents that an index could have ruled out.
+type DeviceScan struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of documents that were read without an index.
+	Devices uint64 `protobuf:"varint,1,opt,name=devices,proto3" json:"devices,omitempty"`
+	// Human-readable: why, and what would help.
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceScan) Reset() {
+	*x = DeviceScan{}
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceScan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceScan) ProtoMessage() {}
+
+func (x *DeviceScan) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceScan.ProtoReflect.Descriptor instead.
+func (*DeviceScan) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *DeviceScan) GetDevices() uint64 {
+	if x != nil {
+		return x.Devices
+	}
+	return 0
+}
+
+func (x *DeviceScan) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // Paging works as in List.
 type DevicesFindRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2296,7 +2360,7 @@ type DevicesFindRequest struct {
 
 func (x *DevicesFindRequest) Reset() {
 	*x = DevicesFindRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2372,7 @@ func (x *DevicesFindRequest) String() string {
 func (*DevicesFindRequest) ProtoMessage() {}
 
 func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2385,7 @@ func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindRequest.ProtoReflect.Descriptor instead.
 func (*DevicesFindRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DevicesFindRequest) GetNamespace() string {
@@ -2384,14 +2448,16 @@ type DevicesFindResponse struct {
 	Doubts []*DeviceDoubt `protobuf:"bytes,4,rep,name=doubts,proto3" json:"doubts,omitempty"`
 	// With `as_export`, each document as a line of JSON that `holdfast device import` reads: `device`, `version`,
 	// `row_version` if it has one, the three sections, and in `times` when each of their fields was set.
-	Exported      []string `protobuf:"bytes,5,rep,name=exported,proto3" json:"exported,omitempty"`
+	Exported []string `protobuf:"bytes,5,rep,name=exported,proto3" json:"exported,omitempty"`
+	// Present if the index could not narrow the search for this page.
+	Scan          *DeviceScan `protobuf:"bytes,6,opt,name=scan,proto3" json:"scan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DevicesFindResponse) Reset() {
 	*x = DevicesFindResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2403,7 +2469,7 @@ func (x *DevicesFindResponse) String() string {
 func (*DevicesFindResponse) ProtoMessage() {}
 
 func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2416,7 +2482,7 @@ func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindResponse.ProtoReflect.Descriptor instead.
 func (*DevicesFindResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DevicesFindResponse) GetDocuments() []*DeviceDocument {
@@ -2454,6 +2520,13 @@ func (x *DevicesFindResponse) GetExported() []string {
 	return nil
 }
 
+func (x *DevicesFindResponse) GetScan() *DeviceScan {
+	if x != nil {
+		return x.Scan
+	}
+	return nil
+}
+
 // Reports devices for which a condition has no clear answer, and which no other condition rules out. It helps you to
 // notice a misspelt path or a value of the wrong type.
 type DeviceDoubt struct {
@@ -2473,7 +2546,7 @@ type DeviceDoubt struct {
 
 func (x *DeviceDoubt) Reset() {
 	*x = DeviceDoubt{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2485,7 +2558,7 @@ func (x *DeviceDoubt) String() string {
 func (*DeviceDoubt) ProtoMessage() {}
 
 func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2498,7 +2571,7 @@ func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceDoubt.ProtoReflect.Descriptor instead.
 func (*DeviceDoubt) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeviceDoubt) GetAbout() string {
@@ -2549,14 +2622,16 @@ type DevicesCountRequest struct {
 	// the whole count must finish within the call's deadline.
 	Paged bool `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"`
 	// With `paged`, the `next` of the previous response.
-	Page          []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
+	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
+	// As in DevicesFindRequest. Use it only from feature level 8: an earlier node would count beyond it.
+	Until         []byte `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DevicesCountRequest) Reset() {
 	*x = DevicesCountRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2643,7 @@ func (x *DevicesCountRequest) String() string {
 func (*DevicesCountRequest) ProtoMessage() {}
 
 func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2656,7 @@ func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountRequest.ProtoReflect.Descriptor instead.
 func (*DevicesCountRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DevicesCountRequest) GetNamespace() string {
@@ -2619,6 +2694,13 @@ func (x *DevicesCountRequest) GetPage() []byte {
 	return nil
 }
 
+func (x *DevicesCountRequest) GetUntil() []byte {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
 type DevicesCountResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of matching devices.
@@ -2630,14 +2712,16 @@ type DevicesCountResponse struct {
 	// With `paged`, send this as `page` to get the next part. Empty if this is the last part.
 	Next []byte `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`
 	// In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster.
-	AgeMs         uint32 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	AgeMs uint32 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// Present if the index could not narrow the count.
+	Scan          *DeviceScan `protobuf:"bytes,6,opt,name=scan,proto3" json:"scan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DevicesCountResponse) Reset() {
 	*x = DevicesCountResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2733,7 @@ func (x *DevicesCountResponse) String() string {
 func (*DevicesCountResponse) ProtoMessage() {}
 
 func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2746,7 @@ func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DevicesCountResponse) GetTotal() uint64 {
@@ -2700,6 +2784,13 @@ func (x *DevicesCountResponse) GetAgeMs() uint32 {
 	return 0
 }
 
+func (x *DevicesCountResponse) GetScan() *DeviceScan {
+	if x != nil {
+		return x.Scan
+	}
+	return nil
+}
+
 type DevicesWatchFleetRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
@@ -2715,7 +2806,7 @@ type DevicesWatchFleetRequest struct {
 
 func (x *DevicesWatchFleetRequest) Reset() {
 	*x = DevicesWatchFleetRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2818,7 @@ func (x *DevicesWatchFleetRequest) String() string {
 func (*DevicesWatchFleetRequest) ProtoMessage() {}
 
 func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2831,7 @@ func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DevicesWatchFleetRequest) GetNamespace() string {
@@ -2778,7 +2869,7 @@ type DevicesWatchFleetResponse struct {
 
 func (x *DevicesWatchFleetResponse) Reset() {
 	*x = DevicesWatchFleetResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2790,7 +2881,7 @@ func (x *DevicesWatchFleetResponse) String() string {
 func (*DevicesWatchFleetResponse) ProtoMessage() {}
 
 func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2803,7 +2894,7 @@ func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DevicesWatchFleetResponse) GetChanges() []*FleetChange {
@@ -2843,7 +2934,7 @@ type FleetChange struct {
 
 func (x *FleetChange) Reset() {
 	*x = FleetChange{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2855,7 +2946,7 @@ func (x *FleetChange) String() string {
 func (*FleetChange) ProtoMessage() {}
 
 func (x *FleetChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2868,7 +2959,7 @@ func (x *FleetChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FleetChange.ProtoReflect.Descriptor instead.
 func (*FleetChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FleetChange) GetDevice() string {
@@ -2947,7 +3038,7 @@ type DevicesSyncRequest struct {
 
 func (x *DevicesSyncRequest) Reset() {
 	*x = DevicesSyncRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3050,7 @@ func (x *DevicesSyncRequest) String() string {
 func (*DevicesSyncRequest) ProtoMessage() {}
 
 func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3063,7 @@ func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSyncRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DevicesSyncRequest) GetNamespace() string {
@@ -3060,7 +3151,7 @@ type DevicesSyncResponse struct {
 
 func (x *DevicesSyncResponse) Reset() {
 	*x = DevicesSyncResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3163,7 @@ func (x *DevicesSyncResponse) String() string {
 func (*DevicesSyncResponse) ProtoMessage() {}
 
 func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3176,7 @@ func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSyncResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DevicesSyncResponse) GetPatch() string {
@@ -3148,7 +3239,7 @@ type DevicesWatchRequest struct {
 
 func (x *DevicesWatchRequest) Reset() {
 	*x = DevicesWatchRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3160,7 +3251,7 @@ func (x *DevicesWatchRequest) String() string {
 func (*DevicesWatchRequest) ProtoMessage() {}
 
 func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3173,7 +3264,7 @@ func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DevicesWatchRequest) GetNamespace() string {
@@ -3233,7 +3324,7 @@ type DevicesWatchResponse struct {
 
 func (x *DevicesWatchResponse) Reset() {
 	*x = DevicesWatchResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3245,7 +3336,7 @@ func (x *DevicesWatchResponse) String() string {
 func (*DevicesWatchResponse) ProtoMessage() {}
 
 func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3258,7 +3349,7 @@ func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DevicesWatchResponse) GetPatch() string {
@@ -3335,7 +3426,7 @@ type DevicesDeleteRequest struct {
 
 func (x *DevicesDeleteRequest) Reset() {
 	*x = DevicesDeleteRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3438,7 @@ func (x *DevicesDeleteRequest) String() string {
 func (*DevicesDeleteRequest) ProtoMessage() {}
 
 func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3451,7 @@ func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteRequest.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DevicesDeleteRequest) GetNamespace() string {
@@ -3426,7 +3517,7 @@ type DevicesDeleteResponse struct {
 
 func (x *DevicesDeleteResponse) Reset() {
 	*x = DevicesDeleteResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3438,7 +3529,7 @@ func (x *DevicesDeleteResponse) String() string {
 func (*DevicesDeleteResponse) ProtoMessage() {}
 
 func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3451,7 +3542,7 @@ func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteResponse.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DevicesDeleteResponse) GetDeleted() bool {
@@ -3485,7 +3576,7 @@ type DevicesGetSchemaRequest struct {
 
 func (x *DevicesGetSchemaRequest) Reset() {
 	*x = DevicesGetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3497,7 +3588,7 @@ func (x *DevicesGetSchemaRequest) String() string {
 func (*DevicesGetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3510,7 +3601,7 @@ func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DevicesGetSchemaRequest) GetNamespace() string {
@@ -3530,7 +3621,7 @@ type DevicesGetSchemaResponse struct {
 
 func (x *DevicesGetSchemaResponse) Reset() {
 	*x = DevicesGetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3633,7 @@ func (x *DevicesGetSchemaResponse) String() string {
 func (*DevicesGetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3646,7 @@ func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DevicesGetSchemaResponse) GetSchema() string {
@@ -3578,7 +3669,7 @@ type DevicesSetSchemaRequest struct {
 
 func (x *DevicesSetSchemaRequest) Reset() {
 	*x = DevicesSetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3590,7 +3681,7 @@ func (x *DevicesSetSchemaRequest) String() string {
 func (*DevicesSetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3603,7 +3694,7 @@ func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{36}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DevicesSetSchemaRequest) GetNamespace() string {
@@ -3628,7 +3719,7 @@ type DevicesSetSchemaResponse struct {
 
 func (x *DevicesSetSchemaResponse) Reset() {
 	*x = DevicesSetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3640,7 +3731,7 @@ func (x *DevicesSetSchemaResponse) String() string {
 func (*DevicesSetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3653,7 +3744,7 @@ func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{37}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{38}
 }
 
 type DevicesCountResponse_Group struct {
@@ -3667,7 +3758,7 @@ type DevicesCountResponse_Group struct {
 
 func (x *DevicesCountResponse_Group) Reset() {
 	*x = DevicesCountResponse_Group{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[41]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3770,7 @@ func (x *DevicesCountResponse_Group) String() string {
 func (*DevicesCountResponse_Group) ProtoMessage() {}
 
 func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[41]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3783,7 @@ func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse_Group.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse_Group) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25, 0}
 }
 
 func (x *DevicesCountResponse_Group) GetValues() []string {
@@ -3920,11 +4011,16 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"withFields\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x01\n" +
 	"\x13DevicesListResponse\x129\n" +
 	"\tdocuments\x18\x01 \x03(\v2\x1b.holdfast.v1.DeviceDocumentR\tdocuments\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x15\n" +
-	"\x06age_ms\x18\x03 \x01(\rR\x05ageMs\"\xec\x01\n" +
+	"\x06age_ms\x18\x03 \x01(\rR\x05ageMs\x12+\n" +
+	"\x04scan\x18\x04 \x01(\v2\x17.holdfast.v1.DeviceScanR\x04scan\">\n" +
+	"\n" +
+	"DeviceScan\x12\x18\n" +
+	"\adevices\x18\x01 \x01(\x04R\adevices\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xec\x01\n" +
 	"\x12DevicesFindRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12:\n" +
 	"\tselection\x18\x02 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x14\n" +
@@ -3933,13 +4029,14 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\vwith_fields\x18\x05 \x01(\bR\n" +
 	"withFields\x12\x14\n" +
 	"\x05until\x18\x06 \x01(\fR\x05until\x12\x1b\n" +
-	"\tas_export\x18\a \x01(\bR\basExport\"\xc9\x01\n" +
+	"\tas_export\x18\a \x01(\bR\basExport\"\xf6\x01\n" +
 	"\x13DevicesFindResponse\x129\n" +
 	"\tdocuments\x18\x01 \x03(\v2\x1b.holdfast.v1.DeviceDocumentR\tdocuments\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x15\n" +
 	"\x06age_ms\x18\x03 \x01(\rR\x05ageMs\x120\n" +
 	"\x06doubts\x18\x04 \x03(\v2\x18.holdfast.v1.DeviceDoubtR\x06doubts\x12\x1a\n" +
-	"\bexported\x18\x05 \x03(\tR\bexported\"\x87\x02\n" +
+	"\bexported\x18\x05 \x03(\tR\bexported\x12+\n" +
+	"\x04scan\x18\x06 \x01(\v2\x17.holdfast.v1.DeviceScanR\x04scan\"\x87\x02\n" +
 	"\vDeviceDoubt\x12\x14\n" +
 	"\x05about\x18\x01 \x01(\tR\x05about\x121\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1d.holdfast.v1.DeviceDoubt.KindR\x04kind\x12\x14\n" +
@@ -3951,19 +4048,21 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\fKIND_MISSING\x10\x01\x12\x15\n" +
 	"\x11KIND_INCOMPARABLE\x10\x02\x12\x12\n" +
 	"\x0eKIND_AMBIGUOUS\x10\x03\x12\x10\n" +
-	"\fKIND_SIMILAR\x10\x04\"\xa9\x01\n" +
+	"\fKIND_SIMILAR\x10\x04\"\xbf\x01\n" +
 	"\x13DevicesCountRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12:\n" +
 	"\tselection\x18\x02 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
 	"\x02by\x18\x03 \x03(\tR\x02by\x12\x14\n" +
 	"\x05paged\x18\x04 \x01(\bR\x05paged\x12\x12\n" +
-	"\x04page\x18\x05 \x01(\fR\x04page\"\x81\x02\n" +
+	"\x04page\x18\x05 \x01(\fR\x04page\x12\x14\n" +
+	"\x05until\x18\x06 \x01(\fR\x05until\"\xae\x02\n" +
 	"\x14DevicesCountResponse\x12\x14\n" +
 	"\x05total\x18\x01 \x01(\x04R\x05total\x12?\n" +
 	"\x06groups\x18\x02 \x03(\v2'.holdfast.v1.DevicesCountResponse.GroupR\x06groups\x120\n" +
 	"\x06doubts\x18\x03 \x03(\v2\x18.holdfast.v1.DeviceDoubtR\x06doubts\x12\x12\n" +
 	"\x04next\x18\x04 \x01(\fR\x04next\x12\x15\n" +
-	"\x06age_ms\x18\x05 \x01(\rR\x05ageMs\x1a5\n" +
+	"\x06age_ms\x18\x05 \x01(\rR\x05ageMs\x12+\n" +
+	"\x04scan\x18\x06 \x01(\v2\x17.holdfast.v1.DeviceScanR\x04scan\x1a5\n" +
 	"\x05Group\x12\x16\n" +
 	"\x06values\x18\x01 \x03(\tR\x06values\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\"f\n" +
@@ -4072,7 +4171,7 @@ func file_holdfast_v1_devices_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_holdfast_v1_devices_proto_goTypes = []any{
 	(DeviceConnectionEvent_Kind)(0),    // 0: holdfast.v1.DeviceConnectionEvent.Kind
 	(DevicesImportResponse_Result)(0),  // 1: holdfast.v1.DevicesImportResponse.Result
@@ -4099,28 +4198,29 @@ var file_holdfast_v1_devices_proto_goTypes = []any{
 	(*DeviceSelection)(nil),            // 22: holdfast.v1.DeviceSelection
 	(*DevicesListRequest)(nil),         // 23: holdfast.v1.DevicesListRequest
 	(*DevicesListResponse)(nil),        // 24: holdfast.v1.DevicesListResponse
-	(*DevicesFindRequest)(nil),         // 25: holdfast.v1.DevicesFindRequest
-	(*DevicesFindResponse)(nil),        // 26: holdfast.v1.DevicesFindResponse
-	(*DeviceDoubt)(nil),                // 27: holdfast.v1.DeviceDoubt
-	(*DevicesCountRequest)(nil),        // 28: holdfast.v1.DevicesCountRequest
-	(*DevicesCountResponse)(nil),       // 29: holdfast.v1.DevicesCountResponse
-	(*DevicesWatchFleetRequest)(nil),   // 30: holdfast.v1.DevicesWatchFleetRequest
-	(*DevicesWatchFleetResponse)(nil),  // 31: holdfast.v1.DevicesWatchFleetResponse
-	(*FleetChange)(nil),                // 32: holdfast.v1.FleetChange
-	(*DevicesSyncRequest)(nil),         // 33: holdfast.v1.DevicesSyncRequest
-	(*DevicesSyncResponse)(nil),        // 34: holdfast.v1.DevicesSyncResponse
-	(*DevicesWatchRequest)(nil),        // 35: holdfast.v1.DevicesWatchRequest
-	(*DevicesWatchResponse)(nil),       // 36: holdfast.v1.DevicesWatchResponse
-	(*DevicesDeleteRequest)(nil),       // 37: holdfast.v1.DevicesDeleteRequest
-	(*DevicesDeleteResponse)(nil),      // 38: holdfast.v1.DevicesDeleteResponse
-	(*DevicesGetSchemaRequest)(nil),    // 39: holdfast.v1.DevicesGetSchemaRequest
-	(*DevicesGetSchemaResponse)(nil),   // 40: holdfast.v1.DevicesGetSchemaResponse
-	(*DevicesSetSchemaRequest)(nil),    // 41: holdfast.v1.DevicesSetSchemaRequest
-	(*DevicesSetSchemaResponse)(nil),   // 42: holdfast.v1.DevicesSetSchemaResponse
-	nil,                                // 43: holdfast.v1.DeviceDocument.RolloutsEntry
-	nil,                                // 44: holdfast.v1.DeviceSelection.LabelsEntry
-	nil,                                // 45: holdfast.v1.DevicesListRequest.LabelsEntry
-	(*DevicesCountResponse_Group)(nil), // 46: holdfast.v1.DevicesCountResponse.Group
+	(*DeviceScan)(nil),                 // 25: holdfast.v1.DeviceScan
+	(*DevicesFindRequest)(nil),         // 26: holdfast.v1.DevicesFindRequest
+	(*DevicesFindResponse)(nil),        // 27: holdfast.v1.DevicesFindResponse
+	(*DeviceDoubt)(nil),                // 28: holdfast.v1.DeviceDoubt
+	(*DevicesCountRequest)(nil),        // 29: holdfast.v1.DevicesCountRequest
+	(*DevicesCountResponse)(nil),       // 30: holdfast.v1.DevicesCountResponse
+	(*DevicesWatchFleetRequest)(nil),   // 31: holdfast.v1.DevicesWatchFleetRequest
+	(*DevicesWatchFleetResponse)(nil),  // 32: holdfast.v1.DevicesWatchFleetResponse
+	(*FleetChange)(nil),                // 33: holdfast.v1.FleetChange
+	(*DevicesSyncRequest)(nil),         // 34: holdfast.v1.DevicesSyncRequest
+	(*DevicesSyncResponse)(nil),        // 35: holdfast.v1.DevicesSyncResponse
+	(*DevicesWatchRequest)(nil),        // 36: holdfast.v1.DevicesWatchRequest
+	(*DevicesWatchResponse)(nil),       // 37: holdfast.v1.DevicesWatchResponse
+	(*DevicesDeleteRequest)(nil),       // 38: holdfast.v1.DevicesDeleteRequest
+	(*DevicesDeleteResponse)(nil),      // 39: holdfast.v1.DevicesDeleteResponse
+	(*DevicesGetSchemaRequest)(nil),    // 40: holdfast.v1.DevicesGetSchemaRequest
+	(*DevicesGetSchemaResponse)(nil),   // 41: holdfast.v1.DevicesGetSchemaResponse
+	(*DevicesSetSchemaRequest)(nil),    // 42: holdfast.v1.DevicesSetSchemaRequest
+	(*DevicesSetSchemaResponse)(nil),   // 43: holdfast.v1.DevicesSetSchemaResponse
+	nil,                                // 44: holdfast.v1.DeviceDocument.RolloutsEntry
+	nil,                                // 45: holdfast.v1.DeviceSelection.LabelsEntry
+	nil,                                // 46: holdfast.v1.DevicesListRequest.LabelsEntry
+	(*DevicesCountResponse_Group)(nil), // 47: holdfast.v1.DevicesCountResponse.Group
 }
 var file_holdfast_v1_devices_proto_depIdxs = []int32{
 	7,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
@@ -4139,51 +4239,54 @@ var file_holdfast_v1_devices_proto_depIdxs = []int32{
 	20, // 13: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
 	20, // 14: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
 	20, // 15: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
-	43, // 16: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
+	44, // 16: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
 	19, // 17: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
 	21, // 18: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
-	44, // 19: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
-	45, // 20: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
+	45, // 19: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
+	46, // 20: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
 	18, // 21: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	22, // 22: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	18, // 23: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	27, // 24: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	4,  // 25: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
-	22, // 26: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	46, // 27: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
-	27, // 28: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	32, // 29: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
-	5,  // 30: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
-	16, // 31: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
-	11, // 32: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
-	23, // 33: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
-	25, // 34: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
-	28, // 35: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
-	30, // 36: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
-	33, // 37: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
-	35, // 38: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
-	37, // 39: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
-	14, // 40: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
-	39, // 41: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
-	41, // 42: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
-	9,  // 43: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
-	17, // 44: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
-	12, // 45: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
-	24, // 46: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
-	26, // 47: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
-	29, // 48: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
-	31, // 49: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
-	34, // 50: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
-	36, // 51: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
-	38, // 52: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
-	15, // 53: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
-	40, // 54: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
-	42, // 55: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
-	43, // [43:56] is the sub-list for method output_type
-	30, // [30:43] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	25, // 22: holdfast.v1.DevicesListResponse.scan:type_name -> holdfast.v1.DeviceScan
+	22, // 23: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	18, // 24: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	28, // 25: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	25, // 26: holdfast.v1.DevicesFindResponse.scan:type_name -> holdfast.v1.DeviceScan
+	4,  // 27: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
+	22, // 28: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	47, // 29: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
+	28, // 30: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	25, // 31: holdfast.v1.DevicesCountResponse.scan:type_name -> holdfast.v1.DeviceScan
+	33, // 32: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
+	5,  // 33: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
+	16, // 34: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
+	11, // 35: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
+	23, // 36: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
+	26, // 37: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
+	29, // 38: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
+	31, // 39: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
+	34, // 40: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
+	36, // 41: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
+	38, // 42: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
+	14, // 43: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
+	40, // 44: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
+	42, // 45: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
+	9,  // 46: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
+	17, // 47: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
+	12, // 48: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
+	24, // 49: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
+	27, // 50: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
+	30, // 51: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
+	32, // 52: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
+	35, // 53: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
+	37, // 54: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
+	39, // 55: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
+	15, // 56: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
+	41, // 57: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
+	43, // 58: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
+	46, // [46:59] is the sub-list for method output_type
+	33, // [33:46] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_devices_proto_init() }
@@ -4195,14 +4298,14 @@ func file_holdfast_v1_devices_proto_init() {
 	file_holdfast_v1_devices_proto_msgTypes[1].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[2].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[13].OneofWrappers = []any{}
-	file_holdfast_v1_devices_proto_msgTypes[32].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[33].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_devices_proto_rawDesc), len(file_holdfast_v1_devices_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

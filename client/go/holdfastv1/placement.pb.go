@@ -232,7 +232,7 @@ func (x Plan_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Plan_Kind.Descriptor instead.
 func (Plan_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37, 0}
 }
 
 type Plan_Phase int32
@@ -297,7 +297,7 @@ func (x Plan_Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Plan_Phase.Descriptor instead.
 func (Plan_Phase) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36, 1}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37, 1}
 }
 
 type Namespace_Eviction int32
@@ -348,7 +348,7 @@ func (x Namespace_Eviction) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_Eviction.Descriptor instead.
 func (Namespace_Eviction) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{49, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{50, 0}
 }
 
 type Planning_Policy int32
@@ -415,7 +415,7 @@ func (x Planning_Policy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Planning_Policy.Descriptor instead.
 func (Planning_Policy) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{58, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{59, 0}
 }
 
 type GetMapRequest struct {
@@ -1674,7 +1674,9 @@ type NodeFigures struct {
 	Earlier      *NamespaceCounts `protobuf:"bytes,4,opt,name=earlier,proto3" json:"earlier,omitempty"`
 	EarlierMsAgo uint64           `protobuf:"varint,5,opt,name=earlier_ms_ago,json=earlierMsAgo,proto3" json:"earlier_ms_ago,omitempty"`
 	// The number of watches that are open now.
-	Watches       uint64 `protobuf:"varint,6,opt,name=watches,proto3" json:"watches,omitempty"`
+	Watches uint64 `protobuf:"varint,6,opt,name=watches,proto3" json:"watches,omitempty"`
+	// Absent if none of the node's replicas has devices.
+	Index         *IndexFigures `protobuf:"bytes,7,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1751,6 +1753,83 @@ func (x *NodeFigures) GetWatches() uint64 {
 	return 0
 }
 
+func (x *NodeFigures) GetIndex() *IndexFigures {
+	if x != nil {
+		return x.Index
+	}
+	return nil
+}
+
+// The index of devices in one node's replicas of a namespace.
+type IndexFigures struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	MemoryBytes uint64                 `protobuf:"varint,1,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// The number of replicas whose index is complete, is being built, or was dropped for lack of memory.
+	Ready         uint32 `protobuf:"varint,2,opt,name=ready,proto3" json:"ready,omitempty"`
+	Building      uint32 `protobuf:"varint,3,opt,name=building,proto3" json:"building,omitempty"`
+	Dropped       uint32 `protobuf:"varint,4,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexFigures) Reset() {
+	*x = IndexFigures{}
+	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexFigures) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexFigures) ProtoMessage() {}
+
+func (x *IndexFigures) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexFigures.ProtoReflect.Descriptor instead.
+func (*IndexFigures) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *IndexFigures) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *IndexFigures) GetReady() uint32 {
+	if x != nil {
+		return x.Ready
+	}
+	return 0
+}
+
+func (x *IndexFigures) GetBuilding() uint32 {
+	if x != nil {
+		return x.Building
+	}
+	return 0
+}
+
+func (x *IndexFigures) GetDropped() uint32 {
+	if x != nil {
+		return x.Dropped
+	}
+	return 0
+}
+
 type NamespaceCounts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of completed reads and writes in each latency bucket.
@@ -1775,7 +1854,7 @@ type NamespaceCounts struct {
 
 func (x *NamespaceCounts) Reset() {
 	*x = NamespaceCounts{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1787,7 +1866,7 @@ func (x *NamespaceCounts) String() string {
 func (*NamespaceCounts) ProtoMessage() {}
 
 func (x *NamespaceCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1800,7 +1879,7 @@ func (x *NamespaceCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceCounts.ProtoReflect.Descriptor instead.
 func (*NamespaceCounts) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NamespaceCounts) GetReads() []uint64 {
@@ -1884,7 +1963,7 @@ type GetReadSampleRequest struct {
 
 func (x *GetReadSampleRequest) Reset() {
 	*x = GetReadSampleRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1896,7 +1975,7 @@ func (x *GetReadSampleRequest) String() string {
 func (*GetReadSampleRequest) ProtoMessage() {}
 
 func (x *GetReadSampleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1909,7 +1988,7 @@ func (x *GetReadSampleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReadSampleRequest.ProtoReflect.Descriptor instead.
 func (*GetReadSampleRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetReadSampleRequest) GetName() string {
@@ -1938,7 +2017,7 @@ type GetReadSampleResponse struct {
 
 func (x *GetReadSampleResponse) Reset() {
 	*x = GetReadSampleResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2029,7 @@ func (x *GetReadSampleResponse) String() string {
 func (*GetReadSampleResponse) ProtoMessage() {}
 
 func (x *GetReadSampleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2042,7 @@ func (x *GetReadSampleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReadSampleResponse.ProtoReflect.Descriptor instead.
 func (*GetReadSampleResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetReadSampleResponse) GetChunks() []*SampleChunk {
@@ -2004,7 +2083,7 @@ type SampleChunk struct {
 
 func (x *SampleChunk) Reset() {
 	*x = SampleChunk{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2095,7 @@ func (x *SampleChunk) String() string {
 func (*SampleChunk) ProtoMessage() {}
 
 func (x *SampleChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2108,7 @@ func (x *SampleChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SampleChunk.ProtoReflect.Descriptor instead.
 func (*SampleChunk) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SampleChunk) GetBeganMs() uint64 {
@@ -2097,7 +2176,7 @@ type SampledShard struct {
 
 func (x *SampledShard) Reset() {
 	*x = SampledShard{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2188,7 @@ func (x *SampledShard) String() string {
 func (*SampledShard) ProtoMessage() {}
 
 func (x *SampledShard) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2201,7 @@ func (x *SampledShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SampledShard.ProtoReflect.Descriptor instead.
 func (*SampledShard) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SampledShard) GetThreshold() uint64 {
@@ -2173,7 +2252,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2185,7 +2264,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2198,7 +2277,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TransferLeaderRequest) GetGroup() uint64 {
@@ -2232,7 +2311,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2244,7 +2323,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2257,7 +2336,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TransferLeaderResponse) GetLeader() uint32 {
@@ -2277,7 +2356,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2289,7 +2368,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2302,7 +2381,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WatchMapRequest) GetNamespace() string {
@@ -2322,7 +2401,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2413,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2426,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WatchMapResponse) GetClusterId() string {
@@ -2382,7 +2461,7 @@ type SplitShardRequest struct {
 
 func (x *SplitShardRequest) Reset() {
 	*x = SplitShardRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2394,7 +2473,7 @@ func (x *SplitShardRequest) String() string {
 func (*SplitShardRequest) ProtoMessage() {}
 
 func (x *SplitShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2407,7 +2486,7 @@ func (x *SplitShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShardRequest.ProtoReflect.Descriptor instead.
 func (*SplitShardRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SplitShardRequest) GetGroup() uint64 {
@@ -2528,7 +2607,7 @@ type MergeShardsRequest struct {
 
 func (x *MergeShardsRequest) Reset() {
 	*x = MergeShardsRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2540,7 +2619,7 @@ func (x *MergeShardsRequest) String() string {
 func (*MergeShardsRequest) ProtoMessage() {}
 
 func (x *MergeShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2553,7 +2632,7 @@ func (x *MergeShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShardsRequest.ProtoReflect.Descriptor instead.
 func (*MergeShardsRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MergeShardsRequest) GetGroup() uint64 {
@@ -2594,7 +2673,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +2685,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +2698,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MoveShardRequest) GetGroup() uint64 {
@@ -2669,7 +2748,7 @@ type ListPlansRequest struct {
 
 func (x *ListPlansRequest) Reset() {
 	*x = ListPlansRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +2760,7 @@ func (x *ListPlansRequest) String() string {
 func (*ListPlansRequest) ProtoMessage() {}
 
 func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +2773,7 @@ func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListPlansRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListPlansRequest) GetEnded() bool {
@@ -2720,7 +2799,7 @@ type ListPlansResponse struct {
 
 func (x *ListPlansResponse) Reset() {
 	*x = ListPlansResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +2811,7 @@ func (x *ListPlansResponse) String() string {
 func (*ListPlansResponse) ProtoMessage() {}
 
 func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +2824,7 @@ func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListPlansResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListPlansResponse) GetPlans() []*Plan {
@@ -2764,7 +2843,7 @@ type GetPlanRequest struct {
 
 func (x *GetPlanRequest) Reset() {
 	*x = GetPlanRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2776,7 +2855,7 @@ func (x *GetPlanRequest) String() string {
 func (*GetPlanRequest) ProtoMessage() {}
 
 func (x *GetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2789,7 +2868,7 @@ func (x *GetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanRequest.ProtoReflect.Descriptor instead.
 func (*GetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetPlanRequest) GetId() uint64 {
@@ -2808,7 +2887,7 @@ type CancelPlanRequest struct {
 
 func (x *CancelPlanRequest) Reset() {
 	*x = CancelPlanRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2820,7 +2899,7 @@ func (x *CancelPlanRequest) String() string {
 func (*CancelPlanRequest) ProtoMessage() {}
 
 func (x *CancelPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2833,7 +2912,7 @@ func (x *CancelPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelPlanRequest.ProtoReflect.Descriptor instead.
 func (*CancelPlanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CancelPlanRequest) GetId() uint64 {
@@ -2853,7 +2932,7 @@ type SplitShardResponse struct {
 
 func (x *SplitShardResponse) Reset() {
 	*x = SplitShardResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2865,7 +2944,7 @@ func (x *SplitShardResponse) String() string {
 func (*SplitShardResponse) ProtoMessage() {}
 
 func (x *SplitShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2878,7 +2957,7 @@ func (x *SplitShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShardResponse.ProtoReflect.Descriptor instead.
 func (*SplitShardResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SplitShardResponse) GetPlan() *Plan {
@@ -2898,7 +2977,7 @@ type MergeShardsResponse struct {
 
 func (x *MergeShardsResponse) Reset() {
 	*x = MergeShardsResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2910,7 +2989,7 @@ func (x *MergeShardsResponse) String() string {
 func (*MergeShardsResponse) ProtoMessage() {}
 
 func (x *MergeShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2923,7 +3002,7 @@ func (x *MergeShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShardsResponse.ProtoReflect.Descriptor instead.
 func (*MergeShardsResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MergeShardsResponse) GetPlan() *Plan {
@@ -2943,7 +3022,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2955,7 +3034,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2968,7 +3047,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MoveShardResponse) GetPlan() *Plan {
@@ -2988,7 +3067,7 @@ type GetPlanResponse struct {
 
 func (x *GetPlanResponse) Reset() {
 	*x = GetPlanResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3000,7 +3079,7 @@ func (x *GetPlanResponse) String() string {
 func (*GetPlanResponse) ProtoMessage() {}
 
 func (x *GetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3013,7 +3092,7 @@ func (x *GetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanResponse.ProtoReflect.Descriptor instead.
 func (*GetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetPlanResponse) GetPlan() *Plan {
@@ -3033,7 +3112,7 @@ type CancelPlanResponse struct {
 
 func (x *CancelPlanResponse) Reset() {
 	*x = CancelPlanResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3045,7 +3124,7 @@ func (x *CancelPlanResponse) String() string {
 func (*CancelPlanResponse) ProtoMessage() {}
 
 func (x *CancelPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3058,7 +3137,7 @@ func (x *CancelPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelPlanResponse.ProtoReflect.Descriptor instead.
 func (*CancelPlanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CancelPlanResponse) GetPlan() *Plan {
@@ -3091,7 +3170,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3103,7 +3182,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3116,7 +3195,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Plan) GetId() uint64 {
@@ -3194,7 +3273,7 @@ type InitClusterRequest struct {
 
 func (x *InitClusterRequest) Reset() {
 	*x = InitClusterRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3206,7 +3285,7 @@ func (x *InitClusterRequest) String() string {
 func (*InitClusterRequest) ProtoMessage() {}
 
 func (x *InitClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3219,7 +3298,7 @@ func (x *InitClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitClusterRequest.ProtoReflect.Descriptor instead.
 func (*InitClusterRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *InitClusterRequest) GetDryRun() bool {
@@ -3251,7 +3330,7 @@ type InitClusterResponse struct {
 
 func (x *InitClusterResponse) Reset() {
 	*x = InitClusterResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3342,7 @@ func (x *InitClusterResponse) String() string {
 func (*InitClusterResponse) ProtoMessage() {}
 
 func (x *InitClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3355,7 @@ func (x *InitClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitClusterResponse.ProtoReflect.Descriptor instead.
 func (*InitClusterResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *InitClusterResponse) GetClusterId() string {
@@ -3338,7 +3417,7 @@ type JoinClusterRequest struct {
 
 func (x *JoinClusterRequest) Reset() {
 	*x = JoinClusterRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3350,7 +3429,7 @@ func (x *JoinClusterRequest) String() string {
 func (*JoinClusterRequest) ProtoMessage() {}
 
 func (x *JoinClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3363,7 +3442,7 @@ func (x *JoinClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinClusterRequest.ProtoReflect.Descriptor instead.
 func (*JoinClusterRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *JoinClusterRequest) GetAddress() string {
@@ -3471,7 +3550,7 @@ type JoinClusterResponse struct {
 
 func (x *JoinClusterResponse) Reset() {
 	*x = JoinClusterResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3483,7 +3562,7 @@ func (x *JoinClusterResponse) String() string {
 func (*JoinClusterResponse) ProtoMessage() {}
 
 func (x *JoinClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3496,7 +3575,7 @@ func (x *JoinClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinClusterResponse.ProtoReflect.Descriptor instead.
 func (*JoinClusterResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *JoinClusterResponse) GetClusterId() string {
@@ -3569,7 +3648,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3581,7 +3660,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3594,7 +3673,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AddNodeRequest) GetAddress() string {
@@ -3649,7 +3728,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3661,7 +3740,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3674,7 +3753,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetNodeRequest) GetNode() uint32 {
@@ -3751,7 +3830,7 @@ type CordonHostRequest struct {
 
 func (x *CordonHostRequest) Reset() {
 	*x = CordonHostRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +3842,7 @@ func (x *CordonHostRequest) String() string {
 func (*CordonHostRequest) ProtoMessage() {}
 
 func (x *CordonHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +3855,7 @@ func (x *CordonHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonHostRequest.ProtoReflect.Descriptor instead.
 func (*CordonHostRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CordonHostRequest) GetHost() string {
@@ -3826,7 +3905,7 @@ type CordonHostResponse struct {
 
 func (x *CordonHostResponse) Reset() {
 	*x = CordonHostResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +3917,7 @@ func (x *CordonHostResponse) String() string {
 func (*CordonHostResponse) ProtoMessage() {}
 
 func (x *CordonHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +3930,7 @@ func (x *CordonHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonHostResponse.ProtoReflect.Descriptor instead.
 func (*CordonHostResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CordonHostResponse) GetNodes() []*Node {
@@ -3878,7 +3957,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3890,7 +3969,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3903,7 +3982,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RemoveNodeRequest) GetNode() uint32 {
@@ -3931,7 +4010,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3943,7 +4022,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3956,7 +4035,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *AddNodeResponse) GetNode() *Node {
@@ -3984,7 +4063,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3996,7 +4075,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4009,7 +4088,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetNodeResponse) GetNode() *Node {
@@ -4037,7 +4116,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4049,7 +4128,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4062,7 +4141,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RemoveNodeResponse) GetNode() *Node {
@@ -4134,14 +4213,17 @@ type Namespace struct {
 	// is the logical size. 0 if a node of an earlier release leads a shard.
 	MemoryBytes uint64 `protobuf:"varint,29,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// Only in backups.
-	DeviceRules   *DeviceRules `protobuf:"bytes,30,opt,name=device_rules,json=deviceRules,proto3" json:"device_rules,omitempty"`
+	DeviceRules *DeviceRules `protobuf:"bytes,30,opt,name=device_rules,json=deviceRules,proto3" json:"device_rules,omitempty"`
+	// Up to 8 paths of device documents, such as "reported/firmware", by which devices are found and counted without a
+	// scan. Labels need no entry. Needs feature level 8.
+	IndexedPaths  []string `protobuf:"bytes,31,rep,name=indexed_paths,json=indexedPaths,proto3" json:"indexed_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Namespace) Reset() {
 	*x = Namespace{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4153,7 +4235,7 @@ func (x *Namespace) String() string {
 func (*Namespace) ProtoMessage() {}
 
 func (x *Namespace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4166,7 +4248,7 @@ func (x *Namespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
 func (*Namespace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Namespace) GetName() string {
@@ -4316,6 +4398,13 @@ func (x *Namespace) GetDeviceRules() *DeviceRules {
 	return nil
 }
 
+func (x *Namespace) GetIndexedPaths() []string {
+	if x != nil {
+		return x.IndexedPaths
+	}
+	return nil
+}
+
 type ListNamespacesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4324,7 +4413,7 @@ type ListNamespacesRequest struct {
 
 func (x *ListNamespacesRequest) Reset() {
 	*x = ListNamespacesRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4336,7 +4425,7 @@ func (x *ListNamespacesRequest) String() string {
 func (*ListNamespacesRequest) ProtoMessage() {}
 
 func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4349,7 +4438,7 @@ func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamespacesRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 type ListNamespacesResponse struct {
@@ -4369,7 +4458,7 @@ type ListNamespacesResponse struct {
 
 func (x *ListNamespacesResponse) Reset() {
 	*x = ListNamespacesResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4470,7 @@ func (x *ListNamespacesResponse) String() string {
 func (*ListNamespacesResponse) ProtoMessage() {}
 
 func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4483,7 @@ func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamespacesResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListNamespacesResponse) GetNamespaces() []*Namespace {
@@ -4438,7 +4527,7 @@ type CreateNamespaceRequest struct {
 
 func (x *CreateNamespaceRequest) Reset() {
 	*x = CreateNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4450,7 +4539,7 @@ func (x *CreateNamespaceRequest) String() string {
 func (*CreateNamespaceRequest) ProtoMessage() {}
 
 func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4463,7 +4552,7 @@ func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CreateNamespaceRequest) GetNamespace() *Namespace {
@@ -4533,14 +4622,16 @@ type SetNamespaceRequest struct {
 	// As in Namespace. If absent, the setting is left unchanged.
 	Leases *bool `protobuf:"varint,13,opt,name=leases,proto3,oneof" json:"leases,omitempty"`
 	// As in Namespace. If absent, the setting is left unchanged.
-	Uncompressed  *bool `protobuf:"varint,14,opt,name=uncompressed,proto3,oneof" json:"uncompressed,omitempty"`
+	Uncompressed *bool `protobuf:"varint,14,opt,name=uncompressed,proto3,oneof" json:"uncompressed,omitempty"`
+	// Replaces Namespace.indexed_paths. If absent, the setting is left unchanged.
+	IndexedPaths  *IndexedPaths `protobuf:"bytes,15,opt,name=indexed_paths,json=indexedPaths,proto3" json:"indexed_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetNamespaceRequest) Reset() {
 	*x = SetNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4552,7 +4643,7 @@ func (x *SetNamespaceRequest) String() string {
 func (*SetNamespaceRequest) ProtoMessage() {}
 
 func (x *SetNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4565,7 +4656,7 @@ func (x *SetNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*SetNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetNamespaceRequest) GetName() string {
@@ -4666,6 +4757,13 @@ func (x *SetNamespaceRequest) GetUncompressed() bool {
 	return false
 }
 
+func (x *SetNamespaceRequest) GetIndexedPaths() *IndexedPaths {
+	if x != nil {
+		return x.IndexedPaths
+	}
+	return nil
+}
+
 type DeleteNamespaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4678,7 +4776,7 @@ type DeleteNamespaceRequest struct {
 
 func (x *DeleteNamespaceRequest) Reset() {
 	*x = DeleteNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4690,7 +4788,7 @@ func (x *DeleteNamespaceRequest) String() string {
 func (*DeleteNamespaceRequest) ProtoMessage() {}
 
 func (x *DeleteNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4703,7 +4801,7 @@ func (x *DeleteNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DeleteNamespaceRequest) GetName() string {
@@ -4739,7 +4837,7 @@ type CreateNamespaceResponse struct {
 
 func (x *CreateNamespaceResponse) Reset() {
 	*x = CreateNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4751,7 +4849,7 @@ func (x *CreateNamespaceResponse) String() string {
 func (*CreateNamespaceResponse) ProtoMessage() {}
 
 func (x *CreateNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4764,7 +4862,7 @@ func (x *CreateNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateNamespaceResponse) GetNamespace() *Namespace {
@@ -4800,7 +4898,7 @@ type SetNamespaceResponse struct {
 
 func (x *SetNamespaceResponse) Reset() {
 	*x = SetNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4812,7 +4910,7 @@ func (x *SetNamespaceResponse) String() string {
 func (*SetNamespaceResponse) ProtoMessage() {}
 
 func (x *SetNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4825,7 +4923,7 @@ func (x *SetNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*SetNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetNamespaceResponse) GetNamespace() *Namespace {
@@ -4861,7 +4959,7 @@ type DeleteNamespaceResponse struct {
 
 func (x *DeleteNamespaceResponse) Reset() {
 	*x = DeleteNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4873,7 +4971,7 @@ func (x *DeleteNamespaceResponse) String() string {
 func (*DeleteNamespaceResponse) ProtoMessage() {}
 
 func (x *DeleteNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4886,7 +4984,7 @@ func (x *DeleteNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeleteNamespaceResponse) GetNamespace() *Namespace {
@@ -4937,7 +5035,7 @@ type Planning struct {
 
 func (x *Planning) Reset() {
 	*x = Planning{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4949,7 +5047,7 @@ func (x *Planning) String() string {
 func (*Planning) ProtoMessage() {}
 
 func (x *Planning) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4962,7 +5060,7 @@ func (x *Planning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Planning.ProtoReflect.Descriptor instead.
 func (*Planning) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Planning) GetPaused() []Planning_Policy {
@@ -5036,7 +5134,7 @@ type GetPlanningRequest struct {
 
 func (x *GetPlanningRequest) Reset() {
 	*x = GetPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5048,7 +5146,7 @@ func (x *GetPlanningRequest) String() string {
 func (*GetPlanningRequest) ProtoMessage() {}
 
 func (x *GetPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5061,7 +5159,7 @@ func (x *GetPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanningRequest.ProtoReflect.Descriptor instead.
 func (*GetPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 type SetPlanningRequest struct {
@@ -5077,7 +5175,7 @@ type SetPlanningRequest struct {
 
 func (x *SetPlanningRequest) Reset() {
 	*x = SetPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5089,7 +5187,7 @@ func (x *SetPlanningRequest) String() string {
 func (*SetPlanningRequest) ProtoMessage() {}
 
 func (x *SetPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5102,7 +5200,7 @@ func (x *SetPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanningRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetPlanningRequest) GetPause() []Planning_Policy {
@@ -5142,7 +5240,7 @@ type GetPlanningResponse struct {
 
 func (x *GetPlanningResponse) Reset() {
 	*x = GetPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5154,7 +5252,7 @@ func (x *GetPlanningResponse) String() string {
 func (*GetPlanningResponse) ProtoMessage() {}
 
 func (x *GetPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5167,7 +5265,7 @@ func (x *GetPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanningResponse.ProtoReflect.Descriptor instead.
 func (*GetPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetPlanningResponse) GetPlanning() *Planning {
@@ -5186,7 +5284,7 @@ type SetPlanningResponse struct {
 
 func (x *SetPlanningResponse) Reset() {
 	*x = SetPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5198,7 +5296,7 @@ func (x *SetPlanningResponse) String() string {
 func (*SetPlanningResponse) ProtoMessage() {}
 
 func (x *SetPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5211,7 +5309,7 @@ func (x *SetPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanningResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetPlanningResponse) GetPlanning() *Planning {
@@ -5229,7 +5327,7 @@ type ExplainPlanningRequest struct {
 
 func (x *ExplainPlanningRequest) Reset() {
 	*x = ExplainPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5241,7 +5339,7 @@ func (x *ExplainPlanningRequest) String() string {
 func (*ExplainPlanningRequest) ProtoMessage() {}
 
 func (x *ExplainPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5254,7 +5352,7 @@ func (x *ExplainPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlanningRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 type ExplainPlanningResponse struct {
@@ -5269,7 +5367,7 @@ type ExplainPlanningResponse struct {
 
 func (x *ExplainPlanningResponse) Reset() {
 	*x = ExplainPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5379,7 @@ func (x *ExplainPlanningResponse) String() string {
 func (*ExplainPlanningResponse) ProtoMessage() {}
 
 func (x *ExplainPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5392,7 @@ func (x *ExplainPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlanningResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ExplainPlanningResponse) GetProposals() []*Proposal {
@@ -5326,7 +5424,7 @@ type Proposal struct {
 
 func (x *Proposal) Reset() {
 	*x = Proposal{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5338,7 +5436,7 @@ func (x *Proposal) String() string {
 func (*Proposal) ProtoMessage() {}
 
 func (x *Proposal) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5351,7 +5449,7 @@ func (x *Proposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proposal.ProtoReflect.Descriptor instead.
 func (*Proposal) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Proposal) GetPolicy() Planning_Policy {
@@ -5397,7 +5495,7 @@ type GetUpgradeRequest struct {
 
 func (x *GetUpgradeRequest) Reset() {
 	*x = GetUpgradeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5409,7 +5507,7 @@ func (x *GetUpgradeRequest) String() string {
 func (*GetUpgradeRequest) ProtoMessage() {}
 
 func (x *GetUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5422,7 +5520,7 @@ func (x *GetUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*GetUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 type GetUpgradeResponse struct {
@@ -5434,7 +5532,7 @@ type GetUpgradeResponse struct {
 
 func (x *GetUpgradeResponse) Reset() {
 	*x = GetUpgradeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5446,7 +5544,7 @@ func (x *GetUpgradeResponse) String() string {
 func (*GetUpgradeResponse) ProtoMessage() {}
 
 func (x *GetUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5459,7 +5557,7 @@ func (x *GetUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*GetUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetUpgradeResponse) GetUpgrade() *Upgrade {
@@ -5477,7 +5575,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5489,7 +5587,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5502,7 +5600,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -5517,7 +5615,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5529,7 +5627,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5542,7 +5640,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *FinalizeUpgradeResponse) GetUpgrade() *Upgrade {
@@ -5581,7 +5679,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5593,7 +5691,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5606,7 +5704,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{70}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Upgrade) GetActiveLevel() uint32 {
@@ -5675,7 +5773,7 @@ type UpgradeNode struct {
 
 func (x *UpgradeNode) Reset() {
 	*x = UpgradeNode{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[71]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5687,7 +5785,7 @@ func (x *UpgradeNode) String() string {
 func (*UpgradeNode) ProtoMessage() {}
 
 func (x *UpgradeNode) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[71]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5700,7 +5798,7 @@ func (x *UpgradeNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeNode.ProtoReflect.Descriptor instead.
 func (*UpgradeNode) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{71}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *UpgradeNode) GetId() uint32 {
@@ -5755,7 +5853,7 @@ type ListReplicasResponse_Figures struct {
 
 func (x *ListReplicasResponse_Figures) Reset() {
 	*x = ListReplicasResponse_Figures{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[75]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5767,7 +5865,7 @@ func (x *ListReplicasResponse_Figures) String() string {
 func (*ListReplicasResponse_Figures) ProtoMessage() {}
 
 func (x *ListReplicasResponse_Figures) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[75]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5804,7 +5902,7 @@ type NamespaceCounts_Refusals struct {
 
 func (x *NamespaceCounts_Refusals) Reset() {
 	*x = NamespaceCounts_Refusals{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[78]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5816,7 +5914,7 @@ func (x *NamespaceCounts_Refusals) String() string {
 func (*NamespaceCounts_Refusals) ProtoMessage() {}
 
 func (x *NamespaceCounts_Refusals) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[78]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5829,7 +5927,7 @@ func (x *NamespaceCounts_Refusals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceCounts_Refusals.ProtoReflect.Descriptor instead.
 func (*NamespaceCounts_Refusals) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{15, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{16, 0}
 }
 
 func (x *NamespaceCounts_Refusals) GetReason() string {
@@ -6003,14 +6101,20 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"w\n" +
 	"\x1bGetNamespaceFiguresResponse\x12.\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x18.holdfast.v1.NodeFiguresR\x05nodes\x12(\n" +
-	"\x10latency_bounds_s\x18\x02 \x03(\x01R\x0elatencyBoundsS\"\xe7\x01\n" +
+	"\x10latency_bounds_s\x18\x02 \x03(\x01R\x0elatencyBoundsS\"\x98\x02\n" +
 	"\vNodeFigures\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x122\n" +
 	"\x05total\x18\x03 \x01(\v2\x1c.holdfast.v1.NamespaceCountsR\x05total\x126\n" +
 	"\aearlier\x18\x04 \x01(\v2\x1c.holdfast.v1.NamespaceCountsR\aearlier\x12$\n" +
 	"\x0eearlier_ms_ago\x18\x05 \x01(\x04R\fearlierMsAgo\x12\x18\n" +
-	"\awatches\x18\x06 \x01(\x04R\awatches\"\x9f\x04\n" +
+	"\awatches\x18\x06 \x01(\x04R\awatches\x12/\n" +
+	"\x05index\x18\a \x01(\v2\x19.holdfast.v1.IndexFiguresR\x05index\"}\n" +
+	"\fIndexFigures\x12!\n" +
+	"\fmemory_bytes\x18\x01 \x01(\x04R\vmemoryBytes\x12\x14\n" +
+	"\x05ready\x18\x02 \x01(\rR\x05ready\x12\x1a\n" +
+	"\bbuilding\x18\x03 \x01(\rR\bbuilding\x12\x18\n" +
+	"\adropped\x18\x04 \x01(\rR\adropped\"\x9f\x04\n" +
 	"\x0fNamespaceCounts\x12\x14\n" +
 	"\x05reads\x18\x01 \x03(\x04R\x05reads\x12\x16\n" +
 	"\x06writes\x18\x02 \x03(\x04R\x06writes\x12\x1d\n" +
@@ -6218,7 +6322,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"]\n" +
 	"\x12RemoveNodeResponse\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.holdfast.v1.NodeR\x04node\x12 \n" +
-	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xc6\x06\n" +
+	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xeb\x06\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04R\vbudgetBytes\x12;\n" +
@@ -6243,7 +6347,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x06leases\x18\x1b \x01(\bR\x06leases\x12\"\n" +
 	"\funcompressed\x18\x1c \x01(\bR\funcompressed\x12!\n" +
 	"\fmemory_bytes\x18\x1d \x01(\x04R\vmemoryBytes\x12;\n" +
-	"\fdevice_rules\x18\x1e \x01(\v2\x18.holdfast.v1.DeviceRulesR\vdeviceRules\"N\n" +
+	"\fdevice_rules\x18\x1e \x01(\v2\x18.holdfast.v1.DeviceRulesR\vdeviceRules\x12#\n" +
+	"\rindexed_paths\x18\x1f \x03(\tR\findexedPaths\"N\n" +
 	"\bEviction\x12\x18\n" +
 	"\x14EVICTION_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eEVICTION_CLOCK\x10\x01\x12\x14\n" +
@@ -6261,7 +6366,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x04cuts\x18\x03 \x03(\fR\x04cuts\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1b\n" +
 	"\tcuts_text\x18\x05 \x03(\tR\bcutsText\x12$\n" +
-	"\x0eshard_per_node\x18\x06 \x01(\bR\fshardPerNode\"\x83\x05\n" +
+	"\x0eshard_per_node\x18\x06 \x01(\bR\fshardPerNode\"\xc3\x05\n" +
 	"\x13SetNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04H\x00R\vbudgetBytes\x88\x01\x01\x12;\n" +
@@ -6279,7 +6384,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\rdrop_consumer\x18\v \x01(\tR\fdropConsumer\x12'\n" +
 	"\x0fdiscard_changes\x18\f \x01(\bR\x0ediscardChanges\x12\x1b\n" +
 	"\x06leases\x18\r \x01(\bH\x03R\x06leases\x88\x01\x01\x12'\n" +
-	"\funcompressed\x18\x0e \x01(\bH\x04R\funcompressed\x88\x01\x01B\x0f\n" +
+	"\funcompressed\x18\x0e \x01(\bH\x04R\funcompressed\x88\x01\x01\x12>\n" +
+	"\rindexed_paths\x18\x0f \x01(\v2\x19.holdfast.v1.IndexedPathsR\findexedPathsB\x0f\n" +
 	"\r_budget_bytesB\r\n" +
 	"\v_strict_ttlB\v\n" +
 	"\t_replicasB\t\n" +
@@ -6418,7 +6524,7 @@ func file_holdfast_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_holdfast_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_holdfast_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_holdfast_v1_placement_proto_goTypes = []any{
 	(Node_State)(0),                      // 0: holdfast.v1.Node.State
 	(ListReplicasRequest_Digests)(0),     // 1: holdfast.v1.ListReplicasRequest.Digests
@@ -6442,221 +6548,225 @@ var file_holdfast_v1_placement_proto_goTypes = []any{
 	(*GetNamespaceFiguresRequest)(nil),   // 19: holdfast.v1.GetNamespaceFiguresRequest
 	(*GetNamespaceFiguresResponse)(nil),  // 20: holdfast.v1.GetNamespaceFiguresResponse
 	(*NodeFigures)(nil),                  // 21: holdfast.v1.NodeFigures
-	(*NamespaceCounts)(nil),              // 22: holdfast.v1.NamespaceCounts
-	(*GetReadSampleRequest)(nil),         // 23: holdfast.v1.GetReadSampleRequest
-	(*GetReadSampleResponse)(nil),        // 24: holdfast.v1.GetReadSampleResponse
-	(*SampleChunk)(nil),                  // 25: holdfast.v1.SampleChunk
-	(*SampledShard)(nil),                 // 26: holdfast.v1.SampledShard
-	(*TransferLeaderRequest)(nil),        // 27: holdfast.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),       // 28: holdfast.v1.TransferLeaderResponse
-	(*WatchMapRequest)(nil),              // 29: holdfast.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),             // 30: holdfast.v1.WatchMapResponse
-	(*SplitShardRequest)(nil),            // 31: holdfast.v1.SplitShardRequest
-	(*MergeShardsRequest)(nil),           // 32: holdfast.v1.MergeShardsRequest
-	(*MoveShardRequest)(nil),             // 33: holdfast.v1.MoveShardRequest
-	(*ListPlansRequest)(nil),             // 34: holdfast.v1.ListPlansRequest
-	(*ListPlansResponse)(nil),            // 35: holdfast.v1.ListPlansResponse
-	(*GetPlanRequest)(nil),               // 36: holdfast.v1.GetPlanRequest
-	(*CancelPlanRequest)(nil),            // 37: holdfast.v1.CancelPlanRequest
-	(*SplitShardResponse)(nil),           // 38: holdfast.v1.SplitShardResponse
-	(*MergeShardsResponse)(nil),          // 39: holdfast.v1.MergeShardsResponse
-	(*MoveShardResponse)(nil),            // 40: holdfast.v1.MoveShardResponse
-	(*GetPlanResponse)(nil),              // 41: holdfast.v1.GetPlanResponse
-	(*CancelPlanResponse)(nil),           // 42: holdfast.v1.CancelPlanResponse
-	(*Plan)(nil),                         // 43: holdfast.v1.Plan
-	(*InitClusterRequest)(nil),           // 44: holdfast.v1.InitClusterRequest
-	(*InitClusterResponse)(nil),          // 45: holdfast.v1.InitClusterResponse
-	(*JoinClusterRequest)(nil),           // 46: holdfast.v1.JoinClusterRequest
-	(*JoinClusterResponse)(nil),          // 47: holdfast.v1.JoinClusterResponse
-	(*AddNodeRequest)(nil),               // 48: holdfast.v1.AddNodeRequest
-	(*SetNodeRequest)(nil),               // 49: holdfast.v1.SetNodeRequest
-	(*CordonHostRequest)(nil),            // 50: holdfast.v1.CordonHostRequest
-	(*CordonHostResponse)(nil),           // 51: holdfast.v1.CordonHostResponse
-	(*RemoveNodeRequest)(nil),            // 52: holdfast.v1.RemoveNodeRequest
-	(*AddNodeResponse)(nil),              // 53: holdfast.v1.AddNodeResponse
-	(*SetNodeResponse)(nil),              // 54: holdfast.v1.SetNodeResponse
-	(*RemoveNodeResponse)(nil),           // 55: holdfast.v1.RemoveNodeResponse
-	(*Namespace)(nil),                    // 56: holdfast.v1.Namespace
-	(*ListNamespacesRequest)(nil),        // 57: holdfast.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 58: holdfast.v1.ListNamespacesResponse
-	(*CreateNamespaceRequest)(nil),       // 59: holdfast.v1.CreateNamespaceRequest
-	(*SetNamespaceRequest)(nil),          // 60: holdfast.v1.SetNamespaceRequest
-	(*DeleteNamespaceRequest)(nil),       // 61: holdfast.v1.DeleteNamespaceRequest
-	(*CreateNamespaceResponse)(nil),      // 62: holdfast.v1.CreateNamespaceResponse
-	(*SetNamespaceResponse)(nil),         // 63: holdfast.v1.SetNamespaceResponse
-	(*DeleteNamespaceResponse)(nil),      // 64: holdfast.v1.DeleteNamespaceResponse
-	(*Planning)(nil),                     // 65: holdfast.v1.Planning
-	(*GetPlanningRequest)(nil),           // 66: holdfast.v1.GetPlanningRequest
-	(*SetPlanningRequest)(nil),           // 67: holdfast.v1.SetPlanningRequest
-	(*GetPlanningResponse)(nil),          // 68: holdfast.v1.GetPlanningResponse
-	(*SetPlanningResponse)(nil),          // 69: holdfast.v1.SetPlanningResponse
-	(*ExplainPlanningRequest)(nil),       // 70: holdfast.v1.ExplainPlanningRequest
-	(*ExplainPlanningResponse)(nil),      // 71: holdfast.v1.ExplainPlanningResponse
-	(*Proposal)(nil),                     // 72: holdfast.v1.Proposal
-	(*GetUpgradeRequest)(nil),            // 73: holdfast.v1.GetUpgradeRequest
-	(*GetUpgradeResponse)(nil),           // 74: holdfast.v1.GetUpgradeResponse
-	(*FinalizeUpgradeRequest)(nil),       // 75: holdfast.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil),      // 76: holdfast.v1.FinalizeUpgradeResponse
-	(*Upgrade)(nil),                      // 77: holdfast.v1.Upgrade
-	(*UpgradeNode)(nil),                  // 78: holdfast.v1.UpgradeNode
-	nil,                                  // 79: holdfast.v1.Node.LabelsEntry
-	nil,                                  // 80: holdfast.v1.ListReplicasRequest.DigestAtEntry
-	nil,                                  // 81: holdfast.v1.ListReplicasResponse.OwnProblemsEntry
-	(*ListReplicasResponse_Figures)(nil), // 82: holdfast.v1.ListReplicasResponse.Figures
-	nil,                                  // 83: holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
-	nil,                                  // 84: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
-	(*NamespaceCounts_Refusals)(nil),     // 85: holdfast.v1.NamespaceCounts.Refusals
-	nil,                                  // 86: holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
-	nil,                                  // 87: holdfast.v1.SampleChunk.ShardsEntry
-	nil,                                  // 88: holdfast.v1.JoinClusterRequest.LabelsEntry
-	nil,                                  // 89: holdfast.v1.AddNodeRequest.LabelsEntry
-	nil,                                  // 90: holdfast.v1.SetNodeRequest.SetLabelsEntry
-	(*ShardMap)(nil),                     // 91: holdfast.v1.ShardMap
-	(*Shard)(nil),                        // 92: holdfast.v1.Shard
-	(*Replica)(nil),                      // 93: holdfast.v1.Replica
-	(*NamespaceLimits)(nil),              // 94: holdfast.v1.NamespaceLimits
-	(*Consumer)(nil),                     // 95: holdfast.v1.Consumer
-	(*Mirror)(nil),                       // 96: holdfast.v1.Mirror
-	(*DeviceRules)(nil),                  // 97: holdfast.v1.DeviceRules
+	(*IndexFigures)(nil),                 // 22: holdfast.v1.IndexFigures
+	(*NamespaceCounts)(nil),              // 23: holdfast.v1.NamespaceCounts
+	(*GetReadSampleRequest)(nil),         // 24: holdfast.v1.GetReadSampleRequest
+	(*GetReadSampleResponse)(nil),        // 25: holdfast.v1.GetReadSampleResponse
+	(*SampleChunk)(nil),                  // 26: holdfast.v1.SampleChunk
+	(*SampledShard)(nil),                 // 27: holdfast.v1.SampledShard
+	(*TransferLeaderRequest)(nil),        // 28: holdfast.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),       // 29: holdfast.v1.TransferLeaderResponse
+	(*WatchMapRequest)(nil),              // 30: holdfast.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),             // 31: holdfast.v1.WatchMapResponse
+	(*SplitShardRequest)(nil),            // 32: holdfast.v1.SplitShardRequest
+	(*MergeShardsRequest)(nil),           // 33: holdfast.v1.MergeShardsRequest
+	(*MoveShardRequest)(nil),             // 34: holdfast.v1.MoveShardRequest
+	(*ListPlansRequest)(nil),             // 35: holdfast.v1.ListPlansRequest
+	(*ListPlansResponse)(nil),            // 36: holdfast.v1.ListPlansResponse
+	(*GetPlanRequest)(nil),               // 37: holdfast.v1.GetPlanRequest
+	(*CancelPlanRequest)(nil),            // 38: holdfast.v1.CancelPlanRequest
+	(*SplitShardResponse)(nil),           // 39: holdfast.v1.SplitShardResponse
+	(*MergeShardsResponse)(nil),          // 40: holdfast.v1.MergeShardsResponse
+	(*MoveShardResponse)(nil),            // 41: holdfast.v1.MoveShardResponse
+	(*GetPlanResponse)(nil),              // 42: holdfast.v1.GetPlanResponse
+	(*CancelPlanResponse)(nil),           // 43: holdfast.v1.CancelPlanResponse
+	(*Plan)(nil),                         // 44: holdfast.v1.Plan
+	(*InitClusterRequest)(nil),           // 45: holdfast.v1.InitClusterRequest
+	(*InitClusterResponse)(nil),          // 46: holdfast.v1.InitClusterResponse
+	(*JoinClusterRequest)(nil),           // 47: holdfast.v1.JoinClusterRequest
+	(*JoinClusterResponse)(nil),          // 48: holdfast.v1.JoinClusterResponse
+	(*AddNodeRequest)(nil),               // 49: holdfast.v1.AddNodeRequest
+	(*SetNodeRequest)(nil),               // 50: holdfast.v1.SetNodeRequest
+	(*CordonHostRequest)(nil),            // 51: holdfast.v1.CordonHostRequest
+	(*CordonHostResponse)(nil),           // 52: holdfast.v1.CordonHostResponse
+	(*RemoveNodeRequest)(nil),            // 53: holdfast.v1.RemoveNodeRequest
+	(*AddNodeResponse)(nil),              // 54: holdfast.v1.AddNodeResponse
+	(*SetNodeResponse)(nil),              // 55: holdfast.v1.SetNodeResponse
+	(*RemoveNodeResponse)(nil),           // 56: holdfast.v1.RemoveNodeResponse
+	(*Namespace)(nil),                    // 57: holdfast.v1.Namespace
+	(*ListNamespacesRequest)(nil),        // 58: holdfast.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 59: holdfast.v1.ListNamespacesResponse
+	(*CreateNamespaceRequest)(nil),       // 60: holdfast.v1.CreateNamespaceRequest
+	(*SetNamespaceRequest)(nil),          // 61: holdfast.v1.SetNamespaceRequest
+	(*DeleteNamespaceRequest)(nil),       // 62: holdfast.v1.DeleteNamespaceRequest
+	(*CreateNamespaceResponse)(nil),      // 63: holdfast.v1.CreateNamespaceResponse
+	(*SetNamespaceResponse)(nil),         // 64: holdfast.v1.SetNamespaceResponse
+	(*DeleteNamespaceResponse)(nil),      // 65: holdfast.v1.DeleteNamespaceResponse
+	(*Planning)(nil),                     // 66: holdfast.v1.Planning
+	(*GetPlanningRequest)(nil),           // 67: holdfast.v1.GetPlanningRequest
+	(*SetPlanningRequest)(nil),           // 68: holdfast.v1.SetPlanningRequest
+	(*GetPlanningResponse)(nil),          // 69: holdfast.v1.GetPlanningResponse
+	(*SetPlanningResponse)(nil),          // 70: holdfast.v1.SetPlanningResponse
+	(*ExplainPlanningRequest)(nil),       // 71: holdfast.v1.ExplainPlanningRequest
+	(*ExplainPlanningResponse)(nil),      // 72: holdfast.v1.ExplainPlanningResponse
+	(*Proposal)(nil),                     // 73: holdfast.v1.Proposal
+	(*GetUpgradeRequest)(nil),            // 74: holdfast.v1.GetUpgradeRequest
+	(*GetUpgradeResponse)(nil),           // 75: holdfast.v1.GetUpgradeResponse
+	(*FinalizeUpgradeRequest)(nil),       // 76: holdfast.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil),      // 77: holdfast.v1.FinalizeUpgradeResponse
+	(*Upgrade)(nil),                      // 78: holdfast.v1.Upgrade
+	(*UpgradeNode)(nil),                  // 79: holdfast.v1.UpgradeNode
+	nil,                                  // 80: holdfast.v1.Node.LabelsEntry
+	nil,                                  // 81: holdfast.v1.ListReplicasRequest.DigestAtEntry
+	nil,                                  // 82: holdfast.v1.ListReplicasResponse.OwnProblemsEntry
+	(*ListReplicasResponse_Figures)(nil), // 83: holdfast.v1.ListReplicasResponse.Figures
+	nil,                                  // 84: holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
+	nil,                                  // 85: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
+	(*NamespaceCounts_Refusals)(nil),     // 86: holdfast.v1.NamespaceCounts.Refusals
+	nil,                                  // 87: holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
+	nil,                                  // 88: holdfast.v1.SampleChunk.ShardsEntry
+	nil,                                  // 89: holdfast.v1.JoinClusterRequest.LabelsEntry
+	nil,                                  // 90: holdfast.v1.AddNodeRequest.LabelsEntry
+	nil,                                  // 91: holdfast.v1.SetNodeRequest.SetLabelsEntry
+	(*ShardMap)(nil),                     // 92: holdfast.v1.ShardMap
+	(*Shard)(nil),                        // 93: holdfast.v1.Shard
+	(*Replica)(nil),                      // 94: holdfast.v1.Replica
+	(*NamespaceLimits)(nil),              // 95: holdfast.v1.NamespaceLimits
+	(*Consumer)(nil),                     // 96: holdfast.v1.Consumer
+	(*Mirror)(nil),                       // 97: holdfast.v1.Mirror
+	(*DeviceRules)(nil),                  // 98: holdfast.v1.DeviceRules
+	(*IndexedPaths)(nil),                 // 99: holdfast.v1.IndexedPaths
 }
 var file_holdfast_v1_placement_proto_depIdxs = []int32{
-	91,  // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
-	92,  // 1: holdfast.v1.GetMapResponse.placement:type_name -> holdfast.v1.Shard
+	92,  // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
+	93,  // 1: holdfast.v1.GetMapResponse.placement:type_name -> holdfast.v1.Shard
 	11,  // 2: holdfast.v1.ListNodesResponse.nodes:type_name -> holdfast.v1.Node
 	0,   // 3: holdfast.v1.Node.state:type_name -> holdfast.v1.Node.State
-	79,  // 4: holdfast.v1.Node.labels:type_name -> holdfast.v1.Node.LabelsEntry
+	80,  // 4: holdfast.v1.Node.labels:type_name -> holdfast.v1.Node.LabelsEntry
 	12,  // 5: holdfast.v1.Node.runs:type_name -> holdfast.v1.NodeRuns
 	1,   // 6: holdfast.v1.ListReplicasRequest.digests:type_name -> holdfast.v1.ListReplicasRequest.Digests
-	80,  // 7: holdfast.v1.ListReplicasRequest.digest_at:type_name -> holdfast.v1.ListReplicasRequest.DigestAtEntry
+	81,  // 7: holdfast.v1.ListReplicasRequest.digest_at:type_name -> holdfast.v1.ListReplicasRequest.DigestAtEntry
 	15,  // 8: holdfast.v1.ListReplicasResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
 	15,  // 9: holdfast.v1.ListReplicasResponse.placement:type_name -> holdfast.v1.ReplicaStatus
-	81,  // 10: holdfast.v1.ListReplicasResponse.own_problems:type_name -> holdfast.v1.ListReplicasResponse.OwnProblemsEntry
-	82,  // 11: holdfast.v1.ListReplicasResponse.figures:type_name -> holdfast.v1.ListReplicasResponse.Figures
+	82,  // 10: holdfast.v1.ListReplicasResponse.own_problems:type_name -> holdfast.v1.ListReplicasResponse.OwnProblemsEntry
+	83,  // 11: holdfast.v1.ListReplicasResponse.figures:type_name -> holdfast.v1.ListReplicasResponse.Figures
 	18,  // 12: holdfast.v1.ListReplicasResponse.hot_keys:type_name -> holdfast.v1.HotKey
-	83,  // 13: holdfast.v1.ListReplicasResponse.mirror_ages_s:type_name -> holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
+	84,  // 13: holdfast.v1.ListReplicasResponse.mirror_ages_s:type_name -> holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
 	12,  // 14: holdfast.v1.ListReplicasResponse.runs:type_name -> holdfast.v1.NodeRuns
-	92,  // 15: holdfast.v1.ReplicaStatus.shard:type_name -> holdfast.v1.Shard
+	93,  // 15: holdfast.v1.ReplicaStatus.shard:type_name -> holdfast.v1.Shard
 	2,   // 16: holdfast.v1.ReplicaStatus.role:type_name -> holdfast.v1.ReplicaStatus.Role
 	18,  // 17: holdfast.v1.ListHotKeysResponse.keys:type_name -> holdfast.v1.HotKey
 	21,  // 18: holdfast.v1.GetNamespaceFiguresResponse.nodes:type_name -> holdfast.v1.NodeFigures
-	22,  // 19: holdfast.v1.NodeFigures.total:type_name -> holdfast.v1.NamespaceCounts
-	22,  // 20: holdfast.v1.NodeFigures.earlier:type_name -> holdfast.v1.NamespaceCounts
-	85,  // 21: holdfast.v1.NamespaceCounts.refusals:type_name -> holdfast.v1.NamespaceCounts.Refusals
-	86,  // 22: holdfast.v1.NamespaceCounts.evictions_by_cause:type_name -> holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
-	25,  // 23: holdfast.v1.GetReadSampleResponse.chunks:type_name -> holdfast.v1.SampleChunk
-	87,  // 24: holdfast.v1.SampleChunk.shards:type_name -> holdfast.v1.SampleChunk.ShardsEntry
-	91,  // 25: holdfast.v1.WatchMapResponse.map:type_name -> holdfast.v1.ShardMap
-	43,  // 26: holdfast.v1.ListPlansResponse.plans:type_name -> holdfast.v1.Plan
-	43,  // 27: holdfast.v1.SplitShardResponse.plan:type_name -> holdfast.v1.Plan
-	43,  // 28: holdfast.v1.MergeShardsResponse.plan:type_name -> holdfast.v1.Plan
-	43,  // 29: holdfast.v1.MoveShardResponse.plan:type_name -> holdfast.v1.Plan
-	43,  // 30: holdfast.v1.GetPlanResponse.plan:type_name -> holdfast.v1.Plan
-	43,  // 31: holdfast.v1.CancelPlanResponse.plan:type_name -> holdfast.v1.Plan
-	3,   // 32: holdfast.v1.Plan.kind:type_name -> holdfast.v1.Plan.Kind
-	4,   // 33: holdfast.v1.Plan.phase:type_name -> holdfast.v1.Plan.Phase
-	92,  // 34: holdfast.v1.Plan.sources:type_name -> holdfast.v1.Shard
-	92,  // 35: holdfast.v1.Plan.targets:type_name -> holdfast.v1.Shard
-	88,  // 36: holdfast.v1.JoinClusterRequest.labels:type_name -> holdfast.v1.JoinClusterRequest.LabelsEntry
-	11,  // 37: holdfast.v1.JoinClusterResponse.nodes:type_name -> holdfast.v1.Node
-	91,  // 38: holdfast.v1.JoinClusterResponse.map:type_name -> holdfast.v1.ShardMap
-	93,  // 39: holdfast.v1.JoinClusterResponse.placement:type_name -> holdfast.v1.Replica
-	89,  // 40: holdfast.v1.AddNodeRequest.labels:type_name -> holdfast.v1.AddNodeRequest.LabelsEntry
-	90,  // 41: holdfast.v1.SetNodeRequest.set_labels:type_name -> holdfast.v1.SetNodeRequest.SetLabelsEntry
-	11,  // 42: holdfast.v1.CordonHostResponse.nodes:type_name -> holdfast.v1.Node
-	11,  // 43: holdfast.v1.AddNodeResponse.node:type_name -> holdfast.v1.Node
-	11,  // 44: holdfast.v1.SetNodeResponse.node:type_name -> holdfast.v1.Node
-	11,  // 45: holdfast.v1.RemoveNodeResponse.node:type_name -> holdfast.v1.Node
-	5,   // 46: holdfast.v1.Namespace.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	94,  // 47: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
-	95,  // 48: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
-	96,  // 49: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
-	97,  // 50: holdfast.v1.Namespace.device_rules:type_name -> holdfast.v1.DeviceRules
-	56,  // 51: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
-	56,  // 52: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
-	5,   // 53: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	94,  // 54: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
-	95,  // 55: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
-	56,  // 56: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	56,  // 57: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	56,  // 58: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	6,   // 59: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
-	6,   // 60: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
-	6,   // 61: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
-	65,  // 62: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
-	65,  // 63: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	65,  // 64: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	72,  // 65: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
-	6,   // 66: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
-	43,  // 67: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
-	77,  // 68: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	77,  // 69: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	78,  // 70: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
-	84,  // 71: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
-	21,  // 72: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
-	26,  // 73: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
-	7,   // 74: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
-	9,   // 75: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
-	13,  // 76: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
-	16,  // 77: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
-	19,  // 78: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
-	23,  // 79: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
-	27,  // 80: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	29,  // 81: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
-	31,  // 82: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
-	32,  // 83: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
-	33,  // 84: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
-	34,  // 85: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
-	36,  // 86: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
-	37,  // 87: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
-	44,  // 88: holdfast.v1.Placement.InitCluster:input_type -> holdfast.v1.InitClusterRequest
-	46,  // 89: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
-	48,  // 90: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
-	49,  // 91: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
-	50,  // 92: holdfast.v1.Placement.CordonHost:input_type -> holdfast.v1.CordonHostRequest
-	52,  // 93: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	57,  // 94: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
-	59,  // 95: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
-	60,  // 96: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
-	61,  // 97: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
-	66,  // 98: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
-	67,  // 99: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
-	70,  // 100: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
-	73,  // 101: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
-	75,  // 102: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	8,   // 103: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
-	10,  // 104: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
-	14,  // 105: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
-	17,  // 106: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
-	20,  // 107: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
-	24,  // 108: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
-	28,  // 109: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	30,  // 110: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
-	38,  // 111: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
-	39,  // 112: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
-	40,  // 113: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
-	35,  // 114: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
-	41,  // 115: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
-	42,  // 116: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
-	45,  // 117: holdfast.v1.Placement.InitCluster:output_type -> holdfast.v1.InitClusterResponse
-	47,  // 118: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
-	53,  // 119: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
-	54,  // 120: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
-	51,  // 121: holdfast.v1.Placement.CordonHost:output_type -> holdfast.v1.CordonHostResponse
-	55,  // 122: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	58,  // 123: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
-	62,  // 124: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
-	63,  // 125: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
-	64,  // 126: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
-	68,  // 127: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
-	69,  // 128: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
-	71,  // 129: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
-	74,  // 130: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
-	76,  // 131: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	103, // [103:132] is the sub-list for method output_type
-	74,  // [74:103] is the sub-list for method input_type
-	74,  // [74:74] is the sub-list for extension type_name
-	74,  // [74:74] is the sub-list for extension extendee
-	0,   // [0:74] is the sub-list for field type_name
+	23,  // 19: holdfast.v1.NodeFigures.total:type_name -> holdfast.v1.NamespaceCounts
+	23,  // 20: holdfast.v1.NodeFigures.earlier:type_name -> holdfast.v1.NamespaceCounts
+	22,  // 21: holdfast.v1.NodeFigures.index:type_name -> holdfast.v1.IndexFigures
+	86,  // 22: holdfast.v1.NamespaceCounts.refusals:type_name -> holdfast.v1.NamespaceCounts.Refusals
+	87,  // 23: holdfast.v1.NamespaceCounts.evictions_by_cause:type_name -> holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
+	26,  // 24: holdfast.v1.GetReadSampleResponse.chunks:type_name -> holdfast.v1.SampleChunk
+	88,  // 25: holdfast.v1.SampleChunk.shards:type_name -> holdfast.v1.SampleChunk.ShardsEntry
+	92,  // 26: holdfast.v1.WatchMapResponse.map:type_name -> holdfast.v1.ShardMap
+	44,  // 27: holdfast.v1.ListPlansResponse.plans:type_name -> holdfast.v1.Plan
+	44,  // 28: holdfast.v1.SplitShardResponse.plan:type_name -> holdfast.v1.Plan
+	44,  // 29: holdfast.v1.MergeShardsResponse.plan:type_name -> holdfast.v1.Plan
+	44,  // 30: holdfast.v1.MoveShardResponse.plan:type_name -> holdfast.v1.Plan
+	44,  // 31: holdfast.v1.GetPlanResponse.plan:type_name -> holdfast.v1.Plan
+	44,  // 32: holdfast.v1.CancelPlanResponse.plan:type_name -> holdfast.v1.Plan
+	3,   // 33: holdfast.v1.Plan.kind:type_name -> holdfast.v1.Plan.Kind
+	4,   // 34: holdfast.v1.Plan.phase:type_name -> holdfast.v1.Plan.Phase
+	93,  // 35: holdfast.v1.Plan.sources:type_name -> holdfast.v1.Shard
+	93,  // 36: holdfast.v1.Plan.targets:type_name -> holdfast.v1.Shard
+	89,  // 37: holdfast.v1.JoinClusterRequest.labels:type_name -> holdfast.v1.JoinClusterRequest.LabelsEntry
+	11,  // 38: holdfast.v1.JoinClusterResponse.nodes:type_name -> holdfast.v1.Node
+	92,  // 39: holdfast.v1.JoinClusterResponse.map:type_name -> holdfast.v1.ShardMap
+	94,  // 40: holdfast.v1.JoinClusterResponse.placement:type_name -> holdfast.v1.Replica
+	90,  // 41: holdfast.v1.AddNodeRequest.labels:type_name -> holdfast.v1.AddNodeRequest.LabelsEntry
+	91,  // 42: holdfast.v1.SetNodeRequest.set_labels:type_name -> holdfast.v1.SetNodeRequest.SetLabelsEntry
+	11,  // 43: holdfast.v1.CordonHostResponse.nodes:type_name -> holdfast.v1.Node
+	11,  // 44: holdfast.v1.AddNodeResponse.node:type_name -> holdfast.v1.Node
+	11,  // 45: holdfast.v1.SetNodeResponse.node:type_name -> holdfast.v1.Node
+	11,  // 46: holdfast.v1.RemoveNodeResponse.node:type_name -> holdfast.v1.Node
+	5,   // 47: holdfast.v1.Namespace.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	95,  // 48: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
+	96,  // 49: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
+	97,  // 50: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
+	98,  // 51: holdfast.v1.Namespace.device_rules:type_name -> holdfast.v1.DeviceRules
+	57,  // 52: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
+	57,  // 53: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
+	5,   // 54: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	95,  // 55: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
+	96,  // 56: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
+	99,  // 57: holdfast.v1.SetNamespaceRequest.indexed_paths:type_name -> holdfast.v1.IndexedPaths
+	57,  // 58: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	57,  // 59: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	57,  // 60: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	6,   // 61: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
+	6,   // 62: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
+	6,   // 63: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
+	66,  // 64: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
+	66,  // 65: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	66,  // 66: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	73,  // 67: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
+	6,   // 68: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
+	44,  // 69: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
+	78,  // 70: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	78,  // 71: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	79,  // 72: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
+	85,  // 73: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
+	21,  // 74: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
+	27,  // 75: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
+	7,   // 76: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
+	9,   // 77: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
+	13,  // 78: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
+	16,  // 79: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
+	19,  // 80: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
+	24,  // 81: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
+	28,  // 82: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	30,  // 83: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
+	32,  // 84: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
+	33,  // 85: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
+	34,  // 86: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
+	35,  // 87: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
+	37,  // 88: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
+	38,  // 89: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
+	45,  // 90: holdfast.v1.Placement.InitCluster:input_type -> holdfast.v1.InitClusterRequest
+	47,  // 91: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
+	49,  // 92: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
+	50,  // 93: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
+	51,  // 94: holdfast.v1.Placement.CordonHost:input_type -> holdfast.v1.CordonHostRequest
+	53,  // 95: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	58,  // 96: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
+	60,  // 97: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
+	61,  // 98: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
+	62,  // 99: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
+	67,  // 100: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
+	68,  // 101: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
+	71,  // 102: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
+	74,  // 103: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
+	76,  // 104: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	8,   // 105: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
+	10,  // 106: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
+	14,  // 107: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
+	17,  // 108: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
+	20,  // 109: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
+	25,  // 110: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
+	29,  // 111: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	31,  // 112: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
+	39,  // 113: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
+	40,  // 114: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
+	41,  // 115: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
+	36,  // 116: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
+	42,  // 117: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
+	43,  // 118: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
+	46,  // 119: holdfast.v1.Placement.InitCluster:output_type -> holdfast.v1.InitClusterResponse
+	48,  // 120: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
+	54,  // 121: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
+	55,  // 122: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
+	52,  // 123: holdfast.v1.Placement.CordonHost:output_type -> holdfast.v1.CordonHostResponse
+	56,  // 124: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	59,  // 125: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
+	63,  // 126: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
+	64,  // 127: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
+	65,  // 128: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
+	69,  // 129: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
+	70,  // 130: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
+	72,  // 131: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
+	75,  // 132: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
+	77,  // 133: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	105, // [105:134] is the sub-list for method output_type
+	76,  // [76:105] is the sub-list for method input_type
+	76,  // [76:76] is the sub-list for extension type_name
+	76,  // [76:76] is the sub-list for extension extendee
+	0,   // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_placement_proto_init() }
@@ -6668,23 +6778,23 @@ func file_holdfast_v1_placement_proto_init() {
 	file_holdfast_v1_types_proto_init()
 	file_holdfast_v1_placement_proto_msgTypes[4].OneofWrappers = []any{}
 	file_holdfast_v1_placement_proto_msgTypes[7].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[24].OneofWrappers = []any{
+	file_holdfast_v1_placement_proto_msgTypes[25].OneofWrappers = []any{
 		(*SplitShardRequest_Key)(nil),
 		(*SplitShardRequest_Middle)(nil),
 		(*SplitShardRequest_ByLoad)(nil),
 		(*SplitShardRequest_Place)(nil),
 		(*SplitShardRequest_KeyText)(nil),
 	}
-	file_holdfast_v1_placement_proto_msgTypes[42].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[53].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[71].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[43].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[54].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[72].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_placement_proto_rawDesc), len(file_holdfast_v1_placement_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   84,
+			NumMessages:   85,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -948,11 +948,15 @@ type RolloutsSurveyRequest struct {
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The `next` of the previous page.
 	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
-	// For workers: only the waiting devices up to this rank. The most recently heard devices have the lowest ranks, and
-	// devices that already report the values have 65536. Default: all devices.
+	// For workers: only the waiting and refused devices up to this rank. The most recently heard devices have the lowest
+	// ranks, and devices that already report the values have 65536. Default: all devices.
 	RankMax *uint32 `protobuf:"varint,6,opt,name=rank_max,json=rankMax,proto3,oneof" json:"rank_max,omitempty"`
 	// For workers: as in DevicesFindRequest. It is ignored if the plan lists its devices.
-	Until         []byte `protobuf:"bytes,7,opt,name=until,proto3" json:"until,omitempty"`
+	Until []byte `protobuf:"bytes,7,opt,name=until,proto3" json:"until,omitempty"`
+	// From feature level 8: only the devices that the rollout has written, which is much quicker in a large selection.
+	OnlyMarked bool `protobuf:"varint,8,opt,name=only_marked,json=onlyMarked,proto3" json:"only_marked,omitempty"`
+	// For workers, from feature level 8: only these devices, at most 1000.
+	Devices       []string `protobuf:"bytes,9,rep,name=devices,proto3" json:"devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1036,7 +1040,21 @@ func (x *RolloutsSurveyRequest) GetUntil() []byte {
 	return nil
 }
 
-// A page also ends after 2000 examined keys or one second, so an empty page need not be the last.
+func (x *RolloutsSurveyRequest) GetOnlyMarked() bool {
+	if x != nil {
+		return x.OnlyMarked
+	}
+	return false
+}
+
+func (x *RolloutsSurveyRequest) GetDevices() []string {
+	if x != nil {
+		return x.Devices
+	}
+	return nil
+}
+
+// A page also ends after about 2000 devices or one second, so an empty page need not be the last.
 type RolloutsSurveyResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Devices []*RolloutDevice       `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
@@ -1049,7 +1067,11 @@ type RolloutsSurveyResponse struct {
 	// For workers: the highest step that has written one of these devices, or 0 if none has.
 	Step uint64 `protobuf:"varint,5,opt,name=step,proto3" json:"step,omitempty"`
 	// For workers: how many of the `kept` devices are bad. The others are unknown.
-	KeptBad       uint64 `protobuf:"varint,6,opt,name=kept_bad,json=keptBad,proto3" json:"kept_bad,omitempty"`
+	KeptBad uint64 `protobuf:"varint,6,opt,name=kept_bad,json=keptBad,proto3" json:"kept_bad,omitempty"`
+	// For workers: the part of `counts` that the rollout has never written.
+	Unmarked map[string]uint64 `protobuf:"bytes,7,rep,name=unmarked,proto3" json:"unmarked,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can.
+	DueMs         uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1122,6 +1144,20 @@ func (x *RolloutsSurveyResponse) GetStep() uint64 {
 func (x *RolloutsSurveyResponse) GetKeptBad() uint64 {
 	if x != nil {
 		return x.KeptBad
+	}
+	return 0
+}
+
+func (x *RolloutsSurveyResponse) GetUnmarked() map[string]uint64 {
+	if x != nil {
+		return x.Unmarked
+	}
+	return nil
+}
+
+func (x *RolloutsSurveyResponse) GetDueMs() uint64 {
+	if x != nil {
+		return x.DueMs
 	}
 	return 0
 }
@@ -1338,7 +1374,7 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\vACTION_UNDO\x10\x04B\x10\n" +
 	"\x0e_if_created_ms\"H\n" +
 	"\x16RolloutsChangeResponse\x12.\n" +
-	"\arollout\x18\x01 \x01(\v2\x14.holdfast.v1.RolloutR\arollout\"\xd2\x01\n" +
+	"\arollout\x18\x01 \x01(\v2\x14.holdfast.v1.RolloutR\arollout\"\x8d\x02\n" +
 	"\x15RolloutsSurveyRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -1346,16 +1382,24 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04page\x18\x05 \x01(\fR\x04page\x12\x1e\n" +
 	"\brank_max\x18\x06 \x01(\rH\x00R\arankMax\x88\x01\x01\x12\x14\n" +
-	"\x05until\x18\a \x01(\fR\x05untilB\v\n" +
-	"\t_rank_max\"\xac\x02\n" +
+	"\x05until\x18\a \x01(\fR\x05until\x12\x1f\n" +
+	"\vonly_marked\x18\b \x01(\bR\n" +
+	"onlyMarked\x12\x18\n" +
+	"\adevices\x18\t \x03(\tR\adevicesB\v\n" +
+	"\t_rank_max\"\xcf\x03\n" +
 	"\x16RolloutsSurveyResponse\x124\n" +
 	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\x12G\n" +
 	"\x06counts\x18\x02 \x03(\v2/.holdfast.v1.RolloutsSurveyResponse.CountsEntryR\x06counts\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\fR\x04next\x12\x15\n" +
 	"\x06now_ms\x18\x04 \x01(\x04R\x05nowMs\x12\x12\n" +
 	"\x04step\x18\x05 \x01(\x04R\x04step\x12\x19\n" +
-	"\bkept_bad\x18\x06 \x01(\x04R\akeptBad\x1a9\n" +
+	"\bkept_bad\x18\x06 \x01(\x04R\akeptBad\x12M\n" +
+	"\bunmarked\x18\a \x03(\v21.holdfast.v1.RolloutsSurveyResponse.UnmarkedEntryR\bunmarked\x12\x15\n" +
+	"\x06due_ms\x18\b \x01(\x04R\x05dueMs\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +
+	"\rUnmarkedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"k\n" +
 	"\x13RolloutsStepRequest\x12\x1c\n" +
@@ -1391,7 +1435,7 @@ func file_holdfast_v1_rollouts_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_rollouts_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_holdfast_v1_rollouts_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_holdfast_v1_rollouts_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_holdfast_v1_rollouts_proto_goTypes = []any{
 	(RolloutsChangeRequest_Action)(0), // 0: holdfast.v1.RolloutsChangeRequest.Action
 	(*RolloutPlan)(nil),               // 1: holdfast.v1.RolloutPlan
@@ -1412,11 +1456,12 @@ var file_holdfast_v1_rollouts_proto_goTypes = []any{
 	nil,                               // 16: holdfast.v1.Rollout.CountsEntry
 	nil,                               // 17: holdfast.v1.Rollout.VerdictsEntry
 	nil,                               // 18: holdfast.v1.RolloutsSurveyResponse.CountsEntry
-	nil,                               // 19: holdfast.v1.RolloutsStepResponse.CountsEntry
-	(*DeviceSelection)(nil),           // 20: holdfast.v1.DeviceSelection
+	nil,                               // 19: holdfast.v1.RolloutsSurveyResponse.UnmarkedEntry
+	nil,                               // 20: holdfast.v1.RolloutsStepResponse.CountsEntry
+	(*DeviceSelection)(nil),           // 21: holdfast.v1.DeviceSelection
 }
 var file_holdfast_v1_rollouts_proto_depIdxs = []int32{
-	20, // 0: holdfast.v1.RolloutPlan.selection:type_name -> holdfast.v1.DeviceSelection
+	21, // 0: holdfast.v1.RolloutPlan.selection:type_name -> holdfast.v1.DeviceSelection
 	1,  // 1: holdfast.v1.Rollout.plan:type_name -> holdfast.v1.RolloutPlan
 	16, // 2: holdfast.v1.Rollout.counts:type_name -> holdfast.v1.Rollout.CountsEntry
 	17, // 3: holdfast.v1.Rollout.verdicts:type_name -> holdfast.v1.Rollout.VerdictsEntry
@@ -1428,24 +1473,25 @@ var file_holdfast_v1_rollouts_proto_depIdxs = []int32{
 	2,  // 9: holdfast.v1.RolloutsChangeResponse.rollout:type_name -> holdfast.v1.Rollout
 	3,  // 10: holdfast.v1.RolloutsSurveyResponse.devices:type_name -> holdfast.v1.RolloutDevice
 	18, // 11: holdfast.v1.RolloutsSurveyResponse.counts:type_name -> holdfast.v1.RolloutsSurveyResponse.CountsEntry
-	19, // 12: holdfast.v1.RolloutsStepResponse.counts:type_name -> holdfast.v1.RolloutsStepResponse.CountsEntry
-	4,  // 13: holdfast.v1.Rollouts.Start:input_type -> holdfast.v1.RolloutsStartRequest
-	6,  // 14: holdfast.v1.Rollouts.Get:input_type -> holdfast.v1.RolloutsGetRequest
-	8,  // 15: holdfast.v1.Rollouts.List:input_type -> holdfast.v1.RolloutsListRequest
-	10, // 16: holdfast.v1.Rollouts.Change:input_type -> holdfast.v1.RolloutsChangeRequest
-	12, // 17: holdfast.v1.Rollouts.Survey:input_type -> holdfast.v1.RolloutsSurveyRequest
-	14, // 18: holdfast.v1.Rollouts.Step:input_type -> holdfast.v1.RolloutsStepRequest
-	5,  // 19: holdfast.v1.Rollouts.Start:output_type -> holdfast.v1.RolloutsStartResponse
-	7,  // 20: holdfast.v1.Rollouts.Get:output_type -> holdfast.v1.RolloutsGetResponse
-	9,  // 21: holdfast.v1.Rollouts.List:output_type -> holdfast.v1.RolloutsListResponse
-	11, // 22: holdfast.v1.Rollouts.Change:output_type -> holdfast.v1.RolloutsChangeResponse
-	13, // 23: holdfast.v1.Rollouts.Survey:output_type -> holdfast.v1.RolloutsSurveyResponse
-	15, // 24: holdfast.v1.Rollouts.Step:output_type -> holdfast.v1.RolloutsStepResponse
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	19, // 12: holdfast.v1.RolloutsSurveyResponse.unmarked:type_name -> holdfast.v1.RolloutsSurveyResponse.UnmarkedEntry
+	20, // 13: holdfast.v1.RolloutsStepResponse.counts:type_name -> holdfast.v1.RolloutsStepResponse.CountsEntry
+	4,  // 14: holdfast.v1.Rollouts.Start:input_type -> holdfast.v1.RolloutsStartRequest
+	6,  // 15: holdfast.v1.Rollouts.Get:input_type -> holdfast.v1.RolloutsGetRequest
+	8,  // 16: holdfast.v1.Rollouts.List:input_type -> holdfast.v1.RolloutsListRequest
+	10, // 17: holdfast.v1.Rollouts.Change:input_type -> holdfast.v1.RolloutsChangeRequest
+	12, // 18: holdfast.v1.Rollouts.Survey:input_type -> holdfast.v1.RolloutsSurveyRequest
+	14, // 19: holdfast.v1.Rollouts.Step:input_type -> holdfast.v1.RolloutsStepRequest
+	5,  // 20: holdfast.v1.Rollouts.Start:output_type -> holdfast.v1.RolloutsStartResponse
+	7,  // 21: holdfast.v1.Rollouts.Get:output_type -> holdfast.v1.RolloutsGetResponse
+	9,  // 22: holdfast.v1.Rollouts.List:output_type -> holdfast.v1.RolloutsListResponse
+	11, // 23: holdfast.v1.Rollouts.Change:output_type -> holdfast.v1.RolloutsChangeResponse
+	13, // 24: holdfast.v1.Rollouts.Survey:output_type -> holdfast.v1.RolloutsSurveyResponse
+	15, // 25: holdfast.v1.Rollouts.Step:output_type -> holdfast.v1.RolloutsStepResponse
+	20, // [20:26] is the sub-list for method output_type
+	14, // [14:20] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_rollouts_proto_init() }
@@ -1466,7 +1512,7 @@ func file_holdfast_v1_rollouts_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_rollouts_proto_rawDesc), len(file_holdfast_v1_rollouts_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -361,7 +361,7 @@ func (x Mirror_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Mirror_Role.Descriptor instead.
 func (Mirror_Role) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{10, 0}
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{11, 0}
 }
 
 // Describes a failed operation. On a stream it is part of the Result. For a failed unary call, it is a detail of the
@@ -1266,6 +1266,51 @@ func (x *DeviceRules) GetIsAdopted() bool {
 	return false
 }
 
+// A new value for Namespace.indexed_paths, which may be empty.
+type IndexedPaths struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Paths         []string               `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexedPaths) Reset() {
+	*x = IndexedPaths{}
+	mi := &file_holdfast_v1_types_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexedPaths) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexedPaths) ProtoMessage() {}
+
+func (x *IndexedPaths) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_types_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexedPaths.ProtoReflect.Descriptor instead.
+func (*IndexedPaths) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *IndexedPaths) GetPaths() []string {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
 // A namespace's role in replication between clusters: see the service Mirrors. Needs feature level 4.
 type Mirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1288,7 +1333,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_holdfast_v1_types_proto_msgTypes[10]
+	mi := &file_holdfast_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1345,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_types_proto_msgTypes[10]
+	mi := &file_holdfast_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1358,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Mirror) GetRole() Mirror_Role {
@@ -1443,7 +1488,9 @@ const file_holdfast_v1_types_proto_rawDesc = "" +
 	"\x06schema\x18\x01 \x01(\tR\x06schema\x12%\n" +
 	"\x0ekeeps_versions\x18\x02 \x01(\bR\rkeepsVersions\x12\x1d\n" +
 	"\n" +
-	"is_adopted\x18\x03 \x01(\bR\tisAdopted\"\xc8\x02\n" +
+	"is_adopted\x18\x03 \x01(\bR\tisAdopted\"$\n" +
+	"\fIndexedPaths\x12\x14\n" +
+	"\x05paths\x18\x01 \x03(\tR\x05paths\"\xc8\x02\n" +
 	"\x06Mirror\x12,\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x18.holdfast.v1.Mirror.RoleR\x04role\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12 \n" +
@@ -1515,7 +1562,7 @@ func file_holdfast_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_holdfast_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_holdfast_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_holdfast_v1_types_proto_goTypes = []any{
 	(Level)(0),              // 0: holdfast.v1.Level
 	(Outcome)(0),            // 1: holdfast.v1.Outcome
@@ -1531,7 +1578,8 @@ var file_holdfast_v1_types_proto_goTypes = []any{
 	(*Consumer)(nil),        // 11: holdfast.v1.Consumer
 	(*QueueFigures)(nil),    // 12: holdfast.v1.QueueFigures
 	(*DeviceRules)(nil),     // 13: holdfast.v1.DeviceRules
-	(*Mirror)(nil),          // 14: holdfast.v1.Mirror
+	(*IndexedPaths)(nil),    // 14: holdfast.v1.IndexedPaths
+	(*Mirror)(nil),          // 15: holdfast.v1.Mirror
 }
 var file_holdfast_v1_types_proto_depIdxs = []int32{
 	2,  // 0: holdfast.v1.Error.reason:type_name -> holdfast.v1.Reason
@@ -1561,7 +1609,7 @@ func file_holdfast_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_types_proto_rawDesc), len(file_holdfast_v1_types_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

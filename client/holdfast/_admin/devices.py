@@ -6,13 +6,11 @@ from collections.abc import Awaitable, Sequence
 from typing import Any
 
 from holdfast._session.session import Session
-from holdfast._shared.documents.listing import shard_ranges
 from holdfast.client import Client
 from holdfast.devices._listing import Listing
 from holdfast.devices._remote import ANSWERS_LEVEL
 from holdfast.devices._results import device_of
 from holdfast.keys import KeyRange
-from holdfast.units import EVERYWHERE
 
 __all__ = ["Listing", "call_many_devices", "device_of", "has_current_nodes", "listable_ranges"]
 
@@ -23,7 +21,7 @@ def call_many_devices(client: Client, requests: Sequence[Any]) -> Awaitable[list
 
 
 async def has_current_nodes(client: Client) -> bool:
-    """Returns whether every node knows `until` and `as_export` of Devices.Find."""
+    """Returns whether every node knows what feature level 8 adds to Devices.Find and Rollouts.Survey."""
     if not isinstance(session := client._backend, Session):
         return True
     await session.wait_for_cluster(client.timeout_s)
@@ -32,6 +30,4 @@ async def has_current_nodes(client: Client) -> bool:
 
 async def listable_ranges(client: Client, prefix: str) -> list[KeyRange]:
     """Returns ranges of places, in order, whose devices with this prefix can be listed at once."""
-    if not await has_current_nodes(client):
-        return [EVERYWHERE]
-    return shard_ranges(client._backend.map, client.namespace, prefix)
+    return await client.devices._service.listable_ranges(client.namespace, prefix, client.timeout_s)

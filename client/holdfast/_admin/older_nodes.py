@@ -25,6 +25,9 @@ def ignored(requested: pb.Namespace | pb.SetNamespaceRequest, applied: pb.Namesp
         return "has no leases"
     if requested.uncompressed and not applied.uncompressed:
         return "has no setting for compression"
+    paths = getattr(requested.indexed_paths, "paths", requested.indexed_paths)
+    if paths and not applied.indexed_paths:
+        return "indexes no paths"
     return ""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final
@@ -9,6 +10,8 @@ from typing import Any, Final
 KIND: Final = "rollout"
 ENDS: Final = frozenset(("done", "aborted", "undone"))
 """The states in which a rollout needs no worker."""
+ACTIVE: Final = frozenset(("running", "paused", "standing"))
+"""The states in which a rollout may still give its change to a device."""
 DELETED: Final = "deleted"
 """The name of the count of devices that got the change, but whose documents no longer record it."""
 BATCH_MAX: Final = 250
@@ -62,6 +65,11 @@ VERDICTS: Final = (GOOD, BAD, UNKNOWN, Outcome.WAITING.value, Outcome.OVERRIDDEN
 _ALWAYS: Final[dict[str, str]] = {"waiting": "waiting", "overridden": "overridden", "refused": BAD}
 _OF_CHANGE: Final = _ALWAYS | {"succeeded": GOOD, "unchanged": GOOD, "failed": BAD, "undone": "waiting"}
 _OF_UNDO: Final = _ALWAYS | {"undone": GOOD}
+
+
+def mark_id(job_id: str) -> int:
+    """Returns the id of the marks that a rollout leaves in documents."""
+    return int.from_bytes(hashlib.blake2s(job_id.encode(errors="replace"), digest_size=8).digest())
 
 
 def verdict_of(outcome: str, state: str, *, is_bad: bool = False) -> str:

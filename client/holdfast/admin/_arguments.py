@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any
 
+from holdfast._shared.documents.selection import texts_of
+from holdfast._shared.indexed_paths import set_indexed_paths
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text, whole, wrong_type
 from holdfast.admin._results import NOEVICT, Limits, Namespace
 from holdfast.v1 import placement_pb2 as pb
@@ -43,15 +45,11 @@ def seconds(given: object, field: str) -> float | None:
 def set_settings(
     message: pb.Namespace | pb.SetNamespaceRequest, eviction: str | None, limits: Limits | None,
     budget_bytes: int | None, replicas: int | None, strict_ttl: bool | None, leases: bool | None,
-    compression: bool | None,
+    compression: bool | None, indexed_paths: str | Iterable[str] | None,
 ) -> None:  # fmt: skip
     """Copies the settings that are not None into a `Namespace` or `SetNamespaceRequest` message."""
-    if eviction == NOEVICT:
-        message.eviction = pb.Namespace.EVICTION_NOEVICT
-    elif eviction is not None:
-        if not text(eviction, "eviction"):
-            raise invalid("eviction", f"must be the name of a policy, such as 'lru', or {NOEVICT!r}")
-        message.eviction, message.eviction_policy = pb.Namespace.EVICTION_CLOCK, eviction
+    if eviction is not None:
+        _set_eviction(message, eviction)
     if limits is not None:
         _set_limits(message.limits, limits)
     if budget_bytes is not None:
@@ -64,6 +62,17 @@ def set_settings(
         message.leases = flag(leases, "leases")
     if compression is not None:
         message.uncompressed = not flag(compression, "compression")
+    if indexed_paths is not None:
+        set_indexed_paths(message, texts_of(indexed_paths, "indexed_paths"))
+
+
+def _set_eviction(message: pb.Namespace | pb.SetNamespaceRequest, eviction: str) -> None:
+    if eviction == NOEVICT:
+        message.eviction = pb.Namespace.EVICTION_NOEVICT
+    elif text(eviction, "eviction"):
+        message.eviction, message.eviction_policy = pb.Namespace.EVICTION_CLOCK, eviction
+    else:
+        raise invalid("eviction", f"must be the name of a policy, such as 'lru', or {NOEVICT!r}")
 
 
 def _set_limits(message: NamespaceLimits, limits: object) -> None:

@@ -71,6 +71,7 @@ class AdminClient:
         strict_ttl: bool = False,
         leases: bool = False,
         compression: bool = True,
+        indexed_paths: str | Iterable[str] = (),
         hashed: bool = False,
         shards: int | Literal["auto"] | None = None,
         cuts: Iterable[str | bytes] = (),
@@ -98,6 +99,8 @@ class AdminClient:
             leases: Serve linearizable reads under a lease, which is faster but depends on the nodes' clocks.
             compression: Let nodes compress values. Compression dictionaries can retain fragments of deleted
                 values.
+            indexed_paths: Up to 8 fields of devices, such as `"reported/firmware"`, by which they are found
+                and counted without a scan. Labels need no entry.
             hashed: Distribute keys by the hash of their unit instead of keeping them in order.
             shards: The initial number of shards of a hashed namespace, or `"auto"` for one per node. Defaults
                 to 1.
@@ -109,16 +112,11 @@ class AdminClient:
         Raises:
             InvalidError: The namespace already exists, or an argument is invalid.
         """
-        wanted = pb.Namespace(
-            name=checked_namespace(name),
-            hashed=flag(hashed, "hashed"),
-            unit_parts=number(unit_parts, "unit_parts", least=0),
-            unit_separator=octets(unit_separator, "unit_separator"),
-        )
-        if len(wanted.unit_separator) != 1:
-            raise invalid("unit_separator", f"must be one byte, not {unit_separator!r}")
+        wanted = _placed_namespace(name, hashed, unit_parts, unit_separator)
         policy = "default" if eviction is None else eviction
-        set_settings(wanted, policy, limits, budget_bytes, replicas, strict_ttl, leases, compression)
+        set_settings(
+            wanted, policy, limits, budget_bytes, replicas, strict_ttl, leases, compression, indexed_paths
+        )
         count, starts = _first_shards(shards, cuts, hashed=hashed)
         flag(exist_ok, "exist_ok")
         request = pb.CreateNamespaceRequest(
@@ -168,17 +166,20 @@ class AdminClient:
         strict_ttl: bool | None = None,
         leases: bool | None = None,
         compression: bool | None = None,
+        indexed_paths: str | Iterable[str] | None = None,
     ) -> Namespace:
         """Changes the given settings of a namespace, and returns the updated namespace.
 
         The arguments have the same meaning as in `create_namespace`, and None leaves a setting unchanged.
-        `limits` replaces all existing limits.
+        `limits` replaces all existing limits, and `indexed_paths` all paths.
 
         Raises:
             InvalidError: No setting was given, or an argument is invalid.
         """
         request = pb.SetNamespaceRequest(name=checked_namespace(name))
-        set_settings(request, eviction, limits, budget_bytes, replicas, strict_ttl, leases, compression)
+        set_settings(
+            request, eviction, limits, budget_bytes, replicas, strict_ttl, leases, compression, indexed_paths
+        )
         if limits is not None:
             request.drop_limits.extend(limit for limit, value in asdict(limits).items() if value is None)
         if request == pb.SetNamespaceRequest(name=name):
@@ -535,6 +536,19 @@ async def open_admin(given: Settings) -> AdminClient:
             raise error(Reason.DEADLINE, exc.message + source) from None
         raise
     return client
+
+
+def _placed_namespace(name: str, hashed: bool, unit_parts: int, unit_separator: str | bytes) -> pb.Namespace:
+    """Returns a new namespace with the settings that decide where its keys are placed."""
+    namespace = pb.Namespace(
+        name=checked_namespace(name),
+        hashed=flag(hashed, "hashed"),
+        unit_parts=number(unit_parts, "unit_parts", least=0),
+        unit_separator=octets(unit_separator, "unit_separator"),
+    )
+    if len(namespace.unit_separator) != 1:
+        raise invalid("unit_separator", f"must be one byte, not {unit_separator!r}")
+    return namespace
 
 
 def _first_shards(

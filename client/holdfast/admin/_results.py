@@ -58,6 +58,7 @@ class Namespace:
     bytes: int | None
     leases: bool = False
     compression: bool = True
+    indexed_paths: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -125,6 +126,7 @@ def namespace_of(message: pb.Namespace) -> Namespace:
         strict_ttl=message.strict_ttl,
         leases=message.leases,
         compression=not message.uncompressed,
+        indexed_paths=tuple(message.indexed_paths),
         hashed=message.hashed,
         unit_parts=message.unit_parts,
         unit_separator=message.unit_separator or b"/",

@@ -13,14 +13,16 @@ from typing import Any, Literal, Protocol, Self
 
 from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast._process.home_loop import HomeLoop
+from holdfast._session.binding import Binding
 from holdfast._shared import system
 from holdfast._shared.documents import checks, patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
+from holdfast._shared.documents.walk import visit_all
 from holdfast._shared.protocol.argument_types import flag, invalid, text, whole, wrong_type
 from holdfast._shared.protocol.arguments import checked_bound, checked_level, checked_revision
 from holdfast.devices._fleet_watch import FleetWatch, Responses, nodes_part
-from holdfast.devices._listing import Listing, list_request, pages_of, warn_of_patterns
+from holdfast.devices._listing import Listing, list_request, log_scan, pages_of, warn_of_patterns
 from holdfast.devices._results import (
     Changes,
     Counts,
@@ -36,6 +38,7 @@ from holdfast.devices._results import (
     updated_of,
 )
 from holdfast.errors import ClientUnusableError, MethodNotSupportedError
+from holdfast.keys import KeyRange
 from holdfast.types import Level
 from holdfast.v1 import devices_pb2 as pb
 
@@ -55,6 +58,9 @@ class Service(Protocol):
 
     async def counts_once(self, request: Any, timeout_s: float) -> bool:
         """Returns whether a retry of this write is recognised without help from its document."""
+
+    async def listable_ranges(self, namespace: str, prefix: str, timeout_s: float) -> list[KeyRange]:
+        """Returns ranges of places, in order, whose devices with this prefix can be searched at once."""
 
     def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]: ...
 
@@ -309,7 +315,8 @@ class Devices:
     ) -> AsyncIterator[Device]:
         """Iterates over the devices that meet all the given conditions.
 
-        The shards examine every document under the prefix.
+        A label, or a condition on an indexed path, narrows the search. Otherwise the shards examine every
+        document under the prefix.
 
         ```python
         async for device in client.devices.list(where="reported/firmware < 1.2"):
@@ -359,17 +366,28 @@ class Devices:
             InvalidError: `by` produces more than 1000 groups.
         """
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
-        request = pb.DevicesCountRequest(selection=chosen, by=texts_of(by, "by"), paged=True)
-        ask, tally, age_ms = partial(self._call, timeout_s=timeout_s), Tally(), 0
-        try:
-            async for page in pages_of(ask, request):
+        paths, ask = texts_of(by, "by"), partial(self._call, timeout_s=timeout_s)
+        tally, binding, age_ms = Tally(), Binding(), 0
+
+        async def count_in(places: KeyRange) -> None:
+            nonlocal age_ms
+            request = pb.DevicesCountRequest(selection=chosen, by=paths, paged=True)
+            request.page, request.until = places
+            async for page in pages_of(ask, request, binding):
                 tally.add(page)
                 age_ms = max(age_ms, page.age_ms)
+
+        ranges = await self._service.listable_ranges(
+            self._client.namespace, prefix, self._client._timeout(timeout_s)
+        )
+        try:
+            await visit_all(ranges, count_in)
         except MethodNotSupportedError:
-            if request.by or chosen.where:
+            if paths or chosen.where:
                 raise
             pages = pages_of(ask, list_request(chosen))
             tally.total = sum([len(page.documents) async for page in pages])
+        log_scan(tally)
         if not tally.total:
             warn_of_patterns(chosen)
         return counts_of(tally.message(), age_ms, by_one=isinstance(by, str))

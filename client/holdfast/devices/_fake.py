@@ -20,7 +20,9 @@ from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.devices._many import one_by_one
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
 from holdfast.types import EventKind
+from holdfast.units import EVERYWHERE
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.devices_pb2 import DevicesWatchFleetResponse
 
@@ -53,7 +55,7 @@ class FakeDevices:
     """
 
     has_queues = has_connections = has_trials = has_tombstones = has_rows = has_answers = True
-    searches_at_shards = found_tombstone = is_hashed = False
+    searches_at_shards = judges_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     home = Home(0)
 
@@ -83,6 +85,9 @@ class FakeDevices:
 
     async def counts_once(self, _request: Any, _timeout_s: float) -> bool:
         return False
+
+    async def listable_ranges(self, _namespace: str, prefix: str, _timeout_s: float) -> list[KeyRange]:
+        return self.ranges_of(prefix)
 
     async def watch(self, request: Any) -> AsyncGenerator[Any]:
         waiting = self._backend.watches.waiting
@@ -157,3 +162,6 @@ class FakeDevices:
 
     def place_of(self, key: bytes) -> bytes:
         return key
+
+    def ranges_of(self, _prefix: str) -> list[KeyRange]:
+        return [EVERYWHERE]

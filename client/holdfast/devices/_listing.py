@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any
+from typing import Any, Final
 
 from holdfast._session.binding import Binding
 from holdfast._shared.documents import listing
 from holdfast._shared.documents.search import Tally
+from holdfast._shared.text import count_text
 from holdfast.devices._results import Doubt, doubt_of
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 from holdfast.v1 import devices_pb2 as pb
 
 log = logging.getLogger("holdfast.devices")
+scan_log = logging.getLogger("holdfast.devices.scans")
+
+LOGGED_SCAN_MIN: Final = 10_000
 
 Ask = Callable[[Any], Awaitable[Any]]
 """Sends a request, and returns its response."""
@@ -45,6 +49,12 @@ def warn_of_patterns(chosen: pb.DeviceSelection) -> None:
             log.warning("no device was found. %r is not a pattern: its * matches only a literal *", given)
 
 
+def log_scan(tally: Tally) -> None:
+    """Logs that a query has read many documents for lack of an index, if it has."""
+    if (scan := tally.message().scan).devices >= LOGGED_SCAN_MIN:
+        scan_log.info("the query has read %s: %s", count_text(scan.devices, "device"), scan.reason)
+
+
 class Listing:
     """The documents of a selection. Several ranges of places may be read at once."""
 
@@ -66,11 +76,13 @@ class Listing:
         request.page, request.with_fields = places.start, self._with_fields
         async for page in pages_of(self._ask, request, self._binding):
             self._tally.add_doubts(getattr(page, "doubts", ()))
+            self._tally.add_scan(page.scan)
             self._has_found |= bool(page.documents or getattr(page, "exported", ()))
             yield page
 
     def finish(self, on_doubt: Callable[[Doubt], object] | None) -> None:
         """Passes the doubts of all pages to `on_doubt`, or else logs them."""
+        log_scan(self._tally)
         if not self._has_found:
             warn_of_patterns(self._chosen)
         for doubt in map(doubt_of, self._tally.message().doubts):

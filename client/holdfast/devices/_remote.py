@@ -30,6 +30,7 @@ from holdfast._session.session import Session
 from holdfast._shared import retry, system
 from holdfast._shared.documents.checks import new_field, unfinished_upgrade
 from holdfast._shared.documents.methods import WRITES
+from holdfast._shared.documents.walk import shard_ranges
 from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
@@ -121,6 +122,13 @@ class RemoteDevices:
             session.check_usable()
             await session.wait_for_cluster(timeout_s)
         return self._is_recorded() and not self._is_hidden(request)
+
+    async def listable_ranges(self, namespace: str, prefix: str, timeout_s: float) -> list[KeyRange]:
+        session = self._session
+        session.check_usable()
+        await session.wait_for_cluster(timeout_s)
+        knows_until = session.feature_level >= ANSWERS_LEVEL
+        return shard_ranges(session.map, namespace, prefix) if knows_until else [EVERYWHERE]
 
     def _is_recorded(self) -> bool:
         return self._session.feature_level >= ANSWERS_LEVEL

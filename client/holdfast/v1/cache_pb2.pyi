@@ -1678,8 +1678,8 @@ class Result(_message.Message):
     @_builtins.property
     def import_device(self) -> _devices_pb2.DevicesImportResponse: ...
     @_builtins.property
-    def step_device(self) -> Global___KeyValue:
-        """Internal: the device's key after a DeviceStep. Its revision is 0 if there is no document."""
+    def step_device(self) -> Global___DeviceStepResult:
+        """Internal."""
 
     def __init__(
         self,
@@ -1703,7 +1703,7 @@ class Result(_message.Message):
         delete_device: _devices_pb2.DevicesDeleteResponse | None = ...,
         sync_device: _devices_pb2.DevicesSyncResponse | None = ...,
         import_device: _devices_pb2.DevicesImportResponse | None = ...,
-        step_device: Global___KeyValue | None = ...,
+        step_device: Global___DeviceStepResult | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "delete_device", b"delete_device", "error", b"error", "get_device", b"get_device", "import_device", b"import_device", "many", b"many", "page", b"page", "step_device", b"step_device", "sync_device", b"sync_device", "txn", b"txn", "update_device", b"update_device", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
@@ -2929,6 +2929,32 @@ class DeviceStep(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeviceStep: _TypeAlias = DeviceStep  # noqa: Y015
+
+@_typing.final
+class DeviceStepResult(_message.Message):
+    """Internal: one device's part of a RolloutsStepResponse."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GIVEN_FIELD_NUMBER: _builtins.int
+    OUTCOME_FIELD_NUMBER: _builtins.int
+    given: _builtins.bool
+    """Whether it counts as `given`."""
+    outcome: _builtins.str
+    """As in RolloutDevice. Empty if the rollout has nothing to do with the device."""
+    def __init__(
+        self,
+        *,
+        given: _builtins.bool = ...,
+        outcome: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["given", b"given", "outcome", b"outcome"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceStepResult: _TypeAlias = DeviceStepResult  # noqa: Y015
 
 @_typing.final
 class GetMany(_message.Message):

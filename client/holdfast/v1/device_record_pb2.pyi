@@ -473,16 +473,29 @@ class DeviceSearch(_message.Message):
     BY_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
+    ROLLOUT_FIELD_NUMBER: _builtins.int
+    MARKS_FIELD_NUMBER: _builtins.int
+    ONLY_MARKED_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     """The page ends after this many matches, which are its items. If 0, matches are only counted."""
     run: _builtins.int
     """The Connection.run that is valid. 0: none."""
+    rollout: _builtins.bytes
+    """Level 8. An encoded holdfast_node.v1.RolloutSearch. The page's items are then the devices that the shard leaves to
+    the caller, and its tally is a RolloutTally of the others.
+    """
+    only_marked: _builtins.bool
+    """With `rollout`: no other devices are."""
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
         """The range of the scan takes the place of the selection's prefix."""
 
     @_builtins.property
     def by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def marks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """With `rollout`: devices with one of these marks are examined, whether they are selected or not."""
+
     def __init__(
         self,
         *,
@@ -490,10 +503,13 @@ class DeviceSearch(_message.Message):
         by: _abc.Iterable[_builtins.str] | None = ...,
         limit: _builtins.int = ...,
         run: _builtins.int = ...,
+        rollout: _builtins.bytes = ...,
+        marks: _abc.Iterable[_builtins.int] | None = ...,
+        only_marked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "limit", b"limit", "run", b"run", "selection", b"selection"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "limit", b"limit", "marks", b"marks", "only_marked", b"only_marked", "rollout", b"rollout", "run", b"run", "selection", b"selection"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1172,26 +1172,58 @@ class DevicesListResponse(_message.Message):
     DOCUMENTS_FIELD_NUMBER: _builtins.int
     NEXT_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    SCAN_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Send this as `page` to get the next page. Empty if this is the last page."""
     age_ms: _builtins.int
     """In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster."""
     @_builtins.property
     def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDocument]: ...
+    @_builtins.property
+    def scan(self) -> Global___DeviceScan:
+        """Present if the index could not narrow the search for this page."""
+
     def __init__(
         self,
         *,
         documents: _abc.Iterable[Global___DeviceDocument] | None = ...,
         next: _builtins.bytes = ...,
         age_ms: _builtins.int = ...,
+        scan: Global___DeviceScan | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["scan", b"scan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "documents", b"documents", "next", b"next"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "documents", b"documents", "next", b"next", "scan", b"scan"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DevicesListResponse: _TypeAlias = DevicesListResponse  # noqa: Y015
+
+@_typing.final
+class DeviceScan(_message.Message):
+    """Reports that a query has read documents that an index could have ruled out."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEVICES_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    devices: _builtins.int
+    """The number of documents that were read without an index."""
+    reason: _builtins.str
+    """Human-readable: why, and what would help."""
+    def __init__(
+        self,
+        *,
+        devices: _builtins.int = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["devices", b"devices", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceScan: _TypeAlias = DeviceScan  # noqa: Y015
 
 @_typing.final
 class DevicesFindRequest(_message.Message):
@@ -1254,6 +1286,7 @@ class DevicesFindResponse(_message.Message):
     AGE_MS_FIELD_NUMBER: _builtins.int
     DOUBTS_FIELD_NUMBER: _builtins.int
     EXPORTED_FIELD_NUMBER: _builtins.int
+    SCAN_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Send this as `page` to get the next page. Empty if this is the last page."""
     age_ms: _builtins.int
@@ -1270,6 +1303,10 @@ class DevicesFindResponse(_message.Message):
         `row_version` if it has one, the three sections, and in `times` when each of their fields was set.
         """
 
+    @_builtins.property
+    def scan(self) -> Global___DeviceScan:
+        """Present if the index could not narrow the search for this page."""
+
     def __init__(
         self,
         *,
@@ -1278,10 +1315,11 @@ class DevicesFindResponse(_message.Message):
         age_ms: _builtins.int = ...,
         doubts: _abc.Iterable[Global___DeviceDoubt] | None = ...,
         exported: _abc.Iterable[_builtins.str] | None = ...,
+        scan: Global___DeviceScan | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["scan", b"scan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "documents", b"documents", "doubts", b"doubts", "exported", b"exported", "next", b"next"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "documents", b"documents", "doubts", b"doubts", "exported", b"exported", "next", b"next", "scan", b"scan"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1374,6 +1412,7 @@ class DevicesCountRequest(_message.Message):
     BY_FIELD_NUMBER: _builtins.int
     PAGED_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
+    UNTIL_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     paged: _builtins.bool
@@ -1382,6 +1421,8 @@ class DevicesCountRequest(_message.Message):
     """
     page: _builtins.bytes
     """With `paged`, the `next` of the previous response."""
+    until: _builtins.bytes
+    """As in DevicesFindRequest. Use it only from feature level 8: an earlier node would count beyond it."""
     @_builtins.property
     def selection(self) -> Global___DeviceSelection:
         """The devices to include. Default: all."""
@@ -1400,10 +1441,11 @@ class DevicesCountRequest(_message.Message):
         by: _abc.Iterable[_builtins.str] | None = ...,
         paged: _builtins.bool = ...,
         page: _builtins.bytes = ...,
+        until: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "namespace", b"namespace", "page", b"page", "paged", b"paged", "selection", b"selection"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "namespace", b"namespace", "page", b"page", "paged", b"paged", "selection", b"selection", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1441,6 +1483,7 @@ class DevicesCountResponse(_message.Message):
     DOUBTS_FIELD_NUMBER: _builtins.int
     NEXT_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    SCAN_FIELD_NUMBER: _builtins.int
     total: _builtins.int
     """The number of matching devices."""
     next: _builtins.bytes
@@ -1455,6 +1498,10 @@ class DevicesCountResponse(_message.Message):
     def doubts(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDoubt]:
         """The devices for which a condition had no clear answer."""
 
+    @_builtins.property
+    def scan(self) -> Global___DeviceScan:
+        """Present if the index could not narrow the count."""
+
     def __init__(
         self,
         *,
@@ -1463,10 +1510,11 @@ class DevicesCountResponse(_message.Message):
         doubts: _abc.Iterable[Global___DeviceDoubt] | None = ...,
         next: _builtins.bytes = ...,
         age_ms: _builtins.int = ...,
+        scan: Global___DeviceScan | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["scan", b"scan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "doubts", b"doubts", "groups", b"groups", "next", b"next", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "doubts", b"doubts", "groups", b"groups", "next", b"next", "scan", b"scan", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -845,6 +845,7 @@ class NodeFigures(_message.Message):
     EARLIER_FIELD_NUMBER: _builtins.int
     EARLIER_MS_AGO_FIELD_NUMBER: _builtins.int
     WATCHES_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
     node: _builtins.int
     problem: _builtins.str
     """A human-readable reason why the node returned no statistics. Empty if it returned them."""
@@ -861,6 +862,10 @@ class NodeFigures(_message.Message):
         recent rates.
         """
 
+    @_builtins.property
+    def index(self) -> Global___IndexFigures:
+        """Absent if none of the node's replicas has devices."""
+
     def __init__(
         self,
         *,
@@ -870,14 +875,46 @@ class NodeFigures(_message.Message):
         earlier: Global___NamespaceCounts | None = ...,
         earlier_ms_ago: _builtins.int = ...,
         watches: _builtins.int = ...,
+        index: Global___IndexFigures | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["earlier", b"earlier", "total", b"total"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["earlier", b"earlier", "index", b"index", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier", b"earlier", "earlier_ms_ago", b"earlier_ms_ago", "node", b"node", "problem", b"problem", "total", b"total", "watches", b"watches"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier", b"earlier", "earlier_ms_ago", b"earlier_ms_ago", "index", b"index", "node", b"node", "problem", b"problem", "total", b"total", "watches", b"watches"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeFigures: _TypeAlias = NodeFigures  # noqa: Y015
+
+@_typing.final
+class IndexFigures(_message.Message):
+    """The index of devices in one node's replicas of a namespace."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    BUILDING_FIELD_NUMBER: _builtins.int
+    DROPPED_FIELD_NUMBER: _builtins.int
+    memory_bytes: _builtins.int
+    ready: _builtins.int
+    """The number of replicas whose index is complete, is being built, or was dropped for lack of memory."""
+    building: _builtins.int
+    dropped: _builtins.int
+    def __init__(
+        self,
+        *,
+        memory_bytes: _builtins.int = ...,
+        ready: _builtins.int = ...,
+        building: _builtins.int = ...,
+        dropped: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["building", b"building", "dropped", b"dropped", "memory_bytes", b"memory_bytes", "ready", b"ready"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___IndexFigures: _TypeAlias = IndexFigures  # noqa: Y015
 
 @_typing.final
 class NamespaceCounts(_message.Message):
@@ -2165,6 +2202,7 @@ class Namespace(_message.Message):
     UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     DEVICE_RULES_FIELD_NUMBER: _builtins.int
+    INDEXED_PATHS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     """The memory budget of each shard, in bytes. Each key counts as len(key) + len(value) + 64. If 0, the default is
@@ -2235,6 +2273,12 @@ class Namespace(_message.Message):
     def device_rules(self) -> _types_pb2.DeviceRules:
         """Only in backups."""
 
+    @_builtins.property
+    def indexed_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 8 paths of device documents, such as "reported/firmware", by which devices are found and counted without a
+        scan. Labels need no entry. Needs feature level 8.
+        """
+
     def __init__(
         self,
         *,
@@ -2259,10 +2303,11 @@ class Namespace(_message.Message):
         uncompressed: _builtins.bool = ...,
         memory_bytes: _builtins.int = ...,
         device_rules: _types_pb2.DeviceRules | None = ...,
+        indexed_paths: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["device_rules", b"device_rules", "limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "device_rules", b"device_rules", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "keys", b"keys", "leases", b"leases", "limits", b"limits", "memory_bytes", b"memory_bytes", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "device_rules", b"device_rules", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "indexed_paths", b"indexed_paths", "keys", b"keys", "leases", b"leases", "limits", b"limits", "memory_bytes", b"memory_bytes", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2384,6 +2429,7 @@ class SetNamespaceRequest(_message.Message):
     DISCARD_CHANGES_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
     UNCOMPRESSED_FIELD_NUMBER: _builtins.int
+    INDEXED_PATHS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: Global___Namespace.Eviction.ValueType
@@ -2416,6 +2462,10 @@ class SetNamespaceRequest(_message.Message):
         queueing its changes. If the call fails with an unknown outcome, retry it.
         """
 
+    @_builtins.property
+    def indexed_paths(self) -> _types_pb2.IndexedPaths:
+        """Replaces Namespace.indexed_paths. If absent, the setting is left unchanged."""
+
     def __init__(
         self,
         *,
@@ -2433,10 +2483,11 @@ class SetNamespaceRequest(_message.Message):
         discard_changes: _builtins.bool = ...,
         leases: _builtins.bool | None = ...,
         uncompressed: _builtins.bool | None = ...,
+        indexed_paths: _types_pb2.IndexedPaths | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "leases", b"leases", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "discard_changes", b"discard_changes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "leases", b"leases", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "discard_changes", b"discard_changes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015

@@ -520,6 +520,8 @@ class RolloutsSurveyRequest(_message.Message):
     PAGE_FIELD_NUMBER: _builtins.int
     RANK_MAX_FIELD_NUMBER: _builtins.int
     UNTIL_FIELD_NUMBER: _builtins.int
+    ONLY_MARKED_FIELD_NUMBER: _builtins.int
+    DEVICES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     limit: _builtins.int
@@ -527,14 +529,20 @@ class RolloutsSurveyRequest(_message.Message):
     page: _builtins.bytes
     """The `next` of the previous page."""
     rank_max: _builtins.int
-    """For workers: only the waiting devices up to this rank. The most recently heard devices have the lowest ranks, and
-    devices that already report the values have 65536. Default: all devices.
+    """For workers: only the waiting and refused devices up to this rank. The most recently heard devices have the lowest
+    ranks, and devices that already report the values have 65536. Default: all devices.
     """
     until: _builtins.bytes
     """For workers: as in DevicesFindRequest. It is ignored if the plan lists its devices."""
+    only_marked: _builtins.bool
+    """From feature level 8: only the devices that the rollout has written, which is much quicker in a large selection."""
     @_builtins.property
     def outcomes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """List the devices with these verdicts or outcomes. If empty, the devices are only counted."""
+
+    @_builtins.property
+    def devices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For workers, from feature level 8: only these devices, at most 1000."""
 
     def __init__(
         self,
@@ -546,10 +554,12 @@ class RolloutsSurveyRequest(_message.Message):
         page: _builtins.bytes = ...,
         rank_max: _builtins.int | None = ...,
         until: _builtins.bytes = ...,
+        only_marked: _builtins.bool = ...,
+        devices: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "rank_max", b"rank_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "limit", b"limit", "name", b"name", "namespace", b"namespace", "outcomes", b"outcomes", "page", b"page", "rank_max", b"rank_max", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "devices", b"devices", "limit", b"limit", "name", b"name", "namespace", b"namespace", "only_marked", b"only_marked", "outcomes", b"outcomes", "page", b"page", "rank_max", b"rank_max", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rank_max: _TypeAlias = _typing.Literal["rank_max"]  # noqa: Y015
     _WhichOneofArgType__rank_max: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max"]  # noqa: Y015
@@ -559,12 +569,32 @@ Global___RolloutsSurveyRequest: _TypeAlias = RolloutsSurveyRequest  # noqa: Y015
 
 @_typing.final
 class RolloutsSurveyResponse(_message.Message):
-    """A page also ends after 2000 examined keys or one second, so an empty page need not be the last."""
+    """A page also ends after about 2000 devices or one second, so an empty page need not be the last."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
     class CountsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class UnmarkedEntry(_message.Message):
         DESCRIPTOR: _descriptor.Descriptor
 
         KEY_FIELD_NUMBER: _builtins.int
@@ -589,6 +619,8 @@ class RolloutsSurveyResponse(_message.Message):
     NOW_MS_FIELD_NUMBER: _builtins.int
     STEP_FIELD_NUMBER: _builtins.int
     KEPT_BAD_FIELD_NUMBER: _builtins.int
+    UNMARKED_FIELD_NUMBER: _builtins.int
+    DUE_MS_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Empty on the last page. The values ascend in byte order."""
     now_ms: _builtins.int
@@ -597,11 +629,17 @@ class RolloutsSurveyResponse(_message.Message):
     """For workers: the highest step that has written one of these devices, or 0 if none has."""
     kept_bad: _builtins.int
     """For workers: how many of the `kept` devices are bad. The others are unknown."""
+    due_ms: _builtins.int
+    """For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """All devices that this page examined, by outcome."""
+
+    @_builtins.property
+    def unmarked(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """For workers: the part of `counts` that the rollout has never written."""
 
     def __init__(
         self,
@@ -612,10 +650,12 @@ class RolloutsSurveyResponse(_message.Message):
         now_ms: _builtins.int = ...,
         step: _builtins.int = ...,
         kept_bad: _builtins.int = ...,
+        unmarked: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        due_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "step", b"step"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

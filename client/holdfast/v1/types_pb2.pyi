@@ -718,6 +718,28 @@ class DeviceRules(_message.Message):
 Global___DeviceRules: _TypeAlias = DeviceRules  # noqa: Y015
 
 @_typing.final
+class IndexedPaths(_message.Message):
+    """A new value for Namespace.indexed_paths, which may be empty."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATHS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        paths: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["paths", b"paths"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___IndexedPaths: _TypeAlias = IndexedPaths  # noqa: Y015
+
+@_typing.final
 class Mirror(_message.Message):
     """A namespace's role in replication between clusters: see the service Mirrors. Needs feature level 4."""
 

@@ -48,7 +48,6 @@ class Core(BareCoreNode):
             policy=core.policy_of(entry.namespace),
             clock=SimClock(self.cluster.world, self.number),
             encode_event=encode,
-            filter_page=lambda _search, page, *_: page,
             strict_ttl=space is not None and space.strict_ttl,
             state=state,
             sealing=core.local_replicas.sealing,

@@ -260,7 +260,6 @@ class Replica1:
             policy=policy or Policy(),
             clock=self.clock,
             encode_event=encode,
-            filter_page=lambda _search, page, *_: page,
             strict_ttl=strict_ttl,
             state=state,
         )

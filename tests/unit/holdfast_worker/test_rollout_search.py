@@ -5,23 +5,22 @@ import asyncio
 import pytest
 from holdfast.keys import KeyRange
 from holdfast.v1.rollouts_pb2 import RolloutsSurveyResponse
-from holdfast_worker.rollout.search import Search
+from holdfast_worker.rollout.search import Search, devices_in
 
 RANGES = [KeyRange(b"", b"b"), KeyRange(b"b", b"c"), KeyRange(b"c", b"")]
 NAMES = [f"{shard}{number:03}" for shard in "abc" for number in range(120)]
 
 
-def steps_of(search, count, waiting, *, knows_until=True):
+def steps_of(search, count, waiting):
     """Yields the devices of each step, which then wait no longer."""
 
     async def survey(limit, places):
-        within = places if knows_until else KeyRange(places.start, b"")
-        names = [name for name in sorted(waiting) if name.encode() in within]
+        names = [name for name in sorted(waiting) if name.encode() in places]
         devices = [{"device": name} for name in names[:limit]]
         return RolloutsSurveyResponse(devices=devices, next="".join(names[limit : limit + 1]).encode())
 
     while not search.is_over:
-        step = asyncio.run(search.next_devices(count, survey))
+        step = [each.device for each in devices_in(asyncio.run(search.next_pages(count, survey)))]
         waiting.difference_update(step)
         yield step
 
@@ -32,10 +31,9 @@ def test_a_step_alternates_between_shards_and_has_no_more_devices_than_asked_for
     assert (step[:4], len(step)) == (["a000", "b000", "c000", "a001"], 151)
 
 
-@pytest.mark.parametrize("knows_until", [True, False])
 @pytest.mark.parametrize("count", [7, 150, 250])
-def test_every_device_is_in_one_step(count, knows_until):
-    steps = [*steps_of(Search(RANGES, b""), count, set(NAMES), knows_until=knows_until)]
+def test_every_device_is_in_one_step(count):
+    steps = [*steps_of(Search(RANGES, b""), count, set(NAMES))]
 
     assert sorted(name for step in steps for name in step) == NAMES
     assert max(map(len, steps)) <= count

@@ -145,7 +145,7 @@ class _Job:
         pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), self._fenced(theirs.mirror))
         status = None
         try:
-            if theirs.leases or theirs.uncompressed:
+            if theirs.leases or theirs.uncompressed or theirs.indexed_paths:
                 self._mirror.drop_unknown_settings(theirs)
             # A cluster without its placement leader counts no shards.
             if theirs.shards and ours.shards and (changes := differences(theirs, ours)):
@@ -305,6 +305,8 @@ def differences(source: Namespace, mirror: Namespace) -> dict[str, Any]:
     changes: dict[str, Any] = {
         name: value for name, value in wanted.items() if getattr(mirror, name) != value
     }
+    if source.indexed_paths != mirror.indexed_paths:
+        changes["indexed_paths"] = {"paths": source.indexed_paths}
     if source.eviction_policy != mirror.eviction_policy:
         changes["eviction_policy"] = source.eviction_policy or "clock"
     if source.limits != mirror.limits:

@@ -7,6 +7,7 @@ from typing import Final
 
 from holdfast import Client
 from holdfast._admin.clients import admin_of, client_of, cluster_of
+from holdfast._shared.indexed_paths import INDEX_LEVEL
 from holdfast.changes import ChangePage, Consumer
 from holdfast.v1 import mirrors_pb2, placement_pb2, types_pb2
 
@@ -97,6 +98,8 @@ class Side:
         level = cluster_of(self.client).feature_level
         namespace.leases &= level >= LEASES_LEVEL
         namespace.uncompressed &= level >= COMPRESSION_LEVEL
+        if level < INDEX_LEVEL:
+            namespace.ClearField("indexed_paths")
 
     async def cuts(self) -> list[bytes]:
         """Returns the boundaries between the namespace's shards, in ascending order."""

@@ -8,29 +8,31 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import copy
+import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from google.protobuf import json_format
-from holdfast._admin.clients import admin_of, map_of
-from holdfast._admin.methods import Admin
-from holdfast._shared.documents.listing import shard_ranges
-from holdfast._shared.rollouts import BATCH_MAX, DELETED, Action, Goal, Outcome
+from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
 from holdfast.errors import ConditionFailedError
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 from holdfast.v1.rollouts_pb2 import (
+    RolloutDevice,
     RolloutPlan,
     RolloutsStepRequest,
     RolloutsSurveyRequest,
     RolloutsSurveyResponse,
 )
 
-from holdfast_worker.rollout.search import Search
-from holdfast_worker.rollout.stages import Settings, State, Tally, decide
+from holdfast_worker.rollout.cluster import Cluster, ConnectedCluster
+from holdfast_worker.rollout.news import News
+from holdfast_worker.rollout.search import Search, devices_in
+from holdfast_worker.rollout.stages import Settings, State, Tally, decide, next_due_ms
 from holdfast_worker.run import Run, StoppedError
 
 CALL_S: Final = 30.0
@@ -38,11 +40,13 @@ BATCH_S: Final = 0.25
 """A step covers as many devices as the rate allows in this time."""
 REST_S_MIN, REST_S_MAX = 0.25, 2.0
 """The bounds of the pause between two counts of a small fleet."""
-REST_FACTOR, IDLE_REST_FACTOR = 2, 9
+REST_FACTOR, WRITING_REST_FACTOR, IDLE_REST_FACTOR = 2, 5, 9
 """The minimum pause between two counts, as a multiple of the time that the last count took.
 
 A rollout is idle if it is standing, or lacks answers. Either may last for days.
 """
+CHECK_S, CHECK_REST_FACTOR = 600.0, 100
+"""The pause after which a rollout that stands or is stuck counts all its devices, and its least multiple."""
 
 _HAVE_IT: Final = (
     Outcome.PENDING, Outcome.TRYING, Outcome.SUCCEEDED, Outcome.FAILED, Outcome.UNCHANGED, Outcome.OVERRIDDEN,
@@ -53,11 +57,8 @@ _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 
 
 async def work(run: Run) -> None:
-    def ranges_of(prefix: str) -> list[KeyRange]:
-        return shard_ranges(map_of(run.client), run.job.namespace, prefix)
-
     try:
-        await Rollout(run, admin_of(run.client), ranges_of).work()
+        await Rollout(run, ConnectedCluster(run)).work()
     except ConditionFailedError as error:
         if error.field != "home":  # "home" means that the rollout began in an earlier namespace of this name
             raise
@@ -67,18 +68,21 @@ async def work(run: Run) -> None:
 class Rollout:
     """Drives a rollout for one attempt of its job."""
 
-    def __init__(self, run: Run, admin: Admin, ranges_of: Callable[[str], list[KeyRange]]) -> None:
-        """`ranges_of` divides all places at the shard boundaries within a prefix."""
-        self._ranges_of = ranges_of
-        self._run, self._admin, self._settings = run, admin, run.settings(Settings)
-        first = {"limit": self._settings.canary, "counts": self._settings.counts}
+    def __init__(self, run: Run, cluster: Cluster) -> None:
+        self._run, self._cluster, self._admin = run, cluster, cluster.admin
+        self._settings = run.settings(Settings)
+        counts = self._settings.counts
+        passed_over = {name: count for name, count in counts.items() if name == Outcome.OVERRIDDEN}
+        first = {"limit": self._settings.canary, "counts": counts, "passed_over": passed_over}
         try:
             self._plan = json_format.ParseDict(self._settings.plan, RolloutPlan(), ignore_unknown_fields=True)
             self._state = msgspec.convert(run.state or first, State)
         except (json_format.Error, msgspec.ValidationError) as error:
             raise StoppedError(f"its plan or state is damaged: {error}. Delete the job") from None
         self._clock = asyncio.get_running_loop().time
-        self._give_at = self._count_at = 0.0
+        self._give_at = self._count_at = self._check_at = 0.0
+        self._must_count_refusals, self._refusals_stage = False, 0  # the last stage that has counted them
+        self._news: News | None = None
         self._search: Search | None = None
         self._searched = 0, 0, b""  # the stage, search and page at which `_search` stands
         self._batch_size = max(1, min(BATCH_MAX, int(self._plan.rate * BATCH_S)))
@@ -92,9 +96,9 @@ class Rollout:
             await self._finish_step()
         if is_running and not state.ended:
             await self._spread()
-        while is_running and state.ended == "standing" and not state.reason:
-            await asyncio.sleep(self._count_at - self._clock())
-            await self._judge(IDLE_REST_FACTOR, _FOLLOW_GROUP)
+        if is_running and state.ended == "standing" and not state.reason:
+            async with self._cluster.following(news := News(self._plan, self._run.job.id)):
+                await self._stand(news)
         if goal is Goal.UNDO:
             await self._end("undone", _UNDO)
         elif goal is Goal.ABORT or state.reason:
@@ -108,91 +112,151 @@ class Rollout:
         state = self._state
         while not state.ended and not state.reason:
             if self._clock() >= self._count_at:
-                await self._judge(IDLE_REST_FACTOR if state.problem else REST_FACTOR, {})
+                rest_factor = WRITING_REST_FACTOR if state.capacity else REST_FACTOR
+                await self._judge_stage(IDLE_REST_FACTOR if state.problem else rest_factor)
             elif state.capacity and self._clock() >= self._give_at:
                 await self._give()
             else:
                 due_at = min(self._give_at, self._count_at) if state.capacity else self._count_at
                 await asyncio.sleep(due_at - self._clock())
 
+    async def _judge_stage(self, rest_factor: int) -> None:
+        """Counts the devices that were written, and all others only if the decision depends on them."""
+        state, tally = self._state, await self._count(rest_factor, {}, only_marked=True)
+        decide(tried := copy.copy(state), self._plan, self._settings, tally)
+        is_stuck = tried.problem and self._clock() >= self._check_at  # perhaps nobody is waiting any more
+        if tried.ended or is_stuck or self._must_count_refusals:
+            tally = await self._count(rest_factor, {})
+            self._must_count_refusals = False
+        decide(state, self._plan, self._settings, tally)
+        await self._save()
+
+    async def _stand(self, news: News) -> None:
+        """Follows the group until too many devices have failed. It counts only when there is a reason."""
+        self._news, state, due_at = news, self._state, 0.0
+        while not state.reason:
+            count_at = max(self._count_at, due_at if news.is_live and not news.must_count else 0)
+            if self._clock() >= count_at:  # it goes first, however fast devices join
+                news.must_count = False
+                tally = await self._count(IDLE_REST_FACTOR, _FOLLOW_GROUP)
+                decide(state, self._plan, self._settings, tally)
+                await self._save()
+                due_ms = next_due_ms(state, self._plan, tally)
+                due_s = (due_ms - tally.ended_ms) / 1000 if due_ms else math.inf
+                due_at = min(self._clock() + due_s, self._check_at)
+            elif news.movers:
+                await self._serve_movers()
+            else:
+                await news.wait(count_at - self._clock())
+        self._news = None
+
+    async def _serve_movers(self) -> None:
+        """Serves the devices that have joined or left the group, which need not wait for a count."""
+        if self._news is None or not self._news.movers:
+            return
+        names = [*self._news.movers][: self._batch_size]
+        for name in names:
+            del self._news.movers[name]
+        if await self._cluster.has_current_nodes():
+            page = await self._survey(_FOLLOW_GROUP, len(names), EVERYWHERE, devices=names)
+            await self._act(_FOLLOW_GROUP, page.devices)
+
     async def _give(self) -> None:
         state = self._state
         size, rank_max = min(state.capacity, self._batch_size), state.next_search(self._settings)
-        prefix = self._plan.selection.prefix
         if self._search is None or self._searched != (state.stage, state.search, state.page):
-            self._search = Search([EVERYWHERE] if self._plan.devices else self._ranges_of(prefix), state.page)
-        devices = await self._search.next_devices(
+            self._search = Search(await self._ranges(), state.page)
+        pages = await self._search.next_pages(
             size, partial(self._survey, [Outcome.WAITING], rank_max=rank_max)
         )
+        has_refusals = not self._plan.standing and any(page.counts.get(Outcome.REFUSED) for page in pages)
+        if has_refusals and self._refusals_stage != state.stage:  # they may be enough to abort
+            self._must_count_refusals, self._refusals_stage = True, state.stage
+            self._search, self._count_at = None, 0.0
+            return
         state.page = self._search.page
         if self._search.is_over:
             self._search, state.search = None, state.search + 1
         self._searched = state.stage, state.search, state.page
-        if devices:
+        if devices := [each.device for each in devices_in(pages)]:
             state.news_ms = state.enough_ms = 0
             await self._step(Action.GIVE, devices)
 
-    async def _judge(self, rest_factor: int, actions: Mapping[Outcome, Action]) -> None:
-        decide(self._state, self._plan, self._settings, await self._count(rest_factor, actions))
-        await self._save()
+    async def _ranges(self) -> list[KeyRange]:
+        return (
+            [EVERYWHERE] if self._plan.devices else await self._cluster.ranges_of(self._plan.selection.prefix)
+        )
 
     async def _end(self, ended: str, actions: Mapping[Outcome, Action]) -> None:
         state = self._state
-        await self._count(0, actions)
+        await self._count(0, actions, only_marked=True)
         while ended == "undone":
             state.counts = _with_refusals(state.counts)
             if not state.counts.get(Outcome.REVERTING):
                 break
             await self._save()
             await asyncio.sleep(self._count_at - self._clock())
-            await self._count(REST_FACTOR, {})
+            await self._count(REST_FACTOR, {}, only_marked=True)
         state.ended, state.generation = ended, self._run.job.generation
         await self._save()
 
-    async def _count(self, rest_factor: int, actions: Mapping[Outcome, Action]) -> Tally:
-        """Counts all devices by outcome, and applies `actions` to the devices with a matching outcome."""
+    async def _count(
+        self, rest_factor: int, actions: Mapping[Outcome, Action], *, only_marked: bool = False
+    ) -> Tally:
+        """Counts the devices by outcome, and applies `actions` to those with a matching outcome."""
         state, plan = self._state, self._plan
-        counts, times_ms, place, busy_s = Counter[str](), list[int](), b"", 0.0
-        kept_bad = 0
+        is_current = await self._cluster.has_current_nodes()
+        survey = partial(self._survey, actions, only_marked=only_marked and is_current)
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
-        while not times_ms or place:
+        counts, unmarked, every_page = Counter[str](), Counter[str](), list[RolloutsSurveyResponse]()
+        search, busy_s, due_ms = Search([EVERYWHERE], b""), 0.0, 0  # one page is usually enough
+        while not search.is_over:
             began = self._clock()
-            page = await self._survey(actions, limit, KeyRange(place, b""))
+            pages = await search.next_pages(limit, survey)
             busy_s += self._clock() - began
-            state.step = max(state.step, page.step)  # a restore may have set it back
-            counts.update(page.counts)
-            kept_bad += page.kept_bad
-            counts.subtract(each.outcome for each in page.devices)
-            for action in dict.fromkeys(actions.values()):
-                if names := [
-                    each.device for each in page.devices if actions[Outcome(each.outcome)] is action
-                ]:
-                    counts.update(await self._step(action, names))
-            place = page.next
-            times_ms.append(page.now_ms)
+            if not every_page and not search.is_over:
+                search = Search(await self._ranges(), search.page)
+            for page in pages:
+                state.step = max(state.step, page.step)  # a restore may have set it back
+                counts.update(dict(page.counts))
+                unmarked.update(dict(page.unmarked))
+            if listed := devices_in(pages):
+                counts.subtract(each.outcome for each in listed)
+                counts.update(await self._act(actions, listed))
+                due_ms = pages[0].now_ms  # the steps do not say when their devices are due
+            for page in pages:
+                page.ClearField("devices")
+            every_page += pages
             self._report()
-        if not plan.standing:  # a standing rollout gives a device the change each time that it joins
-            counts[DELETED] = max(0, state.given - counts.total() + counts[Outcome.WAITING])
+            await self._serve_movers()
+        is_whole = not (only_marked and is_current)
+        state.complete(counts, unmarked if is_whole else None, self._settings, is_standing=plan.standing)
         state.counts = {str(outcome): count for outcome, count in counts.items() if count > 0}
-        state.kept_bad = kept_bad
+        state.kept_bad = sum(page.kept_bad for page in every_page)
         spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
         rest_s = min(spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))
         self._count_at = self._clock() + max(REST_S_MIN, rest_s, rest_factor * busy_s)
-        return Tally(counts, times_ms[0], times_ms[-1])
+        if is_whole:
+            self._check_at = self._clock() + max(CHECK_S, CHECK_REST_FACTOR * busy_s)
+        times_ms = [page.now_ms for page in every_page]
+        # Older nodes do not say when an outcome is due.
+        dues_ms = [due_ms, *(page.due_ms for page in every_page)] if is_current else times_ms
+        return Tally(counts, times_ms[0], max(times_ms), min(filter(None, dues_ms), default=0))
+
+    async def _act(self, actions: Mapping[Outcome, Action], devices: Iterable[RolloutDevice]) -> Counter[str]:
+        """Applies to each device the action for its outcome, and returns the counts of their new outcomes."""
+        counts = Counter[str]()
+        for action in dict.fromkeys(actions.values()):
+            if names := [each.device for each in devices if actions[Outcome(each.outcome)] is action]:
+                counts.update(await self._step(action, names))
+        return counts
 
     async def _survey(
-        self, outcomes: Iterable[Outcome], limit: int, places: KeyRange, rank_max: int | None = None
+        self, outcomes: Iterable[Outcome], limit: int, places: KeyRange, **fields: Any
     ) -> RolloutsSurveyResponse:
         job = self._run.job
-        request = RolloutsSurveyRequest(
-            namespace=job.namespace,
-            name=job.name,
-            outcomes=outcomes,
-            limit=limit,
-            page=places.start,
-            until=places.end,
-            rank_max=rank_max,
-        )
+        request = RolloutsSurveyRequest(namespace=job.namespace, name=job.name, outcomes=outcomes, **fields)
+        request.limit, request.page, request.until = limit, places.start, places.end
         return await self._admin.rollouts_survey(request, timeout_s=CALL_S)
 
     async def _step(self, action: Action, devices: list[str]) -> Mapping[str, int]:

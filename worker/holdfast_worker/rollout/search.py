@@ -1,25 +1,25 @@
-"""Finds the devices for a rollout's next step in several shards, so that the step writes to them at once.
+"""Reads the devices of a rollout from several shards at once, to count them or to find those for a step.
 
-Invariant: `page` is the lowest place that has not been searched. Only that is saved, so after a restart the
-search examines some devices again, and finds that they have the change.
+Invariant: `page` is the lowest place that has not been searched. Only that is saved, so after a restart a
+search for a step's devices examines some again, and finds that they have the change.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import zip_longest
 from typing import Final
 
+from holdfast._shared.documents.walk import SHARDS_AT_ONCE
 from holdfast.keys import KeyRange
-from holdfast.v1.rollouts_pb2 import RolloutsSurveyResponse
+from holdfast.v1.rollouts_pb2 import RolloutDevice, RolloutsSurveyResponse
 
-SHARDS_AT_ONCE: Final = 4
 SHARD_DEVICES_MIN: Final = 50
-"""The fewest devices to ask one shard for. A scan reads a hundred, however few it needs."""
+"""The fewest devices to ask one shard for. A scan reads a hundred or more, however few it needs."""
 
 Survey = Callable[[int, KeyRange], Awaitable[RolloutsSurveyResponse]]
-"""Returns the first page of waiting devices in a range of places, with at most so many."""
+"""Returns the first page of a range of places, which lists at most so many devices."""
 
 
 class Search:
@@ -37,8 +37,8 @@ class Search:
     def is_over(self) -> bool:
         return not self._left
 
-    async def next_devices(self, count: int, survey: Survey) -> list[str]:
-        """Returns up to `count` devices, alternating between their shards."""
+    async def next_pages(self, count: int, survey: Survey) -> list[RolloutsSurveyResponse]:
+        """Returns a page from each of a few shards. Together they list up to `count` devices."""
         ranges = self._left[: max(1, min(SHARDS_AT_ONCE, count // SHARD_DEVICES_MIN))]
         surveys = [survey((count + at) // len(ranges), places) for at, places in enumerate(ranges)]
         pages = []
@@ -47,7 +47,11 @@ class Search:
                 raise outcome
             pages.append(outcome)
         rests = [KeyRange(page.next, places.end) for page, places in zip(pages, ranges, strict=True)]
-        # An older node ignores the end of a range, so it may also return the devices of the next one.
         self._left[: len(ranges)] = [rest for rest in rests if rest.start and not rest.is_empty()]
-        rows = zip_longest(*(page.devices for page in pages))
-        return list(dict.fromkeys(each.device for row in rows for each in row if each is not None))
+        return pages
+
+
+def devices_in(pages: Sequence[RolloutsSurveyResponse]) -> list[RolloutDevice]:
+    """Returns the listed devices, alternating between the pages, so that a step writes to all shards."""
+    rows = zip_longest(*(page.devices for page in pages))
+    return [each for row in rows for each in row if each is not None]

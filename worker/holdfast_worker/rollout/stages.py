@@ -62,6 +62,8 @@ class State(Struct, kw_only=True):
         news_ms: When that number last rose or devices were written, or 0 to set it at the next count.
         enough_ms: Since when enough devices have fetched the change for a decision, or 0 if they have not.
         lead_before: The value of `Tally.lead` at the start of the stage.
+        devices: The number of devices, deleted ones included, when all were last counted, or 0 before that.
+        passed_over: The outcomes of those among them that were neither written nor waiting.
     """
 
     step: int = 0
@@ -83,6 +85,8 @@ class State(Struct, kw_only=True):
     news_ms: int = 0
     enough_ms: int = 0
     lead_before: int = 0
+    devices: int = 0
+    passed_over: dict[str, int] = {}
 
     @property
     def capacity(self) -> int:
@@ -99,13 +103,36 @@ class State(Struct, kw_only=True):
         cuts = (cut for at, cut in enumerate(settings.cuts) if settings.canary << at >= self.limit)
         return (next(cuts, RANK_MAX), RANK_MAX, RANK_MAX + 1)[self.search]
 
+    def complete(
+        self, counts: Counter[str], unmarked: Counter[str] | None, settings: Settings, *, is_standing: bool
+    ) -> None:
+        """Adds the deleted devices to a count, and those that it has left out.
+
+        `unmarked` has the part of a count of all devices that was never written. If it is None, only the
+        written ones were counted, and the others are taken to be as they were.
+        """
+        if unmarked is None:
+            counts.update(self.passed_over)
+        if not is_standing:  # a standing rollout gives a device the change each time that it joins
+            counts[DELETED] = max(0, self.given - counts.total() + counts[Outcome.WAITING])
+        if unmarked is None:
+            counts[Outcome.WAITING] += max(0, (self.devices or settings.total) - counts.total())
+        else:
+            self.devices = counts.total()
+            self.passed_over = {name: n for name, n in (+unmarked).items() if name != Outcome.WAITING}
+
 
 class Tally(NamedTuple):
-    """A count of the devices by outcome, with the cluster's time at its start and its end."""
+    """A count of the devices by outcome, with the cluster's time at its start and its end.
+
+    Attributes:
+        due_ms: When an outcome may change without a write, or 0 if none can.
+    """
 
     counts: Counter[str]
     began_ms: int
     ended_ms: int
+    due_ms: int = 0
 
     @property
     def judged(self) -> int:
@@ -148,6 +175,19 @@ def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) ->
         _has_passed(state, plan, tally, is_last=True)
     elif not state.capacity:
         _judge_stage(state, plan, settings, tally)
+
+
+def next_due_ms(state: State, plan: RolloutPlan, tally: Tally) -> int:
+    """Returns when a standing rollout must count again even if nothing is written, or 0 if it need not."""
+    settled_ms = max(state.news_ms, state.enough_ms) + max(_trial_ms(plan), QUIET_MS_MIN)
+    is_weighing = tally.counts[Outcome.FAILED] and tally.began_ms < settled_ms
+    # A device may be refused because of another rollout, whose end changes no document.
+    return tally.ended_ms if is_weighing or tally.counts[Outcome.REFUSED] else tally.due_ms
+
+
+def _trial_ms(plan: RolloutPlan) -> int:
+    """Returns the time within which a device that has fetched the change is judged."""
+    return plan.deadline_ms * (1 + plan.heard_again) + plan.soak_ms
 
 
 def _judge_stage(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
@@ -213,9 +253,7 @@ def _is_settled(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool)
     if not state.news_ms or tally.fetched > state.fetched:
         state.news_ms, state.fetched = tally.ended_ms, max(state.fetched, tally.fetched)
     waited_ms = tally.began_ms - (state.enough_ms or state.news_ms)
-    # Failures are also weighed while later devices are still trying. The earlier ones answer within this
-    # time.
-    trial_ms = plan.deadline_ms * (1 + plan.heard_again) + plan.soak_ms
-    if tally.counts[Outcome.TRYING] and waited_ms < trial_ms:
+    # Failures are also weighed while later devices are still trying.
+    if tally.counts[Outcome.TRYING] and waited_ms < _trial_ms(plan):
         return False
     return is_enough or waited_ms >= max(plan.deadline_ms, QUIET_MS_MIN)

@@ -14,7 +14,7 @@ change queues and the mirror.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from holdfast_node.cache.keyspace.event_log import Change
 from holdfast_node.cache.keyspace.expiry import Deadlines
@@ -26,6 +26,9 @@ from holdfast_node.limits import EVENT_OVERHEAD_BYTES, EVICT_KEYS_MAX, EVICT_VIS
 _DEADLINE = struct.Struct("<Q")
 _deadline_of = _DEADLINE.unpack_from
 _DEADLINE_AT = 9
+
+Observer = Callable[[bytes, bytes | None, bytes | None], None]
+"""Is told a key, its new record and its previous one. It must not raise or change the state."""
 
 
 class Keyspace:
@@ -39,6 +42,7 @@ class Keyspace:
         "history",
         "level",
         "new_events",
+        "observer",
         "pages",
         "policy",
         "revision",
@@ -59,6 +63,8 @@ class Keyspace:
         self.history = History()
         # The events since `State.pop_events` was last called, or None if there are no watchers.
         self.new_events: list[Change] | None = None
+        # It learns of every change of a value, also of those by a restore, which are no events.
+        self.observer: Observer | None = None
         # How many keys this entry may still evict, and visit.
         self.evicts_left = EVICT_KEYS_MAX
         self.visits_left = EVICT_VISITS_MAX
@@ -94,6 +100,8 @@ class Keyspace:
         If `record` is None, the key is removed. `previous` must be the key's current record.
         """
         self.pages.set(key, record)
+        if self.observer is not None:
+            self.observer(key, record, previous)
         if previous is None and record is not None and self.tombstones.key_count:
             self.tombstones.remove(key)
         # This inlines `change_of` and `History.add`, which saves two calls for every write on every replica.
@@ -103,6 +111,12 @@ class Keyspace:
         self.history.byte_count += size
         if self.new_events is not None:
             self.new_events.append(event)
+
+    def restore(self, key: bytes, record: bytes) -> None:
+        """Sets the record of a key without an event."""
+        if self.observer is not None:
+            self.observer(key, record, self.pages.get(key))
+        self.pages.set(key, record)
 
     def expire(self, keys: Iterable[bytes]) -> None:
         """Removes keys as expired, in one revision. There must be at least one, and all must exist."""

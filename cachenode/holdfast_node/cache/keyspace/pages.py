@@ -104,10 +104,18 @@ class Pages:
 
     def items(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yields the keys of [start, end) in order, with their records. No key may change meanwhile."""
-        for at in self._overlapping(start, end):
-            page = self._pages[at]
-            for cell in _within(page, start, end):
-                yield cell[0], page.record_of(cell)
+        return self.items_in([(start, end)])
+
+    def items_in(self, ranges: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+        """Yields the items of ranges that ascend and do not overlap. It decodes each page once."""
+        decoded_at, cells = -1, list[Cell]()
+        for start, end in ranges:
+            for at in self._overlapping(start, end):
+                page = self._pages[at]
+                if at != decoded_at:
+                    decoded_at, cells = at, page.cells()
+                for cell in cells[bisect_left(cells, (start,)) : bisect_left(cells, (end,)) if end else None]:
+                    yield cell[0], page.record_of(cell)
 
     def first_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
         """Returns the first keys of [start, end). It decompresses nothing."""

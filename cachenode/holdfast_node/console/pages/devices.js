@@ -22,7 +22,7 @@ import {
   useState,
 } from "../kit.js";
 import { Agreement, Connection, DeviceLink, Heard, Labels } from "./fleet/cells.js";
-import { Count, Doubts, useDeviceCount } from "./fleet/counts.js";
+import { Count, Doubts, ScanAdvice, useDeviceCount } from "./fleet/counts.js";
 import { Device } from "./fleet/device.js";
 import { fieldsOf } from "./fleet/json.js";
 import { mayRead, readablePrefixes } from "./fleet/rights.js";
@@ -163,6 +163,7 @@ function Found({ namespace, filter, selection }) {
   ].filter(Boolean);
   return html`<${Card} flush>
     <${Doubts} namespace=${namespace} doubts=${scan.doubts} />
+    <${ScanAdvice} scans=${scan.scans} />
     <${Scanned} scan=${scan} summary=${format.plural(scan.items.length, "device")} total=${isAll && total}
       empty=${html`<${Nothing} namespace=${namespace} filter=${filter} />`}>
       <${Table} label="Devices" columns=${columns} rows=${scan.items} rowKey=${(row) => row.device} pageRows=${Infinity} />

@@ -413,6 +413,7 @@ class PlacementAdmin:
             request.drop_consumer or None,
             leases=placement_convert.requested_leases(request, leading.state.level),
             uncompressed=request.uncompressed if request.HasField("uncompressed") else None,
+            indexed_paths=tuple(request.indexed_paths.paths) if request.HasField("indexed_paths") else None,
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"

@@ -197,6 +197,7 @@ def requested_namespace(message: pb.Namespace, level: int = 0) -> Namespace:
         requested_eviction_policy(message.eviction_policy, "namespace.eviction_policy", level) or "",
         leases=message.leases,
         uncompressed=message.uncompressed,
+        indexed_paths=tuple(message.indexed_paths),
     )
 
 

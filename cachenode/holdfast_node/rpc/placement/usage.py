@@ -65,6 +65,7 @@ class UsageCalls:
 
     async def _get_stats(self, request: pb.GetNamespaceFiguresRequest, call: Call) -> Any:
         own, context = self._own_stats(request.name), self._context
+        own.MergeFrom(pb.NodeFigures(index=self._core.indexes.figures(request.name)))
         others = () if call.is_forwarded else self._core.addresses.peers_of(context.node)
         replies = await ask_nodes(
             context, self._forwarder, others, request, STATS_S, caller=call.caller, tries_unconnected=True

@@ -7,6 +7,7 @@ Comparing them produces a `Doubt` instead.
 from __future__ import annotations
 
 import json
+import math
 import operator
 import re
 import unicodedata
@@ -46,6 +47,8 @@ _OTHER_SYNTAX: Final = re.compile(r"[][.*?,()'`]|~(?![01])|[:/]$|//")
 _WILDCARD: Final = re.compile(r"[*%]|(?<=[0-9]\.)[xX]$")
 _VERSION: Final = re.compile(r"[vV]?([0-9]+$|[0-9]+(?:\.[0-9]+)+)(?:-([0-9A-Za-z.-]+))?(?:\+[0-9A-Za-z.-]+)?")
 _DIGITS: Final = re.compile("([0-9]+)")
+MISSING_KIN: Final = "MISSING"
+_COMPOUND_KIN: Final = "COMPOUND"
 _ALONE: Final = 'For AND, give each condition by itself. For OR, write PATH in ["a","b"]'
 
 
@@ -124,6 +127,17 @@ def _loose(text: str) -> str:
     return str(_version(text) or text)
 
 
+def kin_of(value: Any) -> str:
+    """Returns a text that a value shares with all that are equal or similar to it, and with a few others."""
+    if type(value) is str:
+        return _loose(value[: ORDERED_CHARS_MAX + 1])
+    if type(value) in (list, dict):
+        return _COMPOUND_KIN
+    if value is None:
+        return MISSING_KIN
+    return _loose(patches.dumps(int(value) if type(value) is float and value.is_integer() else value))
+
+
 def _is_same(one: Any, other: Any) -> bool:
     """Returns whether two values that are equal in Python are equal in JSON, where 1 is not true.
 
@@ -197,6 +211,17 @@ class Condition:
                 f" There are no patterns. {_ALONE}"
             )
         return text, text
+
+    def kins(self) -> set[str] | None:
+        """Returns the `kin_of` every value that may meet the condition or raise a doubt, if they are few."""
+        if self._operator not in ("=", "in") or len(self._pattern) > 1:
+            return None
+        texts = [text.strip() for text in self._texts]
+        numbers = [
+            json.loads(text) for text in texts if _NUMBER.fullmatch(text) and math.isfinite(float(text))
+        ]
+        kins = {kin_of(each) for each in (*self._values, *self._texts, *numbers, None, [])}
+        return kins | self._loose_texts
 
     def judge(self, value: Any) -> Verdict:
         """Returns whether a value meets the condition, and any reason to doubt that result.

@@ -32,11 +32,11 @@ def soak_start(confirmations: Confirmations, mark: Mark) -> int:
     return max(marks.sent_ms(mark), confirmations.reported_ms(marks.sent_paths(mark)), mark.trial.calm_ms)
 
 
-def is_unwatched(mark: Mark, run: int, age_ms: int) -> bool:
-    """Returns whether the device may be in a restart loop, and the bridge that saw it is gone."""
+def unwatched_until(mark: Mark, run: int) -> int:
+    """Returns until when a restart loop is suspected because the bridge that saw it is gone, or 0."""
     trial = mark.trial
-    is_recent = age_ms < trial.calm_ms + trial.soak_ms + UNWATCHED_MS
-    return len(trial.signs_ms) >= CRASH_LOOP_SIGNALS and trial.run != run and is_recent
+    is_suspected = len(trial.signs_ms) >= CRASH_LOOP_SIGNALS and trial.run != run
+    return trial.calm_ms + trial.soak_ms + UNWATCHED_MS if is_suspected else 0
 
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:
@@ -67,7 +67,7 @@ def _record_in_trial(record: DeviceRecord, mark: Mark, event: Event, at_ms: int,
     trial = mark.trial
     confirmations = Confirmations(record)
     connection = record.connection
-    if is_unwatched(mark, run, at_ms):
+    if at_ms < unwatched_until(mark, run):
         trial.calm_ms = max(trial.calm_ms, at_ms)
     is_confirmed = not confirmations.unconfirmed(mark)
     has_soaked = at_ms - event.unnoticed_ms >= soak_start(confirmations, mark) + trial.soak_ms

@@ -9,15 +9,15 @@ from __future__ import annotations
 import json
 import zlib
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from json.encoder import encode_basestring
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.documents import connections, patches
-from holdfast._shared.documents.conditions import INCOMPARABLE, Doubt, path_of
+from holdfast._shared.documents.conditions import CLEAR, INCOMPARABLE, Doubt, path_of
 from holdfast._shared.documents.selection import DAMAGE, Selection, reader_of
 from holdfast._shared.documents.stored import unpacked
 from holdfast._shared.protocol.argument_types import invalid
@@ -61,6 +61,7 @@ class Tally:
         self.groups: Counter[tuple[str, ...]] = Counter()
         self._doubts: dict[tuple[str, Doubt], pb.DeviceDoubt] = {}
         self._doubted: Counter[tuple[str, Doubt]] = Counter()
+        self._scan = pb.DeviceScan()
 
     def doubt(self, about: str, kind: Doubt, device: str, value: Any) -> None:
         if (about, kind) not in self._doubts:
@@ -74,6 +75,7 @@ class Tally:
         for group in other.groups:
             self.groups[tuple(group.values[:])] += group.count
         self.add_doubts(other.doubts)
+        self.add_scan(other.scan)
         if len(self.groups) > GROUPS_MAX:
             raise invalid(
                 "by", f"finds more than {GROUPS_MAX} different values: select fewer devices, or list them"
@@ -81,11 +83,17 @@ class Tally:
 
     def add_doubts(self, doubts: Sequence[pb.DeviceDoubt]) -> None:
         for each in doubts:
-            self._doubts.setdefault((each.about, each.kind), each)
+            known = self._doubts.setdefault((each.about, each.kind), each)
+            if each.device < known.device:  # so that the example does not depend on which shard was quickest
+                self._doubts[each.about, each.kind] = each
             self._doubted[each.about, each.kind] += each.count
 
+    def add_scan(self, scan: pb.DeviceScan) -> None:
+        self._scan.devices += scan.devices
+        self._scan.reason = self._scan.reason or scan.reason
+
     def message(self) -> pb.DevicesCountResponse:
-        response = pb.DevicesCountResponse(total=self.total)
+        response = pb.DevicesCountResponse(total=self.total, scan=self._scan if self._scan.devices else None)
         for values, count in sorted(self.groups.items(), key=lambda group: (-group[1], group[0])):
             response.groups.add(values=values, count=count)
         for name in sorted(self._doubts):
@@ -98,37 +106,53 @@ class PageResult(NamedTuple):
     """The result of searching one page.
 
     Attributes:
-        matches: The indexes of the matching items. It is empty if the search only counts.
+        matches: The indexes of the items for the caller. It is empty if the search only counts.
+        tally: A message with the counts.
         examined: The number of items examined, starting from the first.
         work: The work done, in the unit of `WORK_MAX`.
     """
 
     matches: list[int]
-    tally: pb.DevicesCountResponse
+    tally: Any
     examined: int
     work: int
 
 
+class Examiner(Protocol):
+    """Examines the pages of one search, at their shards or at the caller."""
+
+    def run(
+        self, items: Sequence[tuple[Any, ...]], now_ms: int, limit: int, key_offset: int = 0
+    ) -> PageResult:
+        """Examines a page of items, skipping any that are not documents.
+
+        Args:
+            items: Tuples that begin with a key, its value and its revision.
+            now_ms: The current time.
+            limit: The number of matches after which to stop, or 0 to only count them.
+            key_offset: The number of bytes in each key before the device's name.
+        """
+
+    def listed_in(self, tally: bytes, /) -> int:
+        """Returns how many devices an encoded tally lists. They count towards the limit, like matches."""
+
+
 class Search:
-    """A validated `DeviceSearch`.
+    """The `Examiner` for lists and counts: a validated `DeviceSearch`.
 
     Attributes:
+        by: The paths by which matches are grouped.
         reads_connections: Whether the result depends on `DeviceSearch.run`.
     """
 
-    def __init__(self, message: DeviceSearch | bytes) -> None:
-        """Parses and validates the search. Raises INVALID if it is malformed."""
-        try:
-            message = DeviceSearch.FromString(message) if isinstance(message, bytes) else message
-        except DecodeError:
-            raise invalid("scan.device_search", "is for nodes: call Devices.Find or Count") from None
-        self.limit = message.limit
+    def __init__(self, message: DeviceSearch) -> None:
+        """Validates the search. Raises INVALID if it is malformed."""
         if len(message.by) > BY_MAX:
             raise invalid("by", f"has {len(message.by)} paths, at most {BY_MAX} are allowed")
         self.selection, self._by = Selection(message.selection, message.run), message.by[:]
-        paths = [path_of(each, "by") for each in self._by]
-        self._readers = [reader_of(path, message.run) for path in paths]
-        paths += [each.path for each in self.selection.conditions]
+        self.by = [path_of(each, "by") for each in self._by]
+        self._readers = [reader_of(path, message.run) for path in self.by]
+        paths = self.by + [each.path for each in self.selection.conditions]
         self.reads_connections = any(path[0] == connections.ROOT for path in paths)
         deltas = message.selection.differs + sum(path[0] == "delta" for path in paths)
         self._weight = max(1, len(paths) // 2) + DELTA_WEIGHT * deltas
@@ -136,14 +160,6 @@ class Search:
     def run(
         self, items: Sequence[tuple[Any, ...]], now_ms: int, limit: int, key_offset: int = 0
     ) -> PageResult:
-        """Searches a page of items, skipping any that are not documents.
-
-        Args:
-            items: Tuples that begin with a key and a value.
-            now_ms: The current time.
-            limit: The number of matches after which to stop, or 0 to only count them.
-            key_offset: The number of bytes in each key before the device's name.
-        """
         tally, matches, groups, size, examined = Tally(), list[int](), [], 0, 0
         size_max, is_open, parse = WORK_MAX // self._weight, self.selection.is_open, DeviceRecord.FromString
         for item in items:
@@ -171,6 +187,30 @@ class Search:
             matches.append(examined - 1)
         tally.total, tally.groups = len(matches), Counter(groups)
         return PageResult(matches if limit else [], tally.message(), examined, size * self._weight)
+
+    def listed_in(self, _tally: bytes, /) -> int:
+        return 0
+
+    def tally_of(self, counts: Mapping[str, int]) -> pb.DevicesCountResponse | None:
+        """Counts without documents, for a search that reads at most one field.
+
+        `counts` has the number of devices for the JSON of each value. Returns None if there is a doubt, which
+        needs a device as its example.
+        """
+        tally, selection = Tally(), self.selection
+        for text, count in counts.items():
+            value = patches.loads(text)
+            verdicts = [each.judge(value) for each in selection.conditions]
+            verdicts += [(value == each, CLEAR) for each in selection.labels.values()]
+            if (False, CLEAR) in verdicts:
+                continue
+            group = (_group_text(value),) * len(self.by)
+            if "" in group or any(doubt for _, doubt in verdicts):
+                return None
+            tally.total += count
+            if group:
+                tally.groups[group] += count
+        return tally.message()
 
     def _judge(self, record: DeviceRecord, now_ms: int, device: str, tally: Tally) -> bool:
         is_match, doubts = self.selection.judge(record, now_ms)

@@ -89,6 +89,8 @@ class Selection:
     """A validated `DeviceSelection`: a filter on devices by name prefix, labels and conditions.
 
     Attributes:
+        labels: The labels that a device must have.
+        is_by_values: Whether only labels and conditions decide, apart from the prefix.
         is_open: Whether it has no condition other than the prefix.
     """
 
@@ -101,14 +103,15 @@ class Selection:
         patches.check_count(len(message.labels), "labels")
         if (size := message.ByteSize()) > BYTES_MAX:
             raise invalid("labels", f"make a selection of {size} bytes, at most {BYTES_MAX} are allowed")
-        self._prefix, self._labels = message.prefix, dict(message.labels)
+        self._prefix, self.labels = message.prefix, dict(message.labels)
         self._differs, self._silent_ms = message.differs, message.silent_ms
         self.conditions = [Condition(each) for each in dict.fromkeys(message.where)]
         if run is None and any(each.path[0] == connections.ROOT for each in self.conditions):
             advice = "a device that is off gets the change when it returns. Or name the devices"
             raise invalid("where", f"a rollout cannot select by connection/: {advice}")
         self._readers = [(each, reader_of(each.path, run or 0)) for each in self.conditions]
-        self.is_open = not (self._labels or self._differs or self._silent_ms or self.conditions)
+        self.is_by_values = not (self._differs or self._silent_ms)
+        self.is_open = self.is_by_values and not (self.labels or self.conditions)
 
     def matches(self, document: Document) -> bool:
         """Returns whether the selection includes the device. A damaged document never matches."""
@@ -129,7 +132,7 @@ class Selection:
         is_heard = self._silent_ms and record.HasField("heard_ms")
         if is_heard and record.created_ms + record.heard_ms > now_ms - self._silent_ms - HEARD_EVERY_MS:
             return False, []
-        if self._labels and not self._labels.items() <= patches.loads(record.labels.json or "{}").items():
+        if self.labels and not self.labels.items() <= patches.loads(record.labels.json or "{}").items():
             return False, []
         is_match, doubts = True, []
         for condition, read in self._readers:

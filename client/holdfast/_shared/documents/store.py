@@ -12,6 +12,7 @@ from holdfast._shared.documents import connections, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
+from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1.devices_pb2 import DeviceConnection, DeviceDocument
 
@@ -54,6 +55,10 @@ class Store(Protocol):
     @property
     def searches_at_shards(self) -> bool:
         """Whether all nodes support `Scan.device_search`."""
+
+    @property
+    def judges_at_shards(self) -> bool:
+        """Whether all nodes support `DeviceSearch.rollout`."""
 
     @property
     def has_connections(self) -> bool:
@@ -99,6 +104,9 @@ class Store(Protocol):
 
     def place_of(self, key: bytes) -> bytes:
         """Returns the `Scan.from` value that starts a scan at this key."""
+
+    def ranges_of(self, prefix: str) -> list[KeyRange]:
+        """Returns `walk.shard_ranges`, as far as the shards are known here."""
 
 
 class Found(NamedTuple):

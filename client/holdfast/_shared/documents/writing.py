@@ -113,6 +113,9 @@ class Write(ABC):
     def __init__(self, request: Any) -> None:
         self.request = request
 
+    def prepare(self, found: Found, attempt: Attempt) -> None:  # noqa: B027 - most requests need nothing
+        """Raises Lacking for an input that `apply` is sure to need, before the document is decoded."""
+
     @abstractmethod
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         """Changes the document. Raises HoldfastError or Lacking. It may run again, with another document."""
@@ -133,6 +136,7 @@ class Write(ABC):
 def decide(write: Write, found: Found, attempt: Attempt) -> Draft:
     """Applies a request to what the shard has. Raises HoldfastError or Lacking."""
     store = attempt.inputs.store
+    write.prepare(found, attempt)
     document = found.document(write.request.device, store, attempt.now_ms)
     if (effect := write.apply(document, attempt)) is Effect.NONE:
         return Draft(found, document, effect, None)

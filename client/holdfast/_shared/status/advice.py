@@ -138,6 +138,10 @@ _WARNINGS: Final = {
         "The shard refuses writes that do not fit. Raise the `--budget` of the namespace, or split the"
         " shard: `holdfast shard split {group} --middle`."
     ),
+    "index-missing": (
+        "Queries and rollouts stay correct, but read whole shards. Give the node more memory, add a node, or"
+        " index fewer paths. The index comes back by itself."
+    ),
     "session-table-full": (
         "Wait: the record of an idempotency key expires after 105 s, and that of a request id within 10"
         " minutes. Programs that make their own request ids must raise `answered_below`. A split frees"

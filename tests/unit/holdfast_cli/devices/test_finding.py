@@ -78,3 +78,23 @@ def test_a_rollout_takes_no_label_for_a_setting():
     """The refusal names what sets a label, and what sets such a field."""
     with pytest.raises(click.UsageError, match=r"device set --label.*--literal"):
         syntax_hints.checked_for_fleet({"labels": {"x": 1}}, is_typed=True)
+
+
+def test_a_query_that_has_read_many_devices_says_what_would_help(console, monkeypatch):
+    def reporting(serve):
+        async def with_scan(store, request):
+            response = await serve(store, request)
+            response.scan.devices, response.scan.reason = devices, "it is not indexed"
+            return response
+
+        return with_scan
+
+    for name in ("Count", "List"):
+        monkeypatch.setitem(methods.UNARY, name, reporting(methods.UNARY[name]))
+    said = []
+    for devices in (9_999, 10_000):  # noqa: B007 - `with_scan` reads it
+        said += [
+            "it is not indexed" in console.run("device", "list", *more).stderr for more in ([], ["--count"])
+        ]
+
+    assert said == [False, False, True, True]

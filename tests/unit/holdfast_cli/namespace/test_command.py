@@ -12,7 +12,7 @@ from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin
 
 FIELDS = {
     "name", "budget_bytes", "eviction", "strict_ttl", "leases", "replicas", "unit_parts", "unit_separator",
-    "hashed", "shards", "keys", "bytes", "uncounted_shards", "compression", "memory_bytes",
+    "hashed", "shards", "keys", "bytes", "uncounted_shards", "compression", "memory_bytes", "indexed_paths",
     "max_bytes", "max_keys", "max_operations_per_s", "max_bytes_per_s", "max_watches",
 }  # fmt: skip
 FLEET = pb.Namespace(name="fleet", replicas=3, shards=2, keys=9, bytes=900)
@@ -165,7 +165,7 @@ def test_list_and_show_have_the_promised_fields():
     assert [row["name"] for row in rows] == ["default", "fleet"]
     assert (
         set(rows[0])
-        == set(one) - {"watches", "total", "recent", "partial", "unanswered", "consumers"}
+        == set(one) - {"watches", "total", "recent", "partial", "unanswered", "consumers", "index"}
         == FIELDS
     )
     assert (rows[0]["eviction"], rows[0]["budget_bytes"], rows[0]["unit_separator"]) == ("clock", None, "/")
@@ -226,3 +226,33 @@ def test_the_creation_of_many_shards_gets_more_time_unless_a_timeout_is_given(wo
     scripted.answer = answer
     assert ask(scripted, "create", "a", "--noevict", "--hashed", "--shards", "1000", *words).exit_code == 0
     assert (allowed_s[-1] > 25) == is_longer
+
+
+def test_index_replaces_or_removes_the_paths_and_refuses_one_that_is_malformed():
+    changed = pb.SetNamespaceResponse(namespace={"name": "fleet", "indexed_paths": ["reported/a"]})
+    with serving(admin := ScriptedAdmin(SetNamespace=changed)) as address:
+        results = [
+            Console().run("namespace", "set", "fleet", "--index", path, "--endpoints", address)
+            for path in ("/reported/a", "none", "firmware")
+        ]
+
+    sent = admin.requests("SetNamespace")
+    assert [(it.HasField("indexed_paths"), it.indexed_paths.paths) for it in sent] == [
+        (True, ["reported/a"]),
+        (True, []),
+    ]
+    assert (results[2].exit_code, "such as reported/firmware" in results[2].stderr) == (2, True)
+
+
+def test_show_gives_the_size_and_state_of_the_index_over_all_nodes():
+    nodes = [
+        {"index": {"memory_bytes": 1024, **state}} for state in ({"ready": 2}, {"building": 1, "dropped": 1})
+    ]
+    admin = ScriptedAdmin(
+        ListNamespaces=pb.ListNamespacesResponse(namespaces=[FLEET]),
+        GetNamespaceFigures=pb.GetNamespaceFiguresResponse(nodes=nodes),
+    )
+    with serving(admin) as address:
+        shown = Console().run("namespace", "show", "fleet", "--endpoints", address).stdout
+
+    assert "2.0 KiB, 2 replicas ready, 1 replica being built, 1 replica without memory" in shown

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from collections import Counter
 from types import SimpleNamespace
 
 from holdfast._shared.device_rules import DeviceRules
@@ -26,7 +27,7 @@ def test_costly_checks_do_not_share_a_pass_of_the_loop():
 
     async def batch():
         context = SimpleNamespace(now=lambda: 0.0)
-        shared = Shared(Routes(context, None, None, None), None, asyncio.Lock(), set(), {})
+        shared = Shared(Routes(context, None, None, None), None, asyncio.Lock(), Counter(), {}, {})
         caller = SimpleNamespace(cleared=lambda namespace, _clearance: namespace)
         call = SimpleNamespace(caller=caller, clearance=None, is_admitted=False, began=0.0, deadline=600.0)
         await asyncio.gather(*(update(shared, call) for _ in range(3)))

@@ -35,7 +35,7 @@ def listed(peers, act):
 
 def store_of(node, call):
     routes = Routes(node.context, node.gateway, None, None)
-    return ClusterStore(Shared(routes, {}, None, set(), {}), "default", call, Home(0))
+    return ClusterStore(Shared(routes, {}, None, set(), {}, {}), "default", call, Home(0))
 
 
 def test_a_write_counts_its_failed_attempt_as_a_retry(tmp_path):

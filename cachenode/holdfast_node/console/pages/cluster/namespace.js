@@ -201,6 +201,7 @@ function settingsOf(row) {
     strictTtl,
     leases,
     uncompressed,
+    indexedPaths,
     hashed,
     unitParts,
     unitSeparator,
@@ -216,6 +217,7 @@ function settingsOf(row) {
     ["Strict TTL", strictTtl ? "Yes" : "No"],
     ["Leases", leases ? "Yes" : "No"],
     ["Compression", uncompressed ? "Off" : "Where it pays"],
+    indexedPaths && ["Indexed paths", html`<${Text} mono value=${indexedPaths.join(", ")} />`],
     ["Keys are placed", hashed ? "By hash" : "In order"],
     unitParts && ["Unit", html`${format.plural(unitParts, "part")}, split at ${separator}`],
     mirror?.role && [

@@ -7,18 +7,20 @@ import {
   Form,
   format,
   html,
+  Message,
   Notice,
   Progress,
   Table,
   Text,
   useCall,
+  useEffect,
   useState,
 } from "../../kit.js";
 import { DeviceLink, Value } from "./cells.js";
 import { Scanned, useScan } from "./scan.js";
 import { useKeyCount } from "./scope.js";
 
-// Larger namespaces are counted only on request.
+// In larger namespaces, a count that no index serves runs only on request.
 export const KEYS_MAX = 20_000;
 // The overview's three counts take the cluster about 60 µs for each key. With these pauses that is 0.5% of a core.
 export const PAUSE_PER_KEY_MS = 12;
@@ -41,11 +43,26 @@ function addedUp(rows, identify) {
   return [...sums.values()].sort((one, other) => other.count - one.count);
 }
 
-/** Undefined: not counted. The number of keys would include the schema and the marks of deleted devices. */
+/**
+ * Undefined: not counted. The number of keys would include the schema and the marks of deleted devices. The index
+ * answers with one page. Without it, a large namespace is not counted, and no longer asked.
+ */
 export function useDeviceCount(namespace, isWanted) {
-  const keys = useKeyCount(namespace);
-  const everyMs = Math.max(PAUSE_MIN_MS, PAUSE_PER_KEY_MS * format.number(keys));
-  return useCall("Devices/Count", { namespace }, { everyMs, enabled: isWanted && keys <= KEYS_MAX }).data?.total;
+  const [scanned, setScanned] = useState();
+  const isLarge = useKeyCount(namespace) > KEYS_MAX;
+  const enabled = isWanted && !(isLarge && scanned === namespace);
+  const { data } = useCall("Devices/Count", { namespace, paged: true }, { everyMs: PAUSE_MIN_MS, enabled });
+  useEffect(() => void (data?.scan && setScanned(namespace)), [data]);
+  return data?.next ? undefined : data?.total;
+}
+
+/** Says why a search has read many devices. `scans` are the `DeviceScan`s of its pages. */
+export function ScanAdvice({ scans }) {
+  const devices = format.sum(scans, (scan) => scan.devices);
+  if (devices < KEYS_MAX / 2) return null;
+  return html`<div class="padded"><${Notice} title="This search has read ${format.plural(devices, "device")}">
+    <p class="capital"><${Message} value=${scans[0].reason} />.</p>
+  <//></div>`;
 }
 
 export function Doubts({ namespace, doubts }) {
@@ -80,13 +97,14 @@ function Groups({ namespace, selection, by }) {
   ];
   return html`
     <${Doubts} namespace=${namespace} doubts=${scan.doubts} />
+    <${ScanAdvice} scans=${scan.scans} />
     <${Scanned} scan=${scan} summary=${format.plural(total, "device")}>
       ${groups.length > 0 && html`<${Table} label="Counts" columns=${columns} rows=${groups} pageRows=${10} />`}
     <//>
   `;
 }
 
-/** A count examines every device. So it runs only on request, and is not part of the address. */
+/** A count may examine every device. So it runs only on request, and is not part of the address. */
 export function Count({ namespace, selection }) {
   const [by, setBy] = useState("");
   const [asked, setAsked] = useState(null);

@@ -209,9 +209,12 @@ function Plan({ rollout: { plan, total } }) {
   <//>`;
 }
 
-function Surveyed({ rollout: { namespace, name, state }, verdict, patienceMs }) {
+function Surveyed({ rollout: { namespace, name, state, counts }, verdict, patienceMs }) {
+  // Only devices that were written have the other verdicts, unless some were refused or have left a group.
+  const onlyMarked = !["waiting", "overridden"].includes(verdict) && !counts?.refused && !counts?.left;
   const load = async (page, signal) => {
-    const answer = await call("Rollouts/Survey", { namespace, name, outcomes: [verdict], page, limit: 50 }, { signal });
+    const request = { namespace, name, outcomes: [verdict], onlyMarked, page, limit: 50 };
+    const answer = await call("Rollouts/Survey", request, { signal });
     return { items: answer.devices ?? [], next: answer.next };
   };
   const scan = useScan(load, [namespace, name, verdict, state], { patienceMs });
@@ -225,7 +228,7 @@ function Surveyed({ rollout: { namespace, name, state }, verdict, patienceMs }) 
   <//>`;
 }
 
-/** A survey examines the whole fleet. So it runs on request, and by itself only if devices need attention. */
+/** A survey may examine the whole fleet. So it runs on request, and by itself only if devices need attention. */
 function Devices({ rollout }) {
   const [chosen, setChosen] = useState("");
   const options = [

@@ -27,14 +27,14 @@ const LIVE_CALLS_MAX = 8;
 const LIST_MS = 2000;
 const NAMES_A_PAGE = 1000;
 const NAMES_IN_A_ROW = 50_000;
-const START = { items: [], doubts: [], calls: 0, isBusy: true };
+const START = { items: [], doubts: [], scans: [], calls: 0, isBusy: true };
 
 /**
- * `load(page, signal)` returns `{items, next, doubts?, isHeavy?, searched?}`. It pauses when it has `wanted` more items,
- * and after a heavy page. `first(signal)` may return an item to show before all others, without waiting for them;
- * it needs `idOf(item)`. With `isLive`, the first items are kept up to date if few calls find them.
+ * `load(page, signal)` returns `{items, next, doubts?, scan?, isHeavy?, searched?}`. It pauses when it has `wanted` more
+ * items, and after a heavy page. `first(signal)` may return an item to show before all others, without waiting for
+ * them; it needs `idOf(item)`. With `isLive`, the first items are kept up to date if few calls find them.
  *
- * Returns `{items, doubts, searched, at, isBusy, isComplete, isRepeated, error, more, restart}`.
+ * Returns `{items, doubts, scans, searched, at, isBusy, isComplete, isRepeated, error, more, restart}`.
  */
 export function useScan(load, inputs, { wanted = PAGE_ITEMS, patienceMs = PATIENCE_MS, isLive, first, idOf } = {}) {
   const kept = useMemo(() => ({ state: START, goal: wanted }), [JSON.stringify(inputs)]);
@@ -51,11 +51,17 @@ export function useScan(load, inputs, { wanted = PAGE_ITEMS, patienceMs = PATIEN
       const pinned = await first(signal).catch((error) => (error.isPassing ? Promise.reject(error) : undefined));
       return { ...state, pinned, items: pinned ? [pinned] : [] };
     }
-    const { items: found, next, doubts = [], isHeavy, searched } = await load(state.next, signal);
+    const { items: found, next, doubts = [], scan, isHeavy, searched } = await load(state.next, signal);
     const items = [...state.items, ...found.filter((item) => !state.pinned || idOf(item) !== idOf(state.pinned))];
     const isBusy = Boolean(next) && items.length < kept.goal && !isHeavy && Date.now() < deadline;
     const progress = { next, searched, isBusy, isComplete: !next, calls: state.calls + 1, at: Date.now() };
-    return { ...state, ...progress, items, doubts: [...state.doubts, ...doubts] };
+    return {
+      ...state,
+      ...progress,
+      items,
+      doubts: [...state.doubts, ...doubts],
+      scans: state.scans.concat(scan ?? []),
+    };
   };
 
   const search = async (signal) => {

@@ -22,7 +22,7 @@ import {
   useSession,
   useState,
 } from "../../kit.js";
-import { KEYS_MAX, PAUSE_MIN_MS, PAUSE_PER_KEY_MS } from "../fleet/counts.js";
+import { KEYS_MAX, PAUSE_MIN_MS, PAUSE_PER_KEY_MS, useDeviceCount } from "../fleet/counts.js";
 import { administers, readablePrefixes } from "../fleet/rights.js";
 import { Outcomes, State } from "../fleet/rollout.js";
 import { JOBS_NAMESPACE } from "../fleet/scope.js";
@@ -58,7 +58,8 @@ const counts = new Map();
 async function recentCount(namespace, identity, signal) {
   const key = JSON.stringify([identity.user, namespace.name]);
   const pauseMs = Math.max(PAUSE_MIN_MS, PAUSE_PER_KEY_MS * weightOf(namespace));
-  const isRecent = counts.has(key) && Math.abs(now() - counts.get(key).at) < pauseMs;
+  const isLarge = weightOf(namespace) > KEYS_MAX; // so it is counted again only on request
+  const isRecent = counts.has(key) && (isLarge || Math.abs(now() - counts.get(key).at) < pauseMs);
   if (!isRecent) counts.set(key, await counted(namespace.name, signal));
   return counts.get(key);
 }
@@ -131,6 +132,11 @@ function Rollouts({ namespace }) {
   <//>`;
 }
 
+function Size({ namespace: { name, keys } }) {
+  const devices = useDeviceCount(name, true);
+  return html`<p>The namespace ${name} has ${devices ? format.plural(devices, "device") : format.plural(keys, "key")}.</p>`;
+}
+
 /** By namespace. A fleet must not vanish from the page when its shards lose their leaders. */
 const lastKeys = new Map();
 
@@ -167,10 +173,13 @@ export function Fleets({ namespaces }) {
 
   const oldest = query.data?.length > 0 && Math.min(...query.data.map((fleet) => fleet.at));
   const age = oldest && html`<span class="muted small">Counted <${Time} ms=${oldest} /></span>`;
-  const size = ({ name, keys }) => html`<p>The namespace ${name} has ${format.plural(keys, "key")}.</p>`;
+  const ask = () => {
+    counts.clear();
+    setAsked(true);
+  };
   const offer = html`<${Empty} icon="devices" title="Large namespaces are counted on request">
-    ${large.map(size)}
-    <${Button} onClick=${() => setAsked(true)}>Count the devices<//>
+    ${large.map((each) => html`<${Size} key=${each.name} namespace=${each} />`)}
+    <${Button} onClick=${ask}>Count the devices<//>
   <//>`;
   const administered = candidates.find(({ name }) => administers(identity, name));
   return html`<div class="columns">

@@ -42,8 +42,9 @@ class Lamp:
             return Effect.STORE
 
         write = SimpleNamespace(
-            request=pb.DevicesGetRequest(device="d"), apply=apply, response=lambda _: None
-        )
+            request=pb.DevicesGetRequest(device="d"), apply=apply, response=lambda _: None,
+            prepare=lambda *_: None,
+        )  # fmt: skip
         self.run(carry_out(write, self.store))
 
     def sync(self):

@@ -1,0 +1,1 @@
+"""The index of a shard's devices, and the searches that use it. See docs/internals/searches.md."""

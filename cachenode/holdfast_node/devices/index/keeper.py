@@ -1,0 +1,164 @@
+"""Builds an index for each local replica that has devices, and drops indexes when memory is short.
+
+Invariants:
+- Every replica builds its own, so a new leader has one already.
+- A replica without documents has no index, and its writes do no work for one.
+- Indexes take only the memory that keys which are never evicted leave free. They never make a node full.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.indexed_paths import paths_in
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.text import count_text
+from holdfast.v1.placement_pb2 import IndexFigures
+
+from holdfast_node.devices.index.searcher import RolloutExaminer, Searcher
+from holdfast_node.devices.index.shard_index import ShardIndex
+from holdfast_node.limits import KEPT_SHARE
+from holdfast_node.node.indexes import Indexes
+from holdfast_node.node.node import NodeCore
+from holdfast_node.quotas.memory import HIGH_SHARE
+from holdfast_node.run_in_slices import Slices
+from holdfast_node.shard.shard import Shard
+
+CHECK_S: Final = 0.5
+BUILD_SLICE_S: Final = 0.004
+SAMPLE_PAGES, SAMPLE_BYTES = 8, 8
+"""A shard is sampled for documents by the first value of a few pages."""
+KEY_BYTES_GUESS: Final = 40
+"""The memory that an index is assumed to need for each key, until one has been dropped."""
+REBUILD_SHARE: Final = 0.95
+"""A dropped index comes back only if it fits with this margin, so that it is not dropped again at once."""
+
+log = logging.getLogger(__name__)
+
+
+class IndexKeeper(Indexes):
+    """The searchers of this node's replicas."""
+
+    def __init__(self, core: NodeCore, rollout_examiner: RolloutExaminer) -> None:
+        self._core, self._rollout_examiner = core, rollout_examiner
+        self._searchers: dict[Shard, Searcher] = {}
+        self._sampled: dict[Shard, tuple[int, int]] = {}  # its revision and key count at the last sample
+        self._key_bytes: dict[str, float] = {}  # by namespace, what its last dropped index took for each key
+
+    def attach(self, shard: Shard) -> Shard:
+        """Lets a new shard serve searches, and returns it."""
+        searcher = self._searchers[shard] = Searcher(shard, self._rollout_examiner)
+        shard.search = searcher.search
+        return shard
+
+    # ---- figures ----
+
+    def size_bytes(self) -> int:
+        return sum([index.size_bytes for each in self._searchers.values() if (index := each.index)])
+
+    def figures(self, namespace: str, /) -> IndexFigures | None:
+        figures = IndexFigures()
+        for searcher in self._searchers.values():
+            if searcher.shard.entry.namespace == namespace and self._needs_index(searcher):
+                index = searcher.index
+                figures.memory_bytes += index.size_bytes if index else 0
+                figures.ready += bool(index and index.unbuilt is None)
+                figures.dropped += searcher.lacks_memory
+                figures.building += not searcher.lacks_memory and not (index and index.unbuilt is None)
+        return figures if figures.ListFields() else None
+
+    def problems(self) -> list[str]:
+        names = [each.shard.entry.namespace for each in self._searchers.values() if each.lacks_memory]
+        if not names:
+            return []
+        shards = f"{count_text(len(names), 'shard')} of {', '.join(sorted(set(names)))}"
+        return [
+            f"node {self._core.node} has no memory for the index of {shards}, so searches there must scan"
+        ]
+
+    # ---- building and dropping ----
+
+    async def run(self) -> None:
+        slices = Slices(self._core.driver.clock.monotonic, slice_s=BUILD_SLICE_S)
+        while True:
+            await asyncio.sleep(CHECK_S)
+            await slices.collect(self._steps())
+
+    def _steps(self) -> Iterator[None]:
+        """Reviews all replicas, and builds for a while. Leaders come first, because searches go to them."""
+        clock, current = self._core.driver.clock, set(self._core.local_replicas.shards.values())
+        for shard in [shard for shard in self._searchers if shard not in current]:
+            self._searchers.pop(shard).replace_index(None)
+            self._sampled.pop(shard, None)
+        while True:
+            for searcher in list(self._searchers.values()):
+                self._review(searcher)
+                yield
+            self._fit_memory()
+            unbuilt = [it for it in self._searchers.values() if it.index and it.index.unbuilt is not None]
+            if not unbuilt:
+                return
+            review_at = clock.monotonic() + CHECK_S
+            for searcher in sorted(unbuilt, key=lambda each: not each.shard.is_leader):
+                while (
+                    clock.monotonic() < review_at and (index := searcher.index) and index.unbuilt is not None
+                ):
+                    index.build_step()
+                    yield
+
+    def _needs_index(self, searcher: Searcher) -> bool:
+        state, sealed = searcher.shard.state, searcher.shard.state.sealed
+        has_ended = sealed is not None and sealed.decides
+        return searcher.has_devices and not (has_ended or state.policy.eviction.evicts)
+
+    def _review(self, searcher: Searcher) -> None:
+        shard = searcher.shard
+        space = self._core.namespaces.get(shard.entry.namespace)
+        if space is not None and not (
+            searcher.has_devices or space.eviction.evicts or space.name == JOBS_NAMESPACE
+        ):
+            searcher.has_devices = self._sample_has_document(shard)
+        if space is None or not self._needs_index(searcher):
+            searcher.replace_index(None)
+            searcher.lacks_memory = False
+            return
+        paths = paths_in(space.indexed_paths)
+        if searcher.index is None:
+            needed = shard.state.key_count * self._key_bytes.get(space.name, KEY_BYTES_GUESS)
+            searcher.lacks_memory = needed > self._free_bytes(REBUILD_SHARE)
+        if not searcher.lacks_memory and (searcher.index is None or searcher.index.paths != paths):
+            searcher.replace_index(partial(ShardIndex, shard.state, shard.entry.units, paths))
+
+    def _sample_has_document(self, shard: Shard) -> bool:
+        state = shard.state
+        if self._sampled.get(shard, (0, 0)) == (progress := (state.revision, state.key_count)):
+            return False
+        self._sampled[shard] = progress
+        sample = state.pages.sample(SAMPLE_PAGES, SAMPLE_BYTES)
+        return any(value.startswith((PLAIN, DEFLATED)) for value, _ in sample)
+
+    def _free_bytes(self, share: float) -> float:
+        """Returns the memory that is left for indexes, if only `share` of the node's bounds may be used."""
+        memory = self._core.agent.memory
+        if not memory.limit_bytes:
+            return float("inf")
+        beside_keys = share * KEPT_SHARE * memory.keys_bytes_max - memory.kept_bytes - self.size_bytes()
+        return min(beside_keys, share * HIGH_SHARE * memory.limit_bytes - memory.used_bytes)
+
+    def _fit_memory(self) -> None:
+        """Drops indexes until the rest fit, those of followers first."""
+        if (free_bytes := self._free_bytes(1)) >= 0:
+            return
+        for searcher in sorted(self._searchers.values(), key=lambda each: each.shard.is_leader):
+            if free_bytes < 0 and (index := searcher.index):
+                entry = searcher.shard.entry
+                free_bytes += index.size_bytes
+                self._key_bytes[entry.namespace] = index.size_bytes / max(1, index.counters.devices)
+                searcher.replace_index(None)
+                searcher.lacks_memory = True
+                log.warning("devices.index_dropped namespace=%s group=%d", entry.namespace, entry.group)

@@ -1,0 +1,103 @@
+"""Serves the searches of one replica, with its index if it has one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from google.protobuf.message import DecodeError
+from holdfast._shared.documents.search import KEY_WORK, Examiner, Search
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.units import HASH_BYTES
+from holdfast.v1.device_record_pb2 import DeviceSearch
+from holdfast.v1.devices_pb2 import DeviceScan
+
+from holdfast_node.cache.op import Op
+from holdfast_node.cache.results import Page
+from holdfast_node.devices.index import planning
+from holdfast_node.devices.index.shard_index import ShardIndex
+from holdfast_node.shard.shard import Shard
+
+QUERY_BYTES_MAX: Final = 512 << 10
+
+RolloutExaminer = Callable[[DeviceSearch], Examiner]
+"""Makes the examiner for a search with `rollout`. Raises INVALID if that is malformed."""
+
+
+class Searcher:
+    """The searches and the index of one replica. keeper.py builds and drops the index.
+
+    Attributes:
+        has_devices: Whether a search or a sample has found a document here.
+        lacks_memory: Whether the index is missing for that reason.
+    """
+
+    has_devices = lacks_memory = False
+    _index: ShardIndex | None = None
+
+    def __init__(self, shard: Shard, rollout_examiner: RolloutExaminer) -> None:
+        self.shard, self._rollout_examiner = shard, rollout_examiner
+
+    @property
+    def index(self) -> ShardIndex | None:
+        index = self._index
+        if index is not None and not (index.is_open and index.state is self.shard.state):
+            self._index = None  # it has failed, or a snapshot has replaced the state
+        return self._index
+
+    def replace_index(self, make: Callable[[], ShardIndex] | None) -> None:
+        if self._index is not None:
+            self._index.close()
+        self._index = make() if make else None
+
+    def search(self, op: Op, hide_at: int, now_ms: int) -> Page:
+        """Returns a scan's page with only the devices for the caller, and a tally. This is `Shard.search`."""
+        assert isinstance(op.feature, bytes), "it has a search"
+        assert op.range is not None, "it is a scan"
+        if len(op.feature) > QUERY_BYTES_MAX:
+            raise invalid("scan.device_search", f"has more than {QUERY_BYTES_MAX} bytes")
+        try:
+            query = DeviceSearch.FromString(op.feature)
+        except DecodeError:
+            raise invalid("scan.device_search", "is for nodes: call Devices.Find or Count") from None
+        search, index, units = Search(query), self.index, self.shard.entry.units
+        if not (query.limit or query.rollout) and (counted := self._counted(op, search, hide_at)):
+            return counted
+        terms = planning.terms_for(index, query, search.selection) if index else None
+        candidates = index.candidates(terms, op.range) if index and terms is not None else None
+        page = self.shard.state.read(op, hide_at, now_ms, candidates).page
+        assert page is not None, "a scan has one"
+        examiner = self._rollout_examiner(query) if query.rollout else search
+        items = page.items
+        result = examiner.run(items, now_ms, query.limit, HASH_BYTES if units and units.hashed else 0)
+        if not query.rollout and not (search.selection.is_open and query.limit):
+            is_narrowed = index is not None and index.unbuilt is None and candidates is not None
+            if result.examined and not is_narrowed:
+                result.tally.scan.CopyFrom(DeviceScan(devices=result.examined, reason=self._why_scan(search)))
+        self.has_devices |= bool(result.work)
+        return Page(
+            tuple([items[at] for at in result.matches]),
+            items[result.examined].key if result.examined < len(items) else page.next,
+            result.tally.SerializeToString(),
+            len(op.feature) + result.work,
+            is_count=not query.limit,
+        )
+
+    def _counted(self, op: Op, search: Search, hide_at: int) -> Page | None:
+        """Answers a count of the whole shard from the counters, if they can tell."""
+        shard, index = self.shard, self.index
+        is_whole = op.among is None and op.range is not None and op.range.covers(shard.entry.range)
+        if index is None or not is_whole or shard.state.pages.deadlines.has_due(hide_at):
+            return None
+        if (counts := planning.counts_for(index, search)) is None or (
+            tally := search.tally_of(counts)
+        ) is None:
+            return None
+        return Page((), b"", tally.SerializeToString(), KEY_WORK * len(counts), is_count=True)
+
+    def _why_scan(self, search: Search) -> str:
+        if self.lacks_memory:
+            return f"node {self.shard.node} has no memory for the index. See `holdfast cluster health`"
+        if self.index is None or self.index.unbuilt is not None:
+            return "the index is still being built"
+        return planning.advice_for(self.index, search, self.shard.entry.namespace)

@@ -1,0 +1,119 @@
+"""Reads from a stored document what the index keeps of it, and names the terms under which it is listed.
+
+A *term* is a hash of a mark's id, or of a field's path and the `kin_of` its value. Different things can have
+the same term, so a term only proposes candidates.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from functools import lru_cache
+from json.encoder import encode_basestring
+from typing import Final
+
+from google.protobuf.message import DecodeError
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.conditions import kin_of
+from holdfast._shared.documents.patches import Path
+from holdfast._shared.documents.search import VALUE_BYTES_MAX
+from holdfast._shared.documents.selection import DAMAGE, reader_of
+from holdfast._shared.documents.stored import unpacked
+from holdfast.v1.device_record_pb2 import DeviceRecord
+
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
+
+TERM_BYTES: Final = 3
+LABELS_MAX: Final = 32
+"""A document with more labels is irregular, because listing it would hold up the shard."""
+BRACKETS_MAX: Final = 400
+"""So is one with more arrays and objects in an indexed section. It could be too deep to read."""
+IRREGULAR: Final = b"\x01" * TERM_BYTES
+"""The term of documents that are damaged or too large to list. They are candidates of every search."""
+_PREFIXES: Final = (PLAIN, DEFLATED)
+_TEXT: Final = frozenset([str])
+_parse: Final = DeviceRecord.FromString
+
+
+def term_of(path: Path, kin: str) -> bytes:
+    return zlib.crc32("\0".join((*path, kin)).encode(errors="replace")).to_bytes(4)[:TERM_BYTES]
+
+
+def term_of_mark(mark_id: int) -> bytes:
+    return mark_id.to_bytes(8)[:TERM_BYTES]  # it is a hash already
+
+
+Facts = tuple[str | None, list[int], list[str]]
+"""All that the index needs of a document, in a form that is quick to get and to compare.
+
+That is the JSON of its labels, or None if a named path cannot be read, the ids of its marks, and the JSON of
+the value at each named path.
+"""
+
+Field = tuple[Path, str, bytes]
+"""A label or a named path, the JSON of its value, and its term."""
+
+
+class Reader:
+    """Reads documents for an index with these named paths."""
+
+    def __init__(self, paths: Sequence[Path]) -> None:
+        self._paths, self._readers = paths, [reader_of(path) for path in paths]
+        self._sections = {path[0] for path in paths}
+
+    def facts(self, record: bytes | None) -> Facts | None:
+        """Returns None unless a key's record holds a document. It runs twice for each write."""
+        if record is None or not record.startswith(_PREFIXES, HEADER_BYTES):
+            return None
+        try:
+            stored = _parse(unpacked(record[HEADER_BYTES:]))
+        except (DecodeError, zlib.error):
+            return None
+        if not stored.created_ms:
+            return None
+        marks = [each.id for each in stored.marks[:]] if stored.marks else []
+        if self._sections and any(_may_be_deep(getattr(stored, name).json) for name in self._sections):
+            return None, marks, []
+        try:
+            values = [_json_of(read(stored)) for read in self._readers] if self._readers else []
+        except DAMAGE:
+            return None, marks, []
+        return stored.labels.json, marks, values
+
+    def fields(self, facts: Facts) -> set[Field] | None:
+        """Returns a document's labels and named paths, or None if it is irregular."""
+        labels, _, values = facts
+        try:
+            if labels is None or len(named := patches.loads(labels or "{}")) > LABELS_MAX:
+                return None
+            # No node writes other labels than these, and a search may read such ones in two ways.
+            if patches.encoded(named) != (labels or "{}") or not _TEXT.issuperset(map(type, named.values())):
+                return None
+            fields = {_field_of(("labels", name), encode_basestring(value)) for name, value in named.items()}
+            return fields.union(map(_field_of, self._paths, values))
+        except DAMAGE:
+            return None
+
+
+def terms_of(facts: Facts, fields: set[Field] | None) -> set[bytes]:
+    terms = {IRREGULAR} if fields is None else {term for _, _, term in fields}
+    return terms.union(map(term_of_mark, facts[1]))
+
+
+def _may_be_deep(text: str) -> bool:
+    return len(text) > BRACKETS_MAX and text.count("[") + text.count("{") > BRACKETS_MAX
+
+
+def _json_of(value: object) -> str:
+    return encode_basestring(value) if type(value) is str else patches.dumps(value)
+
+
+def _field_of(path: Path, text: str) -> Field:
+    is_short = len(text) + len(path[-1]) <= VALUE_BYTES_MAX
+    return (_remembered_field if is_short else _remembered_field.__wrapped__)(path, text)
+
+
+@lru_cache(maxsize=1024)
+def _remembered_field(path: Path, text: str) -> Field:
+    return path, text, term_of(path, kin_of(patches.loads(text)))

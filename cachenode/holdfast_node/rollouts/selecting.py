@@ -1,0 +1,114 @@
+"""Reads the devices of a rollout at the node that serves a call: by a walk, or by their names."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Sequence
+from functools import partial
+from typing import Final
+
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.walk import SCAN_KEYS, Walk
+from holdfast.keys import KeyRange
+from holdfast.v1.device_record_pb2 import DeviceSearch
+
+from holdfast_node.gather_all import gather_all
+from holdfast_node.rollouts.change import scaled
+from holdfast_node.rollouts.fleet import Fleet
+from holdfast_node.rollouts.records import Record
+from holdfast_node.rollouts.surroundings import LookedUp
+from holdfast_node.rollouts.survey import ShardSurvey, Survey, document_in
+from holdfast_node.v1.rollout_search_pb2 import RolloutSearch, RolloutTally
+
+SURVEY_KEYS: Final = 200
+"""The most documents that one scan examines at a shard."""
+INDEX_BYTES: Final = 4
+"""The size of a place in a list of names."""
+
+Found = tuple[list[Document], bytes]
+"""The documents that one step of a search leaves to this node, and where it continues, or b'' at its end."""
+
+
+def fleet_of(record: Record, around: LookedUp) -> Fleet:
+    return Fleet(around.change_of(record), record.state, record.job.created_ms, around)
+
+
+class Selector:
+    """One search for a rollout's devices.
+
+    Attributes:
+        survey: Its tally has the devices that shards have counted. The owner counts the others.
+        missing: The listed names that have no document.
+    """
+
+    def __init__(
+        self, record: Record, around: LookedUp, query: DeviceSearch, search: RolloutSearch,
+        names: Sequence[str] = (),
+    ) -> None:  # fmt: skip
+        """`query` and `search` say what to look for, and the rollout's own fields are filled in.
+
+        With `names`, only those devices are read.
+        """
+        self._store, self._around, self._query, self._search = around.inputs.store, around, query, search
+        self._plan, self._names, job = record.plan, names or record.plan.devices, record.job
+        query.selection.CopyFrom(record.plan.selection)
+        search.plan.CopyFrom(record.plan)
+        search.plan.ClearField("devices")
+        search.job_id, search.state, search.created_ms = job.id, record.state, job.created_ms
+        search.home.CopyFrom(RolloutSearch.Home(**self._store.home._asdict()))
+        search.has_schema = around.has_schema
+        self.survey, self.missing = Survey(fleet_of(record, around), query, search), list[str]()
+
+    @property
+    def is_by_names(self) -> bool:
+        return bool(self._names)
+
+    def ranges(self) -> list[KeyRange]:
+        """Returns ranges of places that can be read at the same time."""
+        return [KeyRange(b"", b"")] if self._names else self._store.ranges_of(self._plan.selection.prefix)
+
+    def read(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
+        """Yields the steps of the search in a range. `limit` gives the most documents for the next one."""
+        size = scaled(SCAN_KEYS, self._plan)
+        read = self._read_names if self._names else self._walk
+        return read(places, lambda: min(limit(), size))
+
+    async def count(self, document: Document) -> None:
+        """Judges a device that `read` has yielded, and adds it to the tally."""
+        if judgment := await self._around.inputs.supply(partial(self.survey.judgment, document)):
+            self.survey.count(document, judgment)
+
+    async def _walk(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
+        store, query = self._store, self._query
+        self._tell_shards()
+        with Walk(store, query, ShardSurvey(query), places, SURVEY_KEYS) as walk:
+            while True:
+                items, counts, following = await walk.next_part(limit())
+                self.survey.tally.add(RolloutTally.FromString(counts))
+                documents = [
+                    document_in(it.key, it.value, it.revision, store.now_ms, store.home) for it in items
+                ]
+                yield [each for each in documents if each is not None], following
+                if not following:
+                    return
+                self._tell_shards()
+
+    def _tell_shards(self) -> None:
+        """Puts what this node has found out into the query, so that shards leave fewer devices to it."""
+        if self._around.run is not None:
+            self._search.run = self._around.run
+        self._search.ended[:] = sorted(self._around.ended)
+        self._query.rollout = self._search.SerializeToString()
+
+    async def _read_names(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
+        first = int.from_bytes(places.start)
+        while first < len(self._names):
+            names = self._names[first : first + limit()]
+            first += len(names)
+            documents = await gather_all(map(self._read_name, names))
+            self.missing += [name for name, each in zip(names, documents, strict=True) if each is None]
+            found = [each for each in documents if each is not None and self.survey.concerns(each)]
+            yield found, first.to_bytes(INDEX_BYTES) if first < len(self._names) else b""
+
+    async def _read_name(self, device: str) -> Document | None:
+        store, key = self._store, device.encode()
+        return document_in(key, *await store.read(key), store.now_ms, store.home)

@@ -1,0 +1,172 @@
+"""Judges the devices in the pages of a rollout's search, and counts their outcomes.
+
+A shard counts the devices that it can judge alone. It returns the documents of the others, and the caller's
+node then applies the same rules to them (selecting.py).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.documents import marks
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.home import Home
+from holdfast._shared.documents.inputs import Lacking
+from holdfast._shared.documents.search import KEY_WORK, WORK_MAX, PageResult
+from holdfast._shared.documents.selection import DAMAGE
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.rollouts import Outcome, verdict_of
+from holdfast.errors import HoldfastError, RefusedError
+from holdfast.v1.device_record_pb2 import DeviceSearch
+from holdfast.v1.rollouts_pb2 import RolloutDevice
+
+from holdfast_node.rollouts import plans
+from holdfast_node.rollouts.change import Change
+from holdfast_node.rollouts.fleet import Fleet
+from holdfast_node.rollouts.ranks import rank_of
+from holdfast_node.rollouts.surroundings import Told
+from holdfast_node.rollouts.verdicts import Judgment
+from holdfast_node.v1.rollout_search_pb2 import RolloutSearch, RolloutTally
+
+JUDGMENT_WEIGHT: Final = 4
+"""How much more work it is to judge a document and its patch than to parse them."""
+
+
+class Tally:
+    """The sums of `RolloutTally`."""
+
+    def __init__(self) -> None:
+        self.counts, self.unmarked, self.ranks = Counter[str](), Counter[str](), Counter[int]()
+        self.step = self.kept_bad = self.due_ms = 0
+        self.devices: list[RolloutDevice] = []
+
+    def add(self, other: RolloutTally) -> None:
+        self.counts.update(dict(other.counts))
+        self.unmarked.update(dict(other.unmarked))
+        self.ranks.update(dict(other.ranks))
+        self.devices += other.devices
+        self.add_figures(other.step, other.kept_bad, other.due_ms)
+
+    def add_figures(self, step: int, kept_bad: int, due_ms: int) -> None:
+        self.step, self.kept_bad = max(self.step, step), self.kept_bad + kept_bad
+        self.due_ms = min(self.due_ms or due_ms, due_ms or self.due_ms)
+
+    def fields(self) -> dict[str, Any]:
+        """Returns the fields that RolloutTally shares with RolloutsSurveyResponse."""
+        return {
+            name: getattr(self, name)
+            for name in ("counts", "unmarked", "step", "kept_bad", "due_ms", "devices")
+        }
+
+
+class Survey:
+    """The rules of one search, and its tally so far."""
+
+    def __init__(self, fleet: Fleet, query: DeviceSearch, search: RolloutSearch) -> None:
+        self.fleet, self._search, self.tally = fleet, search, Tally()
+        self._marks, self._only_marked, self._wanted = (
+            set(query.marks),
+            query.only_marked,
+            set(search.outcomes),
+        )
+
+    def concerns(self, document: Document) -> bool:
+        if any(mark.id in self._marks for mark in document.record.marks[:]):
+            return True
+        return not self._only_marked and self.fleet.change.selects(document)
+
+    def judgment(self, document: Document) -> Judgment | None:
+        """Judges a device that the search concerns. Raises Lacking, and in a forecast also INVALID."""
+        fleet, search = self.fleet, self._search
+        try:
+            if search.is_forecast:
+                return fleet.prospect(document)
+            if search.HasField("rank_max"):
+                return fleet.candidate(document, search.rank_max)
+            return fleet.judgment(document)
+        except HoldfastError:
+            raise
+        except (LookupError, *DAMAGE):
+            return None
+
+    def count(self, document: Document, judgment: Judgment) -> None:
+        tally, mark, outcome = self.tally, marks.find(document, self.fleet.change.id), judgment.outcome
+        tally.counts[outcome] += 1
+        verdict = verdict_of(outcome, self.fleet.state, is_bad=judgment.is_bad)
+        if outcome in self._wanted or verdict in self._wanted:
+            tally.devices.append(
+                RolloutDevice(
+                    device=document.device, outcome=outcome, detail=judgment.detail, verdict=verdict
+                )
+            )
+        if mark is None:
+            tally.unmarked[outcome] += 1
+        else:
+            tally.add_figures(mark.step, judgment.is_bad, judgment.due_ms)
+        if self._search.is_forecast and outcome is Outcome.WAITING:
+            tally.ranks[rank_of(document, self.fleet.began_ms)] += 1
+
+
+class ShardSurvey:
+    """The `Examiner` for a search with `rollout`. It follows changes of the query."""
+
+    def __init__(self, query: DeviceSearch) -> None:
+        self._query = query
+
+    def listed_in(self, tally: bytes) -> int:
+        return len(RolloutTally.FromString(tally).devices)
+
+    def run(
+        self, items: Sequence[tuple[Any, ...]], now_ms: int, limit: int, key_offset: int = 0
+    ) -> PageResult:
+        try:
+            search = RolloutSearch.FromString(self._query.rollout)
+        except DecodeError:
+            raise invalid("scan.device_search", "is for nodes: call Rollouts.Survey") from None
+        plans.complete(search.plan)
+        fleet = Fleet(Change(search.plan, "", search.job_id), search.state, search.created_ms, Told(search))
+        survey, home = (
+            Survey(fleet, self._query, search),
+            Home(*(getattr(search.home, it) for it in Home._fields)),
+        )
+        left, work, examined = list[int](), 0, 0
+        for key, value, revision, *_ in items:
+            if work >= 2 * WORK_MAX or len(left) + len(survey.tally.devices) >= max(1, limit):
+                break
+            examined += 1
+            if (document := document_in(key[key_offset:], value, revision, now_ms, home)) is None:
+                continue
+            work += (size := KEY_WORK + document.record.ByteSize())
+            if survey.concerns(document):
+                work += JUDGMENT_WEIGHT * (size + len(search.plan.desired))
+                if not _has_counted(survey, document, has_rivals=search.has_rivals):
+                    left.append(examined - 1)
+        return PageResult(
+            left, RolloutTally(**survey.tally.fields(), ranks=survey.tally.ranks), examined, work
+        )
+
+
+def document_in(key: bytes, value: bytes, revision: int, now_ms: int, home: Home) -> Document | None:
+    """Returns None if a key is missing, or holds another kind of value."""
+    try:
+        is_document = value.startswith((PLAIN, DEFLATED))
+        return Document(key.decode(), value, revision, now_ms, home) if is_document else None
+    except (RefusedError, LookupError, *DAMAGE):
+        return None
+
+
+def _has_counted(survey: Survey, document: Document, *, has_rivals: bool) -> bool:
+    """Counts a device, or returns False if the caller must see its document."""
+    if has_rivals:
+        return False
+    try:
+        judgment = survey.judgment(document)
+    except (Lacking, HoldfastError):
+        return False
+    if judgment is not None:
+        survey.count(document, judgment)
+    return True

@@ -1,0 +1,57 @@
+"""Decisions that a rollout must get right although it rarely counts all its devices."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from tests.property.rollout_runs import World
+from tests.property.rollout_steps import OSLO, fleet, in_world, set_schema
+
+
+@pytest.fixture
+def world():
+    return World()
+
+
+@in_world
+async def test_a_bad_default_aborts_although_devices_keep_joining(world):
+    async def keep_joining():
+        for number in itertools.count():
+            await world.update(f"d{number:03}", labels={"site": "oslo"})
+            await asyncio.sleep(0.45)
+            for name in list(world.history)[-20:]:
+                if "tone" in world.desired()[name] and name not in hung:
+                    hung.add(name)
+                    await world.sync(name)
+
+    hung = set()
+    await world.start("it", {"tone": 9}, rate=2, deadline_ms=3000, soak_ms=0, **OSLO)
+    joining = asyncio.create_task(keep_joining())
+    found = await world.work("it", 20)
+    joining.cancel()
+
+    assert found.state == "aborted"
+
+
+@in_world
+async def test_devices_that_would_be_refused_abort_a_rollout_before_it_writes_the_others(world):
+    await fleet(world, 40)
+    await world.start("it", {"tone": 9}, canary_percent=25)
+    await set_schema(world, {"not": {"required": ["tone"], "properties": {"level": {"multipleOf": 2}}}})
+
+    found = await world.work("it")
+
+    assert (found.state, found.counts["refused"], world.ever(tone=9)) == ("aborted", 20, set())
+
+
+@in_world
+async def test_a_group_does_not_wait_for_devices_that_have_left_before_their_turn(world):
+    for number in range(10):
+        await world.update(f"d{number}", labels={"site": "oslo"})
+    await world.start("it", {"tone": 9}, standing=True, selection=OSLO["selection"], canary_devices=2)
+    await world.work("it", 1)
+    for name in world.history.keys() - world.ever(tone=9):
+        await world.update(name, labels={"site": "bergen"})
+
+    assert (await world.work("it", 60)).state == "standing"

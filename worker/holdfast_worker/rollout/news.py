@@ -1,0 +1,196 @@
+"""Tells standing rollouts which writes concern them, so that they can rest in between.
+
+All standing rollouts of a namespace in one worker share one watch of its keys. A write concerns a rollout if
+the device is in its group or has its mark, before or after, and something has changed that a verdict reads.
+
+Invariant: news only decides when a rollout counts. What it does follows from the count. While the watch is
+not live, and whenever it may have missed a write, every rollout is told to count.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import zlib
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+from google.protobuf.message import DecodeError
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.selection import DAMAGE, reader_of
+from holdfast._shared.documents.store import BRIDGE_KEY, SCHEMA_KEY
+from holdfast._shared.documents.stored import unpacked
+from holdfast._shared.rollouts import mark_id
+from holdfast.errors import HoldfastError
+from holdfast.types import Event
+from holdfast.v1.device_record_pb2 import DeviceRecord
+from holdfast.v1.rollouts_pb2 import RolloutPlan
+
+if TYPE_CHECKING:
+    from holdfast.client import Client
+    from holdfast.watch import Watch
+
+MOVERS_MAX: Final = 1000
+"""The most names that a rollout is told at once. Its next count finds the other devices."""
+START_POLL_S, RETRY_S = 0.05, 5.0
+KNOWN_TO_NODES_S: Final = 6.0
+"""The time after which no node has the earlier schema or run of the bridge in its cache."""
+EVENTS_IN_A_TURN: Final = 200
+"""The number of events after which other jobs and their leases get the loop."""
+_NOTHING: Final = DeviceRecord()
+
+log = logging.getLogger(__name__)
+
+
+class News:
+    """What has happened to the devices of one standing rollout.
+
+    Attributes:
+        is_live: Whether every write from now on is noticed.
+        must_count: Whether an outcome may have changed since the owner has reset it.
+        movers: The devices that may have joined or left the group, which the owner removes.
+    """
+
+    def __init__(self, plan: RolloutPlan, job_id: str) -> None:
+        self.is_live, self.must_count, self.movers = False, True, dict[str, None]()
+        self.mark, self._changed = mark_id(job_id), asyncio.Event()
+        self._prefix, self._labels = plan.selection.prefix, dict(plan.selection.labels).items()
+        self._readers = [
+            reader_of(("reported", *path)) for path in patches.fields(patches.loads(plan.desired))
+        ]
+
+    async def wait(self, seconds: float) -> None:
+        """Returns after this time, or earlier if there are movers or `must_count` is set."""
+        self._changed.clear()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._changed.wait()
+
+    def tell(self, mover: str = "") -> None:
+        if mover and len(self.movers) < MOVERS_MAX:
+            self.movers[mover] = None
+        if mover or not self.must_count:
+            self._changed.set()
+        self.must_count = True
+
+    def selects(self, device: str, labels: patches.Json | None) -> bool:
+        return labels is not None and self._labels <= labels.items() and device.startswith(self._prefix)
+
+    def reads_change(self, before: DeviceRecord, after: DeviceRecord, mark: DeviceRecord.Mark) -> bool:
+        """Returns whether a report or a contact can have changed the verdict of a device with the mark."""
+        since_ms = max(mark.fetched_ms, mark.trial.received_ms, mark.trial.calm_ms)
+        is_listening = mark.listen_ms and before.heard_ms < since_ms + mark.listen_ms
+        if (is_listening or mark.restored) and before.heard_ms != after.heard_ms:
+            return True
+        return not all(patches.is_identical(read(before), read(after)) for read in self._readers)
+
+
+class Feed:
+    """The watch of one namespace. One of the rollouts that follow it runs it with its own client."""
+
+    def __init__(self) -> None:
+        self._news: dict[News, None] = {}
+        self._by_mark: dict[int, News] = {}
+        self._turn, self._is_live = asyncio.Lock(), False
+
+    @asynccontextmanager
+    async def following(self, news: News, client: Client) -> AsyncIterator[None]:
+        self.add(news)
+        watching = asyncio.create_task(self._keep_watching(client))
+        try:
+            yield
+        finally:
+            self.remove(news)
+            watching.cancel()
+            await asyncio.wait([watching])
+
+    def add(self, news: News) -> None:
+        self._news[news], self._by_mark[news.mark], news.is_live = None, news, self._is_live
+
+    def remove(self, news: News) -> None:
+        del self._news[news]
+        self._by_mark = {each.mark: each for each in self._news}
+
+    def set_live(self, *, is_live: bool) -> None:
+        self._is_live = is_live
+        for news in self._news:
+            news.is_live = is_live
+        self._tell_all()
+
+    async def _keep_watching(self, client: Client) -> None:
+        async with self._turn:
+            while True:
+                try:
+                    async with client.watch(with_previous=True) as watch:
+                        await self._follow(watch)
+                except HoldfastError as error:
+                    log.warning("rollout.polls namespace=%s problem=%r", client.namespace, str(error))
+                await asyncio.sleep(RETRY_S)
+
+    async def _follow(self, watch: Watch) -> None:
+        starting, events = asyncio.create_task(self._await_start(watch)), 0
+        try:
+            async for event in watch:
+                if isinstance(event, Event):
+                    self.handle(event.key, event.previous, event.value)
+                if (events := events + 1) % EVENTS_IN_A_TURN == 0:
+                    await asyncio.sleep(0)
+        finally:
+            starting.cancel()
+            self.set_live(is_live=False)
+
+    async def _await_start(self, watch: Watch) -> None:
+        while not watch.parts or any(part.point is None for part in watch.parts):  # noqa: ASYNC110 - no event says so
+            await asyncio.sleep(START_POLL_S)
+        self.set_live(is_live=True)
+
+    def handle(self, key: bytes, previous: bytes | None, value: bytes | None) -> None:
+        """Passes a write on to the rollouts that it concerns."""
+        try:
+            if key not in (SCHEMA_KEY, BRIDGE_KEY):
+                if (before := _record_in(previous)) is not (after := _record_in(value)):
+                    self._handle_document(key.decode(), before, after)
+                return
+        except (LookupError, *DAMAGE):
+            pass  # nobody can tell whom it concerns
+        if previous != value:
+            self._tell_all()
+            asyncio.get_running_loop().call_later(KNOWN_TO_NODES_S, self._tell_all)
+
+    def _tell_all(self) -> None:
+        for news in self._news:
+            news.tell()
+
+    def _handle_document(self, device: str, before: DeviceRecord, after: DeviceRecord) -> None:
+        marks = {mark.id: mark for mark in after.marks[:]}
+        if _essence(before) == _essence(after):
+            for mark in marks.values():
+                if (news := self._by_mark.get(mark.id)) and news.reads_change(before, after, mark):
+                    news.tell()
+            return
+        old, new = (
+            None if it is _NOTHING else patches.loads(it.labels.json or "{}") for it in (before, after)
+        )
+        earlier = {mark.id for mark in before.marks[:]}
+        for news in self._news:
+            was_member, is_member = news.selects(device, old), news.selects(device, new)
+            has_it = news.mark in marks and not marks[news.mark].withdrawn
+            if is_member != has_it or (was_member and not is_member):
+                news.tell(device)
+            elif is_member or news.mark in marks or news.mark in earlier:
+                news.tell()
+
+
+def _record_in(value: bytes | None) -> DeviceRecord:
+    """Returns `_NOTHING` unless a value is a document."""
+    if value is not None and value.startswith((PLAIN, DEFLATED)):
+        with suppress(DecodeError, zlib.error):
+            return DeviceRecord.FromString(unpacked(value))
+    return _NOTHING
+
+
+def _essence(record: DeviceRecord) -> tuple[object, ...]:
+    """Returns what a verdict reads, except for the report and the last contact."""
+    return record.created_ms, record.labels.json, record.desired.json, record.marks[:], record.connection
