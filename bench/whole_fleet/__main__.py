@@ -1,9 +1,9 @@
 """Measures work on a whole fleet, beside PostgreSQL: `make bench SUITE=fleet ARGS="import export"`.
 
 Holdfast keeps made-up devices on three nodes with the default configuration, so the planner is on. PostgreSQL
-keeps them as jsonb with only a primary key, on a primary and two standbys. Each step runs once on each
-system, and its result is checked. The figures are printed and appended to --out after each step. A step that
-fails is recorded too, and ends the run with the exit status 1.
+keeps them as jsonb, on a primary and two standbys, and until the step `index` with only a primary key. Each
+step runs once on each system, and its result is checked. The figures are printed and appended to --out after
+each step. A step that fails is recorded too, and ends the run with the exit status 1.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("steps", nargs="*", help="only these, and the steps that they need; default: all")
     parser.add_argument("--devices", type=int, default=10_000, help="default: %(default)s")
     parser.add_argument("--shards", type=int, default=3, help="at the start; default: %(default)s")
+    parser.add_argument("--groups", type=int, default=3, help="standing rollouts; default: %(default)s")
     parser.add_argument("--alone", action="store_true", help="without PostgreSQL, and so without `warm`")
     parser.add_argument("--reads", type=float, default=0, help="a second, by another client in each step")
     parser.add_argument("--seconds", type=float, default=20, help="of `standing`; default: %(default)s")
@@ -52,6 +53,8 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
         parser.error(f"unknown step: {', '.join(sorted(unknown))}; available are {', '.join(available)}")
     if options.devices < DEVICES_MIN or options.reads < 0:
         parser.error(f"--devices must be at least {DEVICES_MIN}, and --reads at least 0")
+    if options.devices < (options.groups + 1) * records.SITE_DEVICES:
+        parser.error(f"--groups needs {records.SITE_DEVICES} devices for each, and for the canary")
     asked = options.steps or available
     needed = {"import", *asked, *(STEPS[name].needs for name in asked)}
     options.steps = [name for name in STEPS if name in needed]
@@ -80,7 +83,9 @@ def running(folder: Path, options: argparse.Namespace) -> Iterator[Fleet]:
             holdfast.connect_blocking(cluster.endpoints, namespace="fleet", timeout_s=600)
         )
         client.devices.count()  # waits until every shard has a leader
-        yield Fleet(cluster, client, postgres, folder, options.devices, options.seconds)
+        yield Fleet(
+            cluster, client, postgres, folder, options.devices, options.seconds, range(1, options.groups + 1)
+        )
 
 
 def take(step: Checked, measuring: Iterable[AbstractContextManager[object]], figures: Figures) -> None:

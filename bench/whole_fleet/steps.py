@@ -15,17 +15,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import grpc
 import holdfast
+from holdfast.v1.devices_pb2 import DevicesCountRequest
+from holdfast.v1.devices_pb2_grpc import DevicesStub
 
 from bench import postgres_side, processes
 from bench.postgres_side import Postgres
 from bench.quiet import wait
 from bench.whole_fleet.records import desired_of, members_of, name_of
+from tests.integration import secured_cluster
 from tests.integration.process_cluster import ProcessCluster, eventually
 
 SAMPLE_DEVICES = 200
-GROUPS = (1, 2, 3)
-"""The sites that get defaults from standing rollouts."""
 CANARY_SITE, FOUND_SITE = 0, 4
 CANARY_SETTING = "tone"
 """The setting of the bad rollout, which its devices keep after the abort."""
@@ -41,7 +43,10 @@ Checked = Iterator[None]
 
 @dataclass
 class Fleet:
-    """The two systems, and a folder for their files. `postgres` is None if Holdfast runs alone."""
+    """The two systems, and a folder for their files. `postgres` is None if Holdfast runs alone.
+
+    `groups` are the sites that get defaults from standing rollouts.
+    """
 
     cluster: ProcessCluster
     client: holdfast.BlockingClient
@@ -49,6 +54,7 @@ class Fleet:
     folder: Path
     devices: int
     quiet_s: float
+    groups: range
     command_peak_bytes: int = 0
 
     @property
@@ -140,6 +146,30 @@ def count_rows(fleet: Fleet) -> Checked:
     assert set(rows) == {f"{name}|{count}" for name, count in fleet.firmware().items()}, (
         "the counts are wrong"
     )
+
+
+def index_devices(fleet: Fleet) -> Checked:
+    """Ends when no replica is building. A count that needs no scan shows that the leaders have the path."""
+
+    def is_indexed() -> bool:
+        request = DevicesCountRequest(namespace="fleet", by=["reported/firmware"], paged=True)
+        return not stub.Count(request, timeout=60).HasField("scan") and not building()
+
+    def building() -> int:
+        return secured_cluster.command(fleet.cluster, "namespace show fleet")["index"]["building"]
+
+    with grpc.insecure_channel(fleet.cluster.endpoints.split(",")[0]) as channel:
+        stub = DevicesStub(channel)
+        fleet.run("namespace set fleet --index reported/firmware")
+        eventually(is_indexed, "the index is built", PATIENCE_S)
+    yield
+    assert fleet.client.devices.count().total == fleet.devices, "the count is wrong"
+
+
+def index_rows(fleet: Fleet) -> Checked:
+    fleet.sql("CREATE INDEX ON fleet ((reported->>'firmware')); CREATE INDEX ON fleet ((labels->>'site'))")
+    yield
+    fleet.sql("VACUUM ANALYZE")
 
 
 def find_devices(fleet: Fleet) -> Checked:
@@ -247,19 +277,19 @@ def change_rows(fleet: Fleet) -> Checked:
 
 
 def start_groups(fleet: Fleet) -> Checked:
-    for site in GROUPS:
+    for site in fleet.groups:
         flags = "--canary 100% --standing -n fleet --timeout 10m"
         fleet.run(f"rollout start group-{site} group={site} --label site=site-{site} {flags}")
-    for site in GROUPS:
+    for site in fleet.groups:
         fleet.await_setting(members_of(site), "group", site)
     yield
     _check_groups(fleet)
 
 
 def join_groups(fleet: Fleet) -> Checked:
-    for site in GROUPS:
+    for site in fleet.groups:
         fleet.client.devices.update(f"new-{site}", {"mode": "eco"}, labels={"site": f"site-{site}"})
-    for site in GROUPS:
+    for site in fleet.groups:
         fleet.await_setting([f"new-{site}"], "group", site)
     yield
     _check_groups(fleet)
@@ -274,8 +304,8 @@ def keep_standing(fleet: Fleet) -> Checked:
 def _check_groups(fleet: Fleet) -> None:
     """Checks that the members of each group have its setting, and that no other device has."""
     counts = dict(fleet.client.devices.count("lamp-", by="desired/group").groups)
-    members = {site: len(members_of(site)) for site in GROUPS}
-    assert {site: counts.get(site) for site in GROUPS} == members, f"the groups are wrong: {counts}"
+    members = {site: len(members_of(site)) for site in fleet.groups}
+    assert {site: counts.get(site) for site in fleet.groups} == members, f"the groups are wrong: {counts}"
 
 
 class Step(NamedTuple):
@@ -292,14 +322,17 @@ STEPS = {
     "import": Step("import all devices from a file", import_devices, import_rows),
     "count": Step("count them by firmware", count_devices, count_rows),
     "find": Step("find the 20 devices of a site", find_devices, find_rows),
+    "index": Step("index the firmware, and in PostgreSQL also the site", index_devices, index_rows),
+    "recount": Step("count with that index", count_devices, count_rows, needs="index"),
+    "refind": Step("find with that index", find_devices, find_rows, needs="index"),
     "export": Step("export all devices to a file", export_devices, export_rows),
     "backup": Step("take a backup at full speed", back_up_devices, back_up_rows),
     "restore": Step("restore it under another name", restore_devices, restore_rows, needs="backup"),
     "warm": Step("copy all settings from PostgreSQL", warm_devices, warm_rows),
     "canary": Step("a bad rollout to a site, from its start to its abort", abort_canary, needs_worker=True),
     "change": Step("change all devices by a rollout", change_devices, change_rows, needs_worker=True),
-    "groups": Step("give three sites defaults by standing rollouts", start_groups, needs_worker=True),
-    "join": Step("three new devices get those defaults", join_groups, needs="groups", needs_worker=True),
+    "groups": Step("give some sites defaults by standing rollouts", start_groups, needs_worker=True),
+    "join": Step("a new device at each gets its defaults", join_groups, needs="groups", needs_worker=True),
     "standing": Step(
         "do nothing while those rollouts stand", keep_standing, needs="groups", needs_worker=True
     ),
