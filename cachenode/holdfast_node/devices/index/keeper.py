@@ -91,48 +91,57 @@ class IndexKeeper(Indexes):
 
     def _steps(self) -> Iterator[None]:
         """Reviews all replicas, and builds for a while. Leaders come first, because searches go to them."""
-        clock, current = self._core.driver.clock, set(self._core.local_replicas.shards.values())
-        for shard in [shard for shard in self._searchers if shard not in current]:
-            self._searchers.pop(shard).replace_index(None)
-            self._sampled.pop(shard, None)
+        clock = self._core.driver.clock
         while True:
+            free_bytes = self._free_bytes(REBUILD_SHARE)
             for searcher in list(self._searchers.values()):
-                self._review(searcher)
+                free_bytes -= self._review(searcher, free_bytes)
                 yield
             self._fit_memory()
-            unbuilt = [it for it in self._searchers.values() if it.index and it.index.unbuilt is not None]
-            if not unbuilt:
+            if not (unbuilt := list(filter(self._unbuilt, self._searchers.values()))):
                 return
             review_at = clock.monotonic() + CHECK_S
             for searcher in sorted(unbuilt, key=lambda each: not each.shard.is_leader):
-                while (
-                    clock.monotonic() < review_at and (index := searcher.index) and index.unbuilt is not None
-                ):
+                while clock.monotonic() < review_at and (index := self._unbuilt(searcher)):
                     index.build_step()
                     yield
 
-    def _needs_index(self, searcher: Searcher) -> bool:
-        state, sealed = searcher.shard.state, searcher.shard.state.sealed
-        has_ended = sealed is not None and sealed.decides
-        return searcher.has_devices and not (has_ended or state.policy.eviction.evicts)
+    def _unbuilt(self, searcher: Searcher) -> ShardIndex | None:
+        index = searcher.index
+        return index if index and index.unbuilt is not None and self._is_here(searcher.shard) else None
 
-    def _review(self, searcher: Searcher) -> None:
+    def _is_here(self, shard: Shard) -> bool:
+        """A replica can be removed between any two steps, and its keys are then freed."""
+        return self._core.local_replicas.replicas.get(shard.entry.group) is shard
+
+    def _needs_index(self, searcher: Searcher) -> bool:
+        state = searcher.shard.state
+        if not searcher.has_devices or state.policy.eviction.evicts or not self._is_here(searcher.shard):
+            return False
+        return state.sealed is None or not state.sealed.decides
+
+    def _review(self, searcher: Searcher, free_bytes: float) -> float:
+        """Begins or ends a replica's index. Returns the memory that a new one will need."""
         shard = searcher.shard
         space = self._core.namespaces.get(shard.entry.namespace)
-        if space is not None and not (
-            searcher.has_devices or space.eviction.evicts or space.name == JOBS_NAMESPACE
-        ):
+        if not self._is_here(shard):
+            del self._searchers[shard]
+            self._sampled.pop(shard, None)
+        elif space and not (searcher.has_devices or space.eviction.evicts or space.name == JOBS_NAMESPACE):
             searcher.has_devices = self._sample_has_document(shard)
         if space is None or not self._needs_index(searcher):
             searcher.replace_index(None)
             searcher.lacks_memory = False
-            return
-        paths = paths_in(space.indexed_paths)
+            return 0
+        paths, needed_bytes = paths_in(space.indexed_paths), 0.0
         if searcher.index is None:
-            needed = shard.state.key_count * self._key_bytes.get(space.name, KEY_BYTES_GUESS)
-            searcher.lacks_memory = needed > self._free_bytes(REBUILD_SHARE)
-        if not searcher.lacks_memory and (searcher.index is None or searcher.index.paths != paths):
+            needed_bytes = shard.state.key_count * self._key_bytes.get(space.name, KEY_BYTES_GUESS)
+            searcher.lacks_memory = needed_bytes > free_bytes
+        if searcher.lacks_memory:
+            return 0
+        if searcher.index is None or searcher.index.paths != paths:
             searcher.replace_index(partial(ShardIndex, shard.state, shard.entry.units, paths))
+        return needed_bytes
 
     def _sample_has_document(self, shard: Shard) -> bool:
         state = shard.state
