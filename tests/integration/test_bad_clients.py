@@ -242,12 +242,19 @@ async def test_streams_take_turns_to_decompress(node, monkeypatch):
 async def test_an_idle_stream_does_not_keep_its_last_message(node, path):
     """No budget counts it any more."""
     client, body = await node.connect(), message(gzip.compress(padding(8 * MIB)), 1)
-    tracemalloc.start()
-    try:
+
+    async def open_stream():
         number = client.start(call_block(path, {"grpc-encoding": "gzip"}), body, ends=False)
         await client.until(lambda: client.responses[number].blocks)
         await client.settle()
-        assert tracemalloc.get_traced_memory()[0] < MIB
+
+    await open_stream()  # what only the first one allocates is not a stream's
+    tracemalloc.start()
+    try:
+        await open_stream()
+        of_node = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/holdfast_node/*")])
+        held = of_node.statistics("lineno")
+        assert sum(line.size for line in held) < MIB, held[0]
     finally:
         tracemalloc.stop()
 
