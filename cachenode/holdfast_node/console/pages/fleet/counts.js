@@ -61,7 +61,7 @@ export function ScanAdvice({ scans }) {
   const devices = format.sum(scans, (scan) => scan.devices);
   if (devices < KEYS_MAX / 2) return null;
   return html`<div class="padded"><${Notice} title="This search has read ${format.plural(devices, "device")}">
-    <p class="capital"><${Message} value=${scans[0].reason} />.</p>
+    <p><${Message} value=${scans[0].reason} />.</p>
   <//></div>`;
 }
 
