@@ -252,9 +252,8 @@ async def test_an_idle_stream_does_not_keep_its_last_message(node, path):
     tracemalloc.start()
     try:
         await open_stream()
-        of_node = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/holdfast_node/*")])
-        held = of_node.statistics("lineno")
-        assert sum(line.size for line in held) < MIB, held[0]
+        held = tracemalloc.get_traced_memory()[0]
+        assert held < MIB, tracemalloc.take_snapshot().statistics("lineno")[0]
     finally:
         tracemalloc.stop()
 
