@@ -32,6 +32,8 @@ BATCH_SPANS: Final = 128
 Encoding a batch keeps the interpreter from the node's event loop, for about 30 us per span.
 """
 CLOCK_NOISE_NS: Final = 20_000
+CLOCK_READINGS: Final = 10
+"""How often the clocks are compared at the start, because preemption can spoil a reading."""
 ANSWERS: Final = frozenset(("", "CONDITION_FAILED"))
 REDIRECTS: Final = frozenset(("NOT_LEADER", "WRONG_SHARD"))
 """The errors that redirect a call, which like ANSWERS are part of normal work.
@@ -161,7 +163,7 @@ class _Collector:
         logging.getLogger("opentelemetry.trace.span").disabled = True  # it logs each malformed tracestate
         self._sampled = trace.TraceFlags(trace.TraceFlags.SAMPLED)
         self._unset, self._failed = trace.Status(), trace.Status(trace.StatusCode.ERROR)
-        self._wall_ahead_ns = time.time_ns() - time.monotonic_ns()
+        _, self._wall_ahead_ns = min(_compare_clocks() for _ in range(CLOCK_READINGS))
 
     def export(self, span: Span, name: str, attributes: Mapping[str, str | int]) -> None:
         self._follow_wall_clock()
@@ -187,12 +189,18 @@ class _Collector:
 
         The offset changes only when the clock has been set, so that spans fit together exactly.
         """
-        before, wall, after = time.monotonic_ns(), time.time_ns(), time.monotonic_ns()
-        if after - before < CLOCK_NOISE_NS < abs(wall - before - self._wall_ahead_ns):
-            self._wall_ahead_ns = wall - before
+        noise_ns, wall_ahead_ns = _compare_clocks()
+        if noise_ns < CLOCK_NOISE_NS and abs(wall_ahead_ns - self._wall_ahead_ns) > 2 * CLOCK_NOISE_NS:
+            self._wall_ahead_ns = wall_ahead_ns
 
     async def close(self) -> None:
         # The library waits up to 30 s, and the process would wait for a thread of asyncio's.
         flushing = threading.Thread(target=self._processor.shutdown, daemon=True)
         flushing.start()
         await asyncio.to_thread(flushing.join, CLOSE_S)
+
+
+def _compare_clocks() -> tuple[int, int]:
+    """Returns the error bound of one reading, and how far the wall clock is ahead of the monotonic one."""
+    before, wall, after = time.monotonic_ns(), time.time_ns(), time.monotonic_ns()
+    return after - before, wall - before

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import sys
+from types import SimpleNamespace
 
 import pytest
 from holdfast_node.tracing import otlp
@@ -84,6 +86,17 @@ def exported(monkeypatch, variables, error="", attributes=None):
     otlp.tracer_of("test", 1, stack).export(Span(1, 2, 3, 0.0, error=error), "put", attributes or {})
     asyncio.run(stack.aclose())
     return exporter.get_finished_spans()[0]
+
+
+def test_a_pause_between_two_clock_readings_does_not_shift_spans(monkeypatch):
+    """Correcting the offset later would move a span against its children."""
+    steps = itertools.chain([0, 900_000, 900_000], itertools.repeat(30_000))
+    ticks = itertools.accumulate(steps)
+    clocks = SimpleNamespace(
+        monotonic=float, monotonic_ns=lambda: next(ticks), time_ns=lambda: 10**18 + next(ticks)
+    )
+    monkeypatch.setattr(otlp, "time", clocks)
+    assert abs(exported(monkeypatch, {}).start_time - 10**18) <= 30_000
 
 
 def test_a_small_queue_gets_small_batches(monkeypatch):
