@@ -103,7 +103,10 @@ def test_increments_repeated_by_grpc_are_applied_once(cluster: ProcessCluster) -
 
 
 def test_rows_are_applied_once_while_their_leader_dies(cluster: ProcessCluster) -> None:
-    """A row that was applied twice would fail its condition. gRPC sends and repeats calls at all nodes."""
+    """A row that was applied twice would fail its condition. gRPC sends and repeats calls at all nodes.
+
+    gRPC cannot see that rows were refused during a long election, so the caller repeats such a call.
+    """
     cluster.wait_ready()
     leader, session = cluster.leader(), os.urandom(16)
     config = json.dumps({**RETRIES, "loadBalancingConfig": [{"round_robin": {}}]})
@@ -111,19 +114,27 @@ def test_rows_are_applied_once_while_their_leader_dies(cluster: ProcessCluster) 
     with grpc.insecure_channel(f"ipv4:{cluster.endpoints}", options=options) as channel:
         stub = cache_pb2_grpc.CacheStub(channel)
         until = stub.Get(pb.GetRequest(key=text_key("a")), timeout=10).header.stamp_ms + 60_000
-        calls = []
+        requests, calls = [], []
         for first in range(1, 1200, 40):
             rows = [
                 pb.PutRow(key_text=f"{'ahnx'[row % 4]}/once/{row}", put={"if_absent": True})
                 for row in range(first, first + 40)
             ]
-            oldest = next((1 + 40 * at for at, call in enumerate(calls) if not call.done()), first)
+            unanswered = (at for at, call in enumerate(calls) if not call.done() or call.result().failed)
+            oldest = 1 + 40 * next(unanswered, len(calls))
             name = pb.RequestId(session=session, sequence=first, not_after_ms=until, answered_below=oldest)
-            calls.append(stub.PutMany.future(pb.PutManyRequest(rows=rows, request_id=name), timeout=30))
+            requests.append(pb.PutManyRequest(rows=rows, request_id=name))
+            calls.append(stub.PutMany.future(requests[-1], timeout=30))
             if len(calls) == 20:
                 calls[0].result()
                 leader.signal(signal.SIGKILL)
-        results = [result for call in calls for result in call.result().results]
+        results = []
+        for request, call in zip(requests, calls, strict=True):
+            response = call.result()
+            while any(row.error.reason == types_pb2.REASON_NO_QUORUM for row in response.results):
+                assert response.header.stamp_ms < until, "no leader was elected"
+                response = stub.PutMany(request, timeout=30)
+            results += response.results
     leader.reap()
     cluster.start()
 
