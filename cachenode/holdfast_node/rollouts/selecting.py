@@ -46,10 +46,15 @@ class Selector:
     ) -> None:  # fmt: skip
         """`query` and `search` say what to look for, and the rollout's own fields are filled in.
 
-        With `names`, only those devices are read.
+        With `names`, only those devices are read. So are those that the plan lists, unless they are many and
+        the index can tell which of them were written.
         """
         self._store, self._around, self._query, self._search = around.inputs.store, around, query, search
-        self._plan, self._names, job = record.plan, names or record.plan.devices, record.job
+        self._plan, job = record.plan, record.job
+        is_by_marks = (
+            query.only_marked and self._store.judges_at_shards and len(record.plan.devices) > SCAN_KEYS
+        )
+        self._names = names or (() if is_by_marks else record.plan.devices)
         query.selection.CopyFrom(record.plan.selection)
         search.plan.CopyFrom(record.plan)
         search.plan.ClearField("devices")
