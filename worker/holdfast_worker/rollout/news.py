@@ -11,17 +11,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import zlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from google.protobuf.message import DecodeError
-from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.selection import DAMAGE, reader_of
 from holdfast._shared.documents.store import BRIDGE_KEY, SCHEMA_KEY
-from holdfast._shared.documents.stored import unpacked
+from holdfast._shared.documents.stored import record_in
 from holdfast._shared.rollouts import mark_id
 from holdfast.errors import HoldfastError
 from holdfast.types import Event
@@ -150,7 +147,8 @@ class Feed:
         """Passes a write on to the rollouts that it concerns."""
         try:
             if key not in (SCHEMA_KEY, BRIDGE_KEY):
-                if (before := _record_in(previous)) is not (after := _record_in(value)):
+                before, after = (record_in(each or b"") or _NOTHING for each in (previous, value))
+                if before is not after:
                     self._handle_document(key.decode(), before, after)
                 return
         except (LookupError, *DAMAGE):
@@ -181,14 +179,6 @@ class Feed:
                 news.tell(device)
             elif is_member or news.mark in marks or news.mark in earlier:
                 news.tell()
-
-
-def _record_in(value: bytes | None) -> DeviceRecord:
-    """Returns `_NOTHING` unless a value is a document."""
-    if value is not None and value.startswith((PLAIN, DEFLATED)):
-        with suppress(DecodeError, zlib.error):
-            return DeviceRecord.FromString(unpacked(value))
-    return _NOTHING
 
 
 def _essence(record: DeviceRecord) -> tuple[object, ...]:

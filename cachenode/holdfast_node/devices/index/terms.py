@@ -10,17 +10,16 @@ import zlib
 from collections.abc import Sequence
 from functools import lru_cache
 from json.encoder import encode_basestring
-from typing import Final
+from typing import Final, NamedTuple
 
-from google.protobuf.message import DecodeError
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.conditions import kin_of
 from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.search import VALUE_BYTES_MAX
 from holdfast._shared.documents.selection import DAMAGE, reader_of
-from holdfast._shared.documents.stored import unpacked
-from holdfast.v1.device_record_pb2 import DeviceRecord
+from holdfast._shared.documents.stored import record_in
+from msgspec import Struct
 
 from holdfast_node.cache.keyspace.record import HEADER_BYTES
 
@@ -33,7 +32,6 @@ IRREGULAR: Final = b"\x01" * TERM_BYTES
 """The term of documents that are damaged or too large to list. They are candidates of every search."""
 _PREFIXES: Final = (PLAIN, DEFLATED)
 _TEXT: Final = frozenset([str])
-_parse: Final = DeviceRecord.FromString
 
 
 def term_of(path: Path, kin: str) -> bytes:
@@ -44,15 +42,26 @@ def term_of_mark(mark_id: int) -> bytes:
     return mark_id.to_bytes(8)[:TERM_BYTES]  # it is a hash already
 
 
-Facts = tuple[str | None, list[int], list[str]]
-"""All that the index needs of a document, in a form that is quick to get and to compare.
+class Facts(Struct, gc=False):
+    """All that the index needs of a document, in a form that is quick to get and to compare.
 
-That is the JSON of its labels, or None if a named path cannot be read, the ids of its marks, and the JSON of
-the value at each named path.
-"""
+    Attributes:
+        labels: The JSON of its labels, or None if a named path cannot be read.
+        marks: The ids of its marks.
+        values: The JSON of the value at each named path.
+    """
 
-Field = tuple[Path, str, bytes]
-"""A label or a named path, the JSON of its value, and its term."""
+    labels: str | None
+    marks: list[int]
+    values: list[str]
+
+
+class Field(NamedTuple):
+    """A label or a named path, with the JSON of its value."""
+
+    path: Path
+    text: str
+    term: bytes
 
 
 class Reader:
@@ -66,24 +75,20 @@ class Reader:
         """Returns None unless a key's record holds a document. It runs twice for each write."""
         if record is None or not record.startswith(_PREFIXES, HEADER_BYTES):
             return None
-        try:
-            stored = _parse(unpacked(record[HEADER_BYTES:]))
-        except (DecodeError, zlib.error):
-            return None
-        if not stored.created_ms:
+        if (stored := record_in(record[HEADER_BYTES:])) is None:
             return None
         marks = [each.id for each in stored.marks[:]] if stored.marks else []
         if self._sections and any(_may_be_deep(getattr(stored, name).json) for name in self._sections):
-            return None, marks, []
+            return Facts(None, marks, [])
         try:
             values = [_json_of(read(stored)) for read in self._readers] if self._readers else []
         except DAMAGE:
-            return None, marks, []
-        return stored.labels.json, marks, values
+            return Facts(None, marks, [])
+        return Facts(stored.labels.json, marks, values)
 
     def fields(self, facts: Facts) -> set[Field] | None:
         """Returns a document's labels and named paths, or None if it is irregular."""
-        labels, _, values = facts
+        labels = facts.labels
         try:
             if labels is None or len(named := patches.loads(labels or "{}")) > LABELS_MAX:
                 return None
@@ -91,14 +96,14 @@ class Reader:
             if patches.encoded(named) != (labels or "{}") or not _TEXT.issuperset(map(type, named.values())):
                 return None
             fields = {_field_of(("labels", name), encode_basestring(value)) for name, value in named.items()}
-            return fields.union(map(_field_of, self._paths, values))
+            return fields.union(map(_field_of, self._paths, facts.values))
         except DAMAGE:
             return None
 
 
 def terms_of(facts: Facts, fields: set[Field] | None) -> set[bytes]:
-    terms = {IRREGULAR} if fields is None else {term for _, _, term in fields}
-    return terms.union(map(term_of_mark, facts[1]))
+    terms = {IRREGULAR} if fields is None else {each.term for each in fields}
+    return terms.union(map(term_of_mark, facts.marks))
 
 
 def _may_be_deep(text: str) -> bool:
@@ -116,4 +121,4 @@ def _field_of(path: Path, text: str) -> Field:
 
 @lru_cache(maxsize=1024)
 def _remembered_field(path: Path, text: str) -> Field:
-    return path, text, term_of(path, kin_of(patches.loads(text)))
+    return Field(path, text, term_of(path, kin_of(patches.loads(text))))

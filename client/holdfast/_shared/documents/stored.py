@@ -37,6 +37,17 @@ def unpacked(value: bytes) -> bytes:
     return data
 
 
+def record_in(value: bytes) -> DeviceRecord | None:
+    """Returns the record in a key's value, or None if the value is not a document."""
+    if not value.startswith(_PREFIXES):
+        return None
+    try:
+        record = _parse_record(unpacked(value))
+    except (DecodeError, zlib.error):
+        return None
+    return record if record.created_ms else None
+
+
 class StoredDocument:
     """A read-only device document, decoded from the value of its key.
 
