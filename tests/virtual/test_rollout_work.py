@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, STATES
 from holdfast._shared.jobs.records import Job
-from holdfast_node.rollouts import survey
+from holdfast_node.rollouts import selecting, survey
 from holdfast_node.rollouts.methods import Methods
 from holdfast_worker.rollout import job
 from holdfast_worker.run import Run
@@ -25,11 +25,12 @@ GROUP = {"standing": True, "canary": "100%", "soak": 5, "deadline": 20}
 
 @pytest.fixture
 def work(monkeypatch):
-    """The `surveys` so far, and how often shards have read each device for a rollout."""
+    """The `surveys` so far, and how often nodes have read each device for a rollout."""
     counts, document_in, serve = Counter(), survey.document_in, Methods.survey
-    monkeypatch.setattr(
-        survey, "document_in", lambda key, *more: counts.update([key.decode()]) or document_in(key, *more)
-    )
+    for module in (survey, selecting):
+        monkeypatch.setattr(
+            module, "document_in", lambda key, *more: counts.update([key.decode()]) or document_in(key, *more)
+        )
     monkeypatch.setattr(Methods, "survey", lambda *given: counts.update(["surveys"]) or serve(*given))
     return counts
 
@@ -84,10 +85,11 @@ class Fleet:
         return await self.rollouts.get(name)
 
 
+@pytest.mark.parametrize("listed", [{}, {"devices": NAMES}], ids=["selected", "listed"])
 @with_cluster()
-async def test_judging_the_canary_of_a_whole_fleet_reads_only_the_canary(cluster, work):
+async def test_judging_the_canary_of_a_whole_fleet_reads_only_the_canary(cluster, work, listed):
     async with Fleet(cluster) as fleet:
-        await fleet.start("bad", {"tone": 9}, canary=3, soak=1, deadline=3)
+        await fleet.start("bad", {"tone": 9}, canary=3, soak=1, deadline=3, **listed)
         await asyncio.sleep(2)
         canary = [each.name async for each in fleet.devices.list(where="desired/tone=9")]
         work.clear()
@@ -97,6 +99,16 @@ async def test_judging_the_canary_of_a_whole_fleet_reads_only_the_canary(cluster
 
     assert work.keys() - {"surveys"} == set(canary)
     assert +Counter(aborted.counts) == {"failed": 3, "waiting": len(NAMES) - 3}
+
+
+@with_cluster()
+async def test_a_fast_rollout_searches_ahead_but_stays_within_its_stage(cluster):
+    async with Fleet(cluster) as fleet:
+        await asyncio.gather(*(fleet.move(f"more-{number}", "more") for number in range(700)))
+        await fleet.start("fast", {"tone": 9}, canary=780, rate=10_000)
+        await asyncio.sleep(10)
+
+        assert (await fleet.devices.count(where="desired/tone=9")).total == 780
 
 
 @with_cluster()

@@ -11,14 +11,18 @@ RANGES = [KeyRange(b"", b"b"), KeyRange(b"b", b"c"), KeyRange(b"c", b"")]
 NAMES = [f"{shard}{number:03}" for shard in "abc" for number in range(120)]
 
 
-def steps_of(search, count, waiting):
-    """Yields the devices of each step, which then wait no longer."""
-
+def survey_of(waiting):
     async def survey(limit, places):
         names = [name for name in sorted(waiting) if name.encode() in places]
         devices = [{"device": name} for name in names[:limit]]
         return RolloutsSurveyResponse(devices=devices, next="".join(names[limit : limit + 1]).encode())
 
+    return survey
+
+
+def steps_of(search, count, waiting):
+    """Yields the devices of each step, which then wait no longer."""
+    survey = survey_of(waiting)
     while not search.is_over:
         step = [each.device for each in devices_in(asyncio.run(search.next_pages(count, survey)))]
         waiting.difference_update(step)
@@ -44,3 +48,17 @@ def test_a_search_that_restarts_from_its_page_misses_nobody():
     next(steps_of(first, 150, waiting))
 
     assert sum(map(len, steps_of(Search(RANGES, first.page), 150, waiting))) == len(NAMES) - 150
+
+
+@pytest.mark.parametrize(("count", "wanted"), [(150, 150), (149, 0)])
+def test_pages_that_were_read_ahead_serve_only_a_step_of_their_size(count, wanted):
+    """The saved page stays before them, so that a restart does not skip their devices."""
+
+    async def scenario():
+        search = Search(RANGES, b"")
+        async with search.looking_ahead(150, survey_of(NAMES)):
+            pass
+        assert search.page == b""
+        return devices_in(await search.next_pages(count, survey_of([])))
+
+    assert len(asyncio.run(scenario())) == wanted

@@ -12,6 +12,7 @@ import copy
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -31,22 +32,14 @@ from holdfast.v1.rollouts_pb2 import (
 
 from holdfast_worker.rollout.cluster import Cluster, ConnectedCluster
 from holdfast_worker.rollout.news import News
-from holdfast_worker.rollout.search import Search, devices_in
+from holdfast_worker.rollout.pace import IDLE_REST_FACTOR, REST_FACTOR, WRITING_REST_FACTOR, Pace
+from holdfast_worker.rollout.search import Search, Totals, devices_in
 from holdfast_worker.rollout.stages import Settings, State, Tally, decide, next_due_ms
 from holdfast_worker.run import Run, StoppedError
 
 CALL_S: Final = 30.0
 BATCH_S: Final = 0.25
 """A step covers as many devices as the rate allows in this time."""
-REST_S_MIN, REST_S_MAX = 0.25, 2.0
-"""The bounds of the pause between two counts of a small fleet."""
-REST_FACTOR, WRITING_REST_FACTOR, IDLE_REST_FACTOR = 2, 5, 9
-"""The minimum pause between two counts, as a multiple of the time that the last count took.
-
-A rollout is idle if it is standing, or lacks answers. Either may last for days.
-"""
-CHECK_S, CHECK_REST_FACTOR = 600.0, 100
-"""The pause after which a rollout that stands or is stuck counts all its devices, and its least multiple."""
 
 _HAVE_IT: Final = (
     Outcome.PENDING, Outcome.TRYING, Outcome.SUCCEEDED, Outcome.FAILED, Outcome.UNCHANGED, Outcome.OVERRIDDEN,
@@ -80,7 +73,7 @@ class Rollout:
         except (json_format.Error, msgspec.ValidationError) as error:
             raise StoppedError(f"its plan or state is damaged: {error}. Delete the job") from None
         self._clock = asyncio.get_running_loop().time
-        self._give_at = self._count_at = self._check_at = 0.0
+        self._pace, self._give_at = Pace(self._plan, self._clock), 0.0
         self._must_count_refusals, self._refusals_stage = False, 0  # the last stage that has counted them
         self._news: News | None = None
         self._search: Search | None = None
@@ -111,20 +104,22 @@ class Rollout:
         """
         state = self._state
         while not state.ended and not state.reason:
-            if self._clock() >= self._count_at:
+            if self._clock() >= self._pace.count_at:
                 rest_factor = WRITING_REST_FACTOR if state.capacity else REST_FACTOR
                 await self._judge_stage(IDLE_REST_FACTOR if state.problem else rest_factor)
             elif state.capacity and self._clock() >= self._give_at:
                 await self._give()
             else:
-                due_at = min(self._give_at, self._count_at) if state.capacity else self._count_at
+                due_at = min(self._give_at, self._pace.count_at) if state.capacity else self._pace.count_at
                 await asyncio.sleep(due_at - self._clock())
 
     async def _judge_stage(self, rest_factor: int) -> None:
         """Counts the devices that were written, and all others only if the decision depends on them."""
         state, tally = self._state, await self._count(rest_factor, {}, only_marked=True)
         decide(tried := copy.copy(state), self._plan, self._settings, tally)
-        is_stuck = tried.problem and self._clock() >= self._check_at  # perhaps nobody is waiting any more
+        is_stuck = (
+            tried.problem and self._clock() >= self._pace.check_at
+        )  # perhaps nobody is waiting any more
         if tried.ended or is_stuck or self._must_count_refusals:
             tally = await self._count(rest_factor, {})
             self._must_count_refusals = False
@@ -135,7 +130,7 @@ class Rollout:
         """Follows the group until too many devices have failed. It counts only when there is a reason."""
         self._news, state, due_at = news, self._state, 0.0
         while not state.reason:
-            count_at = max(self._count_at, due_at if news.is_live and not news.must_count else 0)
+            count_at = max(self._pace.count_at, due_at if news.is_live and not news.must_count else 0)
             if self._clock() >= count_at:  # it goes first, however fast devices join
                 news.must_count = False
                 tally = await self._count(IDLE_REST_FACTOR, _FOLLOW_GROUP)
@@ -143,11 +138,14 @@ class Rollout:
                 await self._save()
                 due_ms = next_due_ms(state, self._plan, tally)
                 due_s = (due_ms - tally.ended_ms) / 1000 if due_ms else math.inf
-                due_at = min(self._clock() + due_s, self._check_at)
+                due_at = min(self._clock() + due_s, self._pace.check_at)
             elif news.movers:
                 await self._serve_movers()
             else:
+                was_resting = news.is_live and not news.must_count
                 await news.wait(count_at - self._clock())
+                if was_resting and news.movers:
+                    self._pace.postpone()
         self._news = None
 
     async def _serve_movers(self) -> None:
@@ -166,21 +164,22 @@ class Rollout:
         size, rank_max = min(state.capacity, self._batch_size), state.next_search(self._settings)
         if self._search is None or self._searched != (state.stage, state.search, state.page):
             self._search = Search(await self._ranges(), state.page)
-        pages = await self._search.next_pages(
-            size, partial(self._survey, [Outcome.WAITING], rank_max=rank_max)
-        )
+        search, survey = self._search, partial(self._survey, [Outcome.WAITING], rank_max=rank_max)
+        pages = await search.next_pages(size, survey)
         has_refusals = not self._plan.standing and any(page.counts.get(Outcome.REFUSED) for page in pages)
         if has_refusals and self._refusals_stage != state.stage:  # they may be enough to abort
             self._must_count_refusals, self._refusals_stage = True, state.stage
-            self._search, self._count_at = None, 0.0
+            self._search, self._pace.count_at = None, 0.0
             return
-        state.page = self._search.page
-        if self._search.is_over:
+        state.page = search.page
+        if search.is_over:
             self._search, state.search = None, state.search + 1
         self._searched = state.stage, state.search, state.page
         if devices := [each.device for each in devices_in(pages)]:
             state.news_ms = state.enough_ms = 0
-            await self._step(Action.GIVE, devices)
+            is_fast = size == BATCH_MAX and state.capacity >= 2 * size  # so the next step follows at once
+            async with search.looking_ahead(size, survey) if is_fast else nullcontext():
+                await self._step(Action.GIVE, devices)
 
     async def _ranges(self) -> list[KeyRange]:
         return (
@@ -195,7 +194,7 @@ class Rollout:
             if not state.counts.get(Outcome.REVERTING):
                 break
             await self._save()
-            await asyncio.sleep(self._count_at - self._clock())
+            await asyncio.sleep(self._pace.count_at - self._clock())
             await self._count(REST_FACTOR, {}, only_marked=True)
         state.ended, state.generation = ended, self._run.job.generation
         await self._save()
@@ -204,44 +203,35 @@ class Rollout:
         self, rest_factor: int, actions: Mapping[Outcome, Action], *, only_marked: bool = False
     ) -> Tally:
         """Counts the devices by outcome, and applies `actions` to those with a matching outcome."""
-        state, plan = self._state, self._plan
         is_current = await self._cluster.has_current_nodes()
-        survey = partial(self._survey, actions, only_marked=only_marked and is_current)
+        is_whole = not (only_marked and is_current)
+        totals, state = await self._visit(actions, only_marked=not is_whole), self._state
+        unmarked = totals.unmarked if is_whole else None
+        state.complete(totals.counts, unmarked, self._settings, is_standing=self._plan.standing)
+        state.counts = {str(outcome): count for outcome, count in totals.counts.items() if count > 0}
+        state.kept_bad = totals.kept_bad
+        self._pace.rest_after(totals.busy_s, rest_factor, is_whole=is_whole)
+        due_ms = totals.due_ms if is_current else totals.began_ms  # older nodes do not say when that is
+        return Tally(totals.counts, totals.began_ms, totals.ended_ms, due_ms)
+
+    async def _visit(self, actions: Mapping[Outcome, Action], *, only_marked: bool) -> Totals:
+        """Makes the pass of a count, and serves the movers of a group between its pages."""
+        survey = partial(self._survey, actions, only_marked=only_marked)
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
-        counts, unmarked, every_page = Counter[str](), Counter[str](), list[RolloutsSurveyResponse]()
-        search, busy_s, due_ms = Search([EVERYWHERE], b""), 0.0, 0  # one page is usually enough
+        search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
         while not search.is_over:
             began = self._clock()
             pages = await search.next_pages(limit, survey)
-            busy_s += self._clock() - began
-            if not every_page and not search.is_over:
+            busy_s = self._clock() - began
+            if not totals.began_ms and not search.is_over:
                 search = Search(await self._ranges(), search.page)
-            for page in pages:
-                state.step = max(state.step, page.step)  # a restore may have set it back
-                counts.update(dict(page.counts))
-                unmarked.update(dict(page.unmarked))
+            totals.add(pages, busy_s)
+            self._state.step = max(self._state.step, *(page.step for page in pages))  # after a restore
             if listed := devices_in(pages):
-                counts.subtract(each.outcome for each in listed)
-                counts.update(await self._act(actions, listed))
-                due_ms = pages[0].now_ms  # the steps do not say when their devices are due
-            for page in pages:
-                page.ClearField("devices")
-            every_page += pages
+                totals.replace(listed, await self._act(actions, listed))
             self._report()
             await self._serve_movers()
-        is_whole = not (only_marked and is_current)
-        state.complete(counts, unmarked if is_whole else None, self._settings, is_standing=plan.standing)
-        state.counts = {str(outcome): count for outcome, count in counts.items() if count > 0}
-        state.kept_bad = sum(page.kept_bad for page in every_page)
-        spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
-        rest_s = min(spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))
-        self._count_at = self._clock() + max(REST_S_MIN, rest_s, rest_factor * busy_s)
-        if is_whole:
-            self._check_at = self._clock() + max(CHECK_S, CHECK_REST_FACTOR * busy_s)
-        times_ms = [page.now_ms for page in every_page]
-        # Older nodes do not say when an outcome is due.
-        dues_ms = [due_ms, *(page.due_ms for page in every_page)] if is_current else times_ms
-        return Tally(counts, times_ms[0], max(times_ms), min(filter(None, dues_ms), default=0))
+        return totals
 
     async def _act(self, actions: Mapping[Outcome, Action], devices: Iterable[RolloutDevice]) -> Counter[str]:
         """Applies to each device the action for its outcome, and returns the counts of their new outcomes."""

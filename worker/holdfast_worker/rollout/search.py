@@ -7,7 +7,9 @@ search for a step's devices examines some again, and finds that they have the ch
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from itertools import zip_longest
 from typing import Final
 
@@ -28,6 +30,7 @@ class Search:
     def __init__(self, ranges: list[KeyRange], page: bytes) -> None:
         """`ranges` cover all places in order, and `page` is where to continue."""
         self._left = [KeyRange(max(page, start), end) for start, end in ranges if not end or page < end]
+        self._ahead: tuple[int, list[RolloutsSurveyResponse]] | None = None
 
     @property
     def page(self) -> bytes:
@@ -39,6 +42,24 @@ class Search:
 
     async def next_pages(self, count: int, survey: Survey) -> list[RolloutsSurveyResponse]:
         """Returns a page from each of a few shards. Together they list up to `count` devices."""
+        ahead, self._ahead = self._ahead, None
+        pages = ahead[1] if ahead and ahead[0] == count else await self._read(count, survey)
+        rests = [KeyRange(page.next, places.end) for page, places in zip(pages, self._left, strict=False)]
+        self._left[: len(pages)] = [rest for rest in rests if rest.start and not rest.is_empty()]
+        return pages
+
+    @asynccontextmanager
+    async def looking_ahead(self, count: int, survey: Survey) -> AsyncIterator[None]:
+        """Reads the next pages while the block runs. `next_pages` uses them if it is asked for the same."""
+        reading = asyncio.create_task(self._read(count, survey))
+        try:
+            yield
+            self._ahead = count, await reading
+        finally:
+            if not reading.cancel() and not reading.cancelled():
+                reading.exception()  # it was raised here, or the block's own error matters more
+
+    async def _read(self, count: int, survey: Survey) -> list[RolloutsSurveyResponse]:
         ranges = self._left[: max(1, min(SHARDS_AT_ONCE, count // SHARD_DEVICES_MIN))]
         surveys = [survey((count + at) // len(ranges), places) for at, places in enumerate(ranges)]
         pages = []
@@ -46,9 +67,40 @@ class Search:
             if isinstance(outcome, BaseException):
                 raise outcome
             pages.append(outcome)
-        rests = [KeyRange(page.next, places.end) for page, places in zip(pages, ranges, strict=True)]
-        self._left[: len(ranges)] = [rest for rest in rests if rest.start and not rest.is_empty()]
         return pages
+
+
+class Totals:
+    """The sums over the pages of one count.
+
+    Attributes:
+        began_ms, ended_ms: The cluster's time at the first page and at the last.
+        due_ms: When an outcome may change without a write, or 0 if none can.
+        busy_s: How long the pages took to read.
+    """
+
+    def __init__(self) -> None:
+        self.counts, self.unmarked = Counter[str](), Counter[str]()
+        self.kept_bad = self.began_ms = self.ended_ms = self.due_ms = 0
+        self.busy_s = 0.0
+
+    def add(self, pages: Sequence[RolloutsSurveyResponse], busy_s: float) -> None:
+        self.busy_s += busy_s
+        for page in pages:
+            self.counts.update(dict(page.counts))
+            self.unmarked.update(dict(page.unmarked))
+            self.kept_bad += page.kept_bad
+            self.began_ms, self.ended_ms = self.began_ms or page.now_ms, max(self.ended_ms, page.now_ms)
+            self._add_due(page.due_ms)
+
+    def replace(self, devices: Sequence[RolloutDevice], outcomes: Mapping[str, int]) -> None:
+        """Counts listed devices by the outcomes that a step has given them."""
+        self.counts.subtract(each.outcome for each in devices)
+        self.counts.update(outcomes)
+        self._add_due(self.ended_ms)  # a step does not say when its devices are due
+
+    def _add_due(self, due_ms: int) -> None:
+        self.due_ms = min(self.due_ms or due_ms, due_ms or self.due_ms)
 
 
 def devices_in(pages: Sequence[RolloutsSurveyResponse]) -> list[RolloutDevice]:

@@ -1,0 +1,44 @@
+"""Decides how long a rollout rests between two counts of its devices."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from holdfast.v1.rollouts_pb2 import RolloutPlan
+
+REST_S_MIN, REST_S_MAX = 0.25, 2.0
+"""The bounds of the pause between two counts of a small fleet."""
+REST_FACTOR, WRITING_REST_FACTOR, IDLE_REST_FACTOR = 2, 5, 9
+"""The minimum pause between two counts, as a multiple of the time that the last count took.
+
+A rollout is idle if it is standing, or lacks answers. Either may last for days.
+"""
+CHECK_S: Final = 600.0
+CHECK_REST_FACTOR: Final = 100
+"""The pause after which a rollout that stands or is stuck counts all its devices, and its least multiple."""
+
+
+class Pace:
+    """The times of one rollout's next counts.
+
+    Attributes:
+        count_at: The earliest time for any count.
+        check_at: When all devices are counted again, even if nothing seems to have changed.
+    """
+
+    def __init__(self, plan: RolloutPlan, clock: Callable[[], float]) -> None:
+        self.count_at = self.check_at = 0.0
+        self._clock = clock
+        self._spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
+
+    def rest_after(self, busy_s: float, rest_factor: int, *, is_whole: bool) -> None:
+        """Starts the pause after a count that took `busy_s`, and that covered all devices if `is_whole`."""
+        now, rest_s = self._clock(), min(self._spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))
+        self.count_at = now + max(REST_S_MIN, rest_s, rest_factor * busy_s)
+        if is_whole:
+            self.check_at = now + max(CHECK_S, CHECK_REST_FACTOR * busy_s)
+
+    def postpone(self) -> None:
+        """Delays the next count by a short pause, so that it also covers the writes of that time."""
+        self.count_at = max(self.count_at, self._clock() + min(self._spare_s, REST_S_MAX))
