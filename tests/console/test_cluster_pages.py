@@ -5,6 +5,7 @@ import shlex
 import time
 
 import pytest
+from holdfast.v1.placement_pb2 import Namespace
 from playwright.sync_api import expect
 
 from tests.console.browser import check_accessibility, log_in
@@ -115,6 +116,25 @@ def test_the_overview_shows_past_events_when_it_opens(page, cluster):
     page.get_by_role("link", name="All events").click()
     expect(page.get_by_text("Node 2 runs an earlier release.")).to_be_visible()
     expect(row).to_contain_text(ODD_SHOWN)
+    check_accessibility(page)
+
+
+def test_the_overview_does_not_go_on_scanning_a_large_fleet(page, cluster):
+    """It repeats the count that the index serves, but stops the other one after its first page."""
+    status, asked = generated_status(shards=3, nodes=3, namespaces=1), []
+    status.namespaces[0].namespace.MergeFrom(Namespace(keys=10**6, eviction="EVICTION_NOEVICT"))
+    unfinished = {"total": 9000, "next": "AA==", "scan": {"devices": 9000, "reason": "it is not indexed"}}
+
+    def count(route):
+        asked.append(by := route.request.post_data_json.get("by", []))
+        route.fulfill(json=unfinished if by else {"total": 999_000 + asked.count([])})
+
+    answer_with(page, status)
+    page.route("**/holdfast.v1.Devices/Count", count)
+    page.goto(cluster.url("overview"))
+    expect(page.get_by_text("Firmware is not counted: it is not indexed.")).to_be_visible()
+    expect(page.get_by_text("999,003 devices")).to_be_visible(timeout=60_000)
+    assert asked.count(["reported/firmware"]) == 1
     check_accessibility(page)
 
 

@@ -119,7 +119,7 @@ async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCoun
     except DeadlineError:
         if request.paged or not (following or tally.total):
             raise
-        message = f"the deadline passed after {tally.total} devices: give it more time, or set `paged`"
+        message = f"the deadline passed at a count of {tally.total}: give it more time, or set `paged`"
         raise error(Reason.DEADLINE, message) from None
     response = tally.message()
     response.next = following

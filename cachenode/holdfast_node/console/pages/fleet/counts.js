@@ -20,7 +20,7 @@ import { DeviceLink, Value } from "./cells.js";
 import { Scanned, useScan } from "./scan.js";
 import { useKeyCount } from "./scope.js";
 
-// In larger namespaces, a count that no index serves runs only on request.
+// In larger namespaces, no page repeats a count that the index does not serve.
 export const KEYS_MAX = 20_000;
 // The overview's three counts take the cluster about 60 µs for each key. With these pauses that is 0.5% of a core.
 export const PAUSE_PER_KEY_MS = 12;
@@ -44,16 +44,24 @@ function addedUp(rows, identify) {
 }
 
 /**
- * Undefined: not counted. The number of keys would include the schema and the marks of deleted devices. The index
- * answers with one page. Without it, a large namespace is not counted, and no longer asked.
+ * The first page of a count, which is the whole count if the index serves it. If it had to scan a large namespace, or
+ * was refused, it is not repeated.
  */
-export function useDeviceCount(namespace, isWanted) {
-  const [scanned, setScanned] = useState();
+export function useQuickCount(namespace, by, isWanted = true) {
+  const [kept, setKept] = useState();
   const isLarge = useKeyCount(namespace) > KEYS_MAX;
-  const enabled = isWanted && !(isLarge && scanned === namespace);
-  const { data } = useCall("Devices/Count", { namespace, paged: true }, { everyMs: PAUSE_MIN_MS, enabled });
-  useEffect(() => void (data?.scan && setScanned(namespace)), [data]);
-  return data?.next ? undefined : data?.total;
+  const isKept = kept?.namespace === namespace;
+  const options = { everyMs: PAUSE_MIN_MS, enabled: isWanted && !isKept };
+  const { data, error } = useCall("Devices/Count", { namespace, by, paged: true }, options);
+  const isFinal = (isLarge && data?.scan) || error?.code === "invalid_argument";
+  useEffect(() => void (isFinal && setKept({ namespace, data })), [data, error, isLarge]);
+  return isKept ? kept.data : data;
+}
+
+/** Undefined: not counted. The number of keys would include the schema and the marks of deleted devices. */
+export function useDeviceCount(namespace, isWanted) {
+  const count = useQuickCount(namespace, [], isWanted);
+  return count?.next ? undefined : count?.total;
 }
 
 /** Says why a search has read many devices. `scans` are the `DeviceScan`s of its pages. */

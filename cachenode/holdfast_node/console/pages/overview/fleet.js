@@ -3,7 +3,6 @@
 import { now } from "../../core/clock.js";
 import {
   Bar,
-  Button,
   Card,
   Command,
   call,
@@ -20,9 +19,8 @@ import {
   useCall,
   usePoll,
   useSession,
-  useState,
 } from "../../kit.js";
-import { KEYS_MAX, PAUSE_MIN_MS, PAUSE_PER_KEY_MS, useDeviceCount } from "../fleet/counts.js";
+import { KEYS_MAX, PAUSE_MIN_MS, PAUSE_PER_KEY_MS, useDeviceCount, useQuickCount } from "../fleet/counts.js";
 import { administers, readablePrefixes } from "../fleet/rights.js";
 import { Outcomes, State } from "../fleet/rollout.js";
 import { JOBS_NAMESPACE } from "../fleet/scope.js";
@@ -37,6 +35,7 @@ const KEYS_PER_SHARD = 100;
 // How often the page looks whether a pause is over.
 const LOOK_MS = 2000;
 const COUNT_TIMEOUT_MS = 60_000;
+const FIRMWARE = "reported/firmware";
 const ENDED = new Set(["done", "aborted", "undone"]);
 
 const weightOf = ({ keys, shards }) => format.number(keys) + KEYS_PER_SHARD * format.number(shards);
@@ -45,7 +44,7 @@ async function counted(namespace, signal) {
   const count = (request) => call("Devices/Count", { namespace, ...request }, { signal, timeoutMs: COUNT_TIMEOUT_MS });
   // The node refuses to form more than 1000 groups.
   const ungrouped = (error) => (error.code === "invalid_argument" ? count({}) : Promise.reject(error));
-  const all = await count({ by: ["reported/firmware"] }).catch(ungrouped);
+  const all = await count({ by: [FIRMWARE] }).catch(ungrouped);
   const total = format.number(all.total);
   const matching = async (selection) => total && Math.min(format.number((await count({ selection })).total), total);
   const [differing, silent] = [await matching({ differs: true }), await matching({ silentMs: SILENT_MS })];
@@ -58,8 +57,7 @@ const counts = new Map();
 async function recentCount(namespace, identity, signal) {
   const key = JSON.stringify([identity.user, namespace.name]);
   const pauseMs = Math.max(PAUSE_MIN_MS, PAUSE_PER_KEY_MS * weightOf(namespace));
-  const isLarge = weightOf(namespace) > KEYS_MAX; // so it is counted again only on request
-  const isRecent = counts.has(key) && (isLarge || Math.abs(now() - counts.get(key).at) < pauseMs);
+  const isRecent = counts.has(key) && Math.abs(now() - counts.get(key).at) < pauseMs;
   if (!isRecent) counts.set(key, await counted(namespace.name, signal));
   return counts.get(key);
 }
@@ -132,9 +130,21 @@ function Rollouts({ namespace }) {
   <//>`;
 }
 
-function Size({ namespace: { name, keys } }) {
-  const devices = useDeviceCount(name, true);
-  return html`<p>The namespace ${name} has ${devices ? format.plural(devices, "device") : format.plural(keys, "key")}.</p>`;
+/** Shows only what the index knows, since the other counts would read every device. */
+function LargeFleet({ namespace: { name: namespace, keys } }) {
+  const devices = useDeviceCount(namespace, true);
+  const firmware = useQuickCount(namespace, [FIRMWARE]);
+  const link = (label, filter) => html`<a href=${href("devices", { namespace, ...filter })}>${label}</a>`;
+  const size = devices === undefined ? format.plural(keys, "key") : format.plural(devices, "device");
+  return html`<div class="stack">
+    <p><b>${size}</b> in ${link(html`<${Text} value=${namespace} />`)}</p>
+    ${firmware && !firmware.next && html`<${Firmware} versions=${firmware.groups ?? []} total=${firmware.total} />`}
+    ${firmware?.next && html`<p class="small muted">Firmware is not counted: <${Message} value=${firmware.scan?.reason} />.</p>`}
+    <p class="small muted">
+      Search for devices that ${link("differ from desired", { differs: "yes" })}${" or "}
+      ${link("are silent for 5 min", { silent: SILENT_MS })}. That can read the whole fleet.
+    </p>
+  </div>`;
 }
 
 /** By namespace. A fleet must not vanish from the page when its shards lose their leaders. */
@@ -158,10 +168,9 @@ function candidatesOf(namespaces, identity) {
 
 /** Nothing is shown in a cluster without devices. */
 export function Fleets({ namespaces }) {
-  const [isAsked, setAsked] = useState(false);
   const { identity } = useSession();
   const candidates = candidatesOf(namespaces, identity);
-  const large = candidates.filter((each) => weightOf(each) > KEYS_MAX && !isAsked);
+  const large = candidates.filter((each) => weightOf(each) > KEYS_MAX);
   const chosen = candidates.filter((each) => !large.includes(each));
   const names = chosen.map(({ name }) => name).sort();
   const load = async (signal) => {
@@ -173,19 +182,11 @@ export function Fleets({ namespaces }) {
 
   const oldest = query.data?.length > 0 && Math.min(...query.data.map((fleet) => fleet.at));
   const age = oldest && html`<span class="muted small">Counted <${Time} ms=${oldest} /></span>`;
-  const ask = () => {
-    counts.clear();
-    setAsked(true);
-  };
-  const offer = html`<${Empty} icon="devices" title="Large namespaces are counted on request">
-    ${large.map((each) => html`<${Size} key=${each.name} namespace=${each} />`)}
-    <${Button} onClick=${ask}>Count the devices<//>
-  <//>`;
   const administered = candidates.find(({ name }) => administers(identity, name));
   return html`<div class="columns">
     <${Card} title="Devices" actions=${age}>
       <${Loaded} query=${query}>${(fleets) => fleets.map((fleet) => html`<${Fleet} fleet=${fleet} />`)}<//>
-      ${large.length > 0 && offer}
+      ${large.map((each) => html`<${LargeFleet} key=${each.name} namespace=${each} />`)}
     <//>
     ${administered && html`<${Rollouts} namespace=${query.data?.[0]?.namespace ?? administered.name} />`}
   </div>`;
