@@ -32,7 +32,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
 from holdfast_node.rollouts.methods import Methods
-from holdfast_node.rollouts.records import Records
+from holdfast_node.rollouts.records import KnownGroups, Records
 from holdfast_node.rollouts.steps import DeviceStep
 from holdfast_worker.rollout.job import Rollout
 from holdfast_worker.rollout.news import Feed
@@ -140,6 +140,7 @@ class World:
         self.feed = Feed()
         self.feed.set_live(is_live=True)
         self.keys, self.jobs = Keys(self._written, feed=self.feed), Keys()
+        self.known_groups = KnownGroups()
         self.history, self.writes = defaultdict(list), Counter()
         self.delay = lambda: 0
 
@@ -189,7 +190,7 @@ class World:
             pass
 
         keys = Keys(self._written, self.keys.store, self.delay, self.feed)
-        methods = Methods(keys, Records(self.jobs, "fleet"), prepare, lambda: 7)
+        methods = Methods(keys, Records(self.jobs, "fleet", self.known_groups), prepare, lambda: 7)
         keys.allow = methods.allow
         return await getattr(methods, method.lower())(request)
 

@@ -11,6 +11,7 @@ from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, STATES
 from holdfast._shared.jobs.records import Job
 from holdfast_node.rollouts import selecting, survey
 from holdfast_node.rollouts.methods import Methods
+from holdfast_node.rollouts.records import Records
 from holdfast_worker.rollout import job
 from holdfast_worker.run import Run
 
@@ -137,6 +138,28 @@ async def test_a_group_rests_until_its_members_change_or_a_deadline_passes(clust
         await asyncio.sleep(8)
         assert not work
         assert "1 of 1 devices failed" in (await fleet.reaches("group", "aborted", within_s=40)).reason
+
+
+@with_cluster()
+async def test_joining_does_not_read_all_groups_for_each_device(cluster, monkeypatch):
+    """Each node reads them once, and again when another group has started."""
+    reads, read = [], Records._read_groups
+    monkeypatch.setattr(Records, "_read_groups", lambda records: reads.append(1) or read(records))
+    async with Fleet(cluster) as fleet:
+        for number in range(2):
+            await fleet.start(f"g{number}", {"tone": number}, labels={"site": f"lamp-0{number}"}, **GROUP)
+            await fleet.gets(NAMES[10 * number], number)
+            await asyncio.sleep(0.5)
+        reads.clear()
+        for number in range(10):
+            await fleet.move(f"new-{number}", "lamp-01")
+            await fleet.gets(f"new-{number}", 1)
+        assert len(reads) <= 3
+
+        reads.clear()
+        await fleet.start("g2", {"tone": 2}, labels={"site": "lamp-02"}, **GROUP)
+        await fleet.gets(NAMES[20], 2)
+        assert reads
 
 
 @with_cluster()

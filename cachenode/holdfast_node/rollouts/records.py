@@ -41,6 +41,8 @@ LISTED_IN_A_TURN: Final = 10
 LISTED_BYTES_MAX: Final = 1024
 OTHER_BYTES: Final = 1024
 """The approximate size of a job's status and keys."""
+GROUPS_KNOWN_MS: Final = 10_000
+"""How long a list of groups is used at most. A restore can bring one back without changing the guard."""
 _NEW_FIELDS: Final = (
     "namespace",
     "name",
@@ -198,9 +200,26 @@ class Group(NamedTuple):
     change: Change
 
 
+class KnownGroups:
+    """The groups that a node has read recently. They are valid while their namespace's guard is unchanged."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[int, int, list[Group]]] = {}
+
+    def get(self, namespace: str, guard: int, now_ms: int) -> list[Group] | None:
+        for name, (read_ms, _, _) in list(self._known.items()):
+            if abs(now_ms - read_ms) > GROUPS_KNOWN_MS:
+                del self._known[name]
+        _, known_guard, groups = self._known.get(namespace, (0, 0, None))
+        return groups if known_guard == guard else None
+
+    def put(self, namespace: str, guard: int, now_ms: int, groups: list[Group]) -> None:
+        self._known[namespace] = now_ms, guard, groups
+
+
 @lru_cache(maxsize=1024)
 def _group_in(path: str, definition: bytes) -> Group | None:
-    """It is cached, because every group must look at all others whenever it gets a member."""
+    """It is cached, because all groups are read again whenever a rollout has started."""
     record = _record(entry_of(path, 1, definition, None, None))
     if record is None or not record.plan.standing:
         return None
@@ -231,8 +250,8 @@ async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
 class Records:
     """The rollouts of one namespace. Methods raise HoldfastError."""
 
-    def __init__(self, jobs: Store, namespace: str) -> None:
-        self._jobs, self._namespace = jobs, namespace
+    def __init__(self, jobs: Store, namespace: str, known: KnownGroups) -> None:
+        self._jobs, self._namespace, self._known = jobs, namespace, known
 
     def _key(self, part: str, name: str) -> bytes:
         return f"{part}{self._namespace}/{name}".encode()
@@ -275,7 +294,13 @@ class Records:
         return sorted(records, key=lambda each: each.seniority)
 
     async def groups(self) -> list[Group]:
-        """Returns the standing rollouts, oldest first. It reads no states, so some may have ended."""
+        """Returns the standing rollouts, oldest first. Some may have ended, or have been deleted."""
+        guard = await self.guard()
+        if (groups := self._known.get(self._namespace, guard, now_ms := self._jobs.now_ms)) is None:
+            self._known.put(self._namespace, guard, now_ms, groups := await self._read_groups())
+        return groups
+
+    async def _read_groups(self) -> list[Group]:
         entries = await self._entries(DEFINITIONS)
         groups = [
             (_group_in if len(each.definition) <= CACHED_BYTES_MAX else _group_in.__wrapped__)(

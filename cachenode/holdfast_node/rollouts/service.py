@@ -28,7 +28,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rollouts.methods import Methods
-from holdfast_node.rollouts.records import Records, listed
+from holdfast_node.rollouts.records import KnownGroups, Records, listed
 from holdfast_node.rollouts.steps import DeviceStep
 
 NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
@@ -56,6 +56,7 @@ class RolloutsService:
             store,
             create_namespace,
         )
+        self._known_groups = KnownGroups()
 
     def methods(self) -> list[Method]:
         """Returns the gRPC methods of the Rollouts service."""
@@ -85,7 +86,7 @@ class RolloutsService:
             return await store.routes.ask_older_node(failure.leader, request, store.step())  # it is a step
 
     def _methods(self, store: ClusterStore) -> Methods:
-        records = Records(self._store(JOBS_NAMESPACE, store.call), store.namespace)
+        records = Records(self._store(JOBS_NAMESPACE, store.call), store.namespace, self._known_groups)
         return Methods(
             store, records, partial(self._prepare, records, store.call), partial(self._home, store.namespace)
         )
