@@ -120,7 +120,7 @@ def test_the_overview_shows_past_events_when_it_opens(page, cluster):
 
 
 def test_the_overview_does_not_go_on_scanning_a_large_fleet(page, cluster):
-    """It repeats the count that the index serves, but stops the other one after its first page."""
+    """It repeats the count that the index serves, but asks only for the first page of the other."""
     status, asked = generated_status(shards=3, nodes=3, namespaces=1), []
     status.namespaces[0].namespace.MergeFrom(Namespace(keys=10**6, eviction="EVICTION_NOEVICT"))
     unfinished = {"total": 9000, "next": "AA==", "scan": {"devices": 9000, "reason": "it is not indexed"}}

@@ -88,7 +88,8 @@ class Fleet:
 
 @pytest.mark.parametrize("listed", [{}, {"devices": NAMES}], ids=["selected", "listed"])
 @with_cluster()
-async def test_judging_the_canary_of_a_whole_fleet_reads_only_the_canary(cluster, work, listed):
+async def test_judging_the_canary_of_a_whole_fleet_reads_only_the_canary(cluster, work, listed, monkeypatch):
+    monkeypatch.setattr(selecting, "LISTED_READS_MAX", len(NAMES) - 1)
     async with Fleet(cluster) as fleet:
         await fleet.start("bad", {"tone": 9}, canary=3, soak=1, deadline=3, **listed)
         await asyncio.sleep(2)

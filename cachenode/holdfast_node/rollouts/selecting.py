@@ -21,6 +21,8 @@ from holdfast_node.v1.rollout_search_pb2 import RolloutSearch, RolloutTally
 
 SURVEY_KEYS: Final = 200
 """The most documents that one scan examines at a shard."""
+LISTED_READS_MAX: Final = 1000
+"""A longer list is searched by its marks. A shorter one is quick to read, also when the index is missing."""
 INDEX_BYTES: Final = 4
 """The size of a place in a list of names."""
 
@@ -47,13 +49,11 @@ class Selector:
         """`query` and `search` say what to look for, and the rollout's own fields are filled in.
 
         With `names`, only those devices are read. So are those that the plan lists, unless they are many and
-        the index can tell which of them were written.
+        only the written ones are wanted.
         """
         self._store, self._around, self._query, self._search = around.inputs.store, around, query, search
         self._plan, job = record.plan, record.job
-        is_by_marks = (
-            query.only_marked and self._store.judges_at_shards and len(record.plan.devices) > SCAN_KEYS
-        )
+        is_by_marks = query.only_marked and len(record.plan.devices) > LISTED_READS_MAX
         self._names = names or (() if is_by_marks else record.plan.devices)
         query.selection.CopyFrom(record.plan.selection)
         search.plan.CopyFrom(record.plan)

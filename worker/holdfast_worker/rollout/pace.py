@@ -41,4 +41,5 @@ class Pace:
 
     def postpone(self) -> None:
         """Delays the next count by a short pause, so that it also covers the writes of that time."""
-        self.count_at = max(self.count_at, self._clock() + min(self._spare_s, REST_S_MAX))
+        pause_s = max(REST_S_MIN, min(self._spare_s, REST_S_MAX))
+        self.count_at = max(self.count_at, self._clock() + pause_s)

@@ -12,19 +12,21 @@ import {
   Progress,
   Table,
   Text,
-  useCall,
-  useEffect,
+  usePoll,
+  useRef,
   useState,
 } from "../../kit.js";
 import { DeviceLink, Value } from "./cells.js";
 import { Scanned, useScan } from "./scan.js";
-import { useKeyCount } from "./scope.js";
 
-// In larger namespaces, no page repeats a count that the index does not serve.
+// In larger namespaces, no page counts all devices by itself unless the index can.
 export const KEYS_MAX = 20_000;
 // The overview's three counts take the cluster about 60 µs for each key. With these pauses that is 0.5% of a core.
 export const PAUSE_PER_KEY_MS = 12;
 export const PAUSE_MIN_MS = 5000;
+const CHEAP_SCAN_DEVICES = 1000;
+// A page of a count ends after 250 ms, which is 0.4% of this.
+const COSTLY_PAUSE_MS = 60_000;
 
 const DOUBTS = {
   KIND_MISSING: "without this field",
@@ -44,18 +46,22 @@ function addedUp(rows, identify) {
 }
 
 /**
- * The first page of a count, which is the whole count if the index serves it. If it had to scan a large namespace, or
- * was refused, it is not repeated.
+ * The first page of a count, which is the whole count if the index serves it. Null: it has too many groups. A page that
+ * has read many devices is repeated only once a minute.
  */
 export function useQuickCount(namespace, by, isWanted = true) {
-  const [kept, setKept] = useState();
-  const isLarge = useKeyCount(namespace) > KEYS_MAX;
-  const isKept = kept?.namespace === namespace;
-  const options = { everyMs: PAUSE_MIN_MS, enabled: isWanted && !isKept };
-  const { data, error } = useCall("Devices/Count", { namespace, by, paged: true }, options);
-  const isFinal = (isLarge && data?.scan) || error?.code === "invalid_argument";
-  useEffect(() => void (isFinal && setKept({ namespace, data })), [data, error, isLarge]);
-  return isKept ? kept.data : data;
+  const costly = useRef();
+  const load = async (signal) => {
+    const earlier = costly.current;
+    if (earlier?.namespace === namespace && performance.now() < earlier.until) return earlier.count;
+    const ungrouped = (error) => (error.code === "invalid_argument" ? null : Promise.reject(error));
+    const count = await call("Devices/Count", { namespace, by, paged: true }, { signal }).catch(ungrouped);
+    if (count === null || count.next || count.scan?.devices > CHEAP_SCAN_DEVICES) {
+      costly.current = { namespace, count, until: performance.now() + COSTLY_PAUSE_MS };
+    }
+    return count;
+  };
+  return usePoll(load, [namespace, by], { everyMs: PAUSE_MIN_MS, enabled: isWanted }).data;
 }
 
 /** Undefined: not counted. The number of keys would include the schema and the marks of deleted devices. */

@@ -134,12 +134,13 @@ function Rollouts({ namespace }) {
 function LargeFleet({ namespace: { name: namespace, keys } }) {
   const devices = useDeviceCount(namespace, true);
   const firmware = useQuickCount(namespace, [FIRMWARE]);
+  const isUnindexed = firmware?.next && firmware.scan && firmware.total > 0;
   const link = (label, filter) => html`<a href=${href("devices", { namespace, ...filter })}>${label}</a>`;
   const size = devices === undefined ? format.plural(keys, "key") : format.plural(devices, "device");
   return html`<div class="stack">
     <p><b>${size}</b> in ${link(html`<${Text} value=${namespace} />`)}</p>
     ${firmware && !firmware.next && html`<${Firmware} versions=${firmware.groups ?? []} total=${firmware.total} />`}
-    ${firmware?.next && html`<p class="small muted">Firmware is not counted: <${Message} value=${firmware.scan?.reason} />.</p>`}
+    ${isUnindexed && html`<p class="small muted">Firmware is not counted: <${Message} value=${firmware.scan.reason} />.</p>`}
     <p class="small muted">
       Search for devices that ${link("differ from desired", { differs: "yes" })}${" or "}
       ${link("are silent for 5 min", { silent: SILENT_MS })}. That can read the whole fleet.
