@@ -20,7 +20,10 @@ import pytest
 from holdfast._shared.documents.document import Document
 from holdfast.errors import Reason, error
 from holdfast.testing import FakeBlockingClient
+from holdfast.v1 import cache_pb2
 from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.cache_pb2_grpc import CacheStub
+from holdfast.v1.device_record_pb2 import DeviceSearch
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from holdfast_node.rollouts.change import Change
@@ -235,6 +238,33 @@ def test_searches_and_the_fleet_watch_need_the_right_to_read_their_prefix(guarde
                 assert user == "mine" or act("mine-") == 1
                 with pytest.raises(holdfast.PermissionDeniedError):
                     act("mine")
+
+
+def test_a_search_tells_nothing_about_values_outside_its_prefix(guarded):
+    """Whether the index can serve `<=` depends on how many values of the whole shard match."""
+    guarded.run("namespace create pins --noevict --index reported/pin")
+    with guarded.connect(guarded.user("owner", "admin -n pins"), namespace="pins") as owner:
+        for name, pin in [("b/1", 5000), *((f"secret/{pin}", pin) for pin in range(300))]:
+            owner.devices.sync(name, reported={"pin": pin})
+    eventually(lambda: (guarded.run("namespace show pins")["index"] or {}).get("ready") == 3, "it is indexed")
+    token = guarded.user("ann", "read --prefix b/ -n pins")
+    with guarded.nodes[1].channel() as channel:
+        options = {"metadata": [("authorization", f"Bearer {token}")], "timeout": 20}
+        few, many = (
+            DevicesStub(channel).Count(
+                pb.DevicesCountRequest(namespace="pins", selection={"prefix": "b/", "where": [it]}),
+                **options,
+            )
+            for it in ("reported/pin<=10", "reported/pin<=290")
+        )
+        scan = {
+            "range": {"prefix": b"b/"},
+            "device_search": DeviceSearch(may_use_index=True).SerializeToString(),
+        }
+        with pytest.raises(grpc.RpcError, match="may not read"):
+            CacheStub(channel).Scan(cache_pb2.ScanRequest(namespace="pins", scan=scan), **options)
+
+    assert few == many
 
 
 def program(language, home, address):

@@ -59,7 +59,7 @@ class Replica:
         prefix = KeyRange.of_prefix(asked["selection"].get("prefix", "").encode())
         among = prefix if self.units and prefix != EVERYWHERE else None
         span, names, tally = EVERYWHERE if self.units else prefix, [], Tally()
-        query = DeviceSearch(**asked, limit=limit).SerializeToString()
+        query = DeviceSearch(**asked, limit=limit, may_use_index=True).SerializeToString()
         while True:
             op = Op(1, SCAN, b"", range=span, limit=7, among=among, feature=query)
             page = self.searcher.search(op, NOW_MS, NOW_MS)

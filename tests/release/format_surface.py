@@ -27,6 +27,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.PlacementNamespace indexed_paths": 8,
     "messages holdfast_node.v1.PlacementSetNamespace indexed_paths": 8,
     "messages holdfast.v1.DeviceSearch marks": 8,
+    "messages holdfast.v1.DeviceSearch may_use_index": 8,
     "messages holdfast.v1.DeviceSearch only_marked": 8,
     "messages holdfast.v1.DeviceSearch rollout": 8,
     # These travel between nodes only inside DeviceSearch.rollout and its tally.

@@ -27,7 +27,7 @@ from holdfast_node.access.table import (
     READ,
     WRITE,
 )
-from holdfast_node.cache.op import GET, INCREMENT, PUT, Op
+from holdfast_node.cache.op import GET, INCREMENT, PUT, SCAN, Op
 
 
 class KeyPermissions(NamedTuple):
@@ -74,7 +74,8 @@ class KeyPermissions(NamedTuple):
         if op.many is not None:
             needed, prefixes = ("write", self.write) if op.is_write else ("read", self.read)
             return "" if all(key.startswith(prefixes, skip) for key in op.many.keys) else needed
-        keys = keys_of(op, skip)
+        is_search = op.kind == SCAN and op.feature  # it can use the index, which knows every device
+        keys = EVERYWHERE if is_search else keys_of(op, skip)
         if op.is_write and not covers(self.write, keys):
             return "write"
         reads = not op.is_write or op.kind == INCREMENT or op.return_previous

@@ -108,6 +108,11 @@ class ClusterStore:
         return self._context.feature_level >= INDEX_LEVEL
 
     @property
+    def may_read_all(self) -> bool:
+        is_open = not self._context.authorizer.enabled
+        return is_open or b"" in self.call.caller.permissions_to(self.namespace).read
+
+    @property
     def has_connections(self) -> bool:
         return self._context.feature_level >= CONNECTIONS_LEVEL
 

@@ -2434,7 +2434,8 @@ type Scan struct {
 	// Only for BOUNDED. If true and no replica can prove that it is within the bound, the read falls back to LINEARIZABLE
 	// instead of being refused.
 	OrLinearizable bool `protobuf:"varint,7,opt,name=or_linearizable,json=orLinearizable,proto3" json:"or_linearizable,omitempty"`
-	// Internal: an encoded DeviceSearch, which nodes send to each other for Devices.Find and Devices.Count.
+	// Internal: an encoded DeviceSearch, which nodes send to each other for Devices.Find and Devices.Count. Anyone else
+	// needs the permission to read the whole namespace.
 	DeviceSearch  []byte `protobuf:"bytes,8,opt,name=device_search,json=deviceSearch,proto3" json:"device_search,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

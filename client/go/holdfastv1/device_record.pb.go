@@ -263,7 +263,9 @@ type DeviceSearch struct {
 	// With `rollout`: devices with one of these marks are examined, whether they are selected or not.
 	Marks []uint64 `protobuf:"fixed64,6,rep,packed,name=marks,proto3" json:"marks,omitempty"`
 	// With `rollout`: no other devices are.
-	OnlyMarked    bool `protobuf:"varint,7,opt,name=only_marked,json=onlyMarked,proto3" json:"only_marked,omitempty"`
+	OnlyMarked bool `protobuf:"varint,7,opt,name=only_marked,json=onlyMarked,proto3" json:"only_marked,omitempty"`
+	// The caller may read every key. Otherwise the index is not used, because its plan depends on all devices of a shard.
+	MayUseIndex   bool `protobuf:"varint,8,opt,name=may_use_index,json=mayUseIndex,proto3" json:"may_use_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -343,6 +345,13 @@ func (x *DeviceSearch) GetMarks() []uint64 {
 func (x *DeviceSearch) GetOnlyMarked() bool {
 	if x != nil {
 		return x.OnlyMarked
+	}
+	return false
+}
+
+func (x *DeviceSearch) GetMayUseIndex() bool {
+	if x != nil {
+		return x.MayUseIndex
 	}
 	return false
 }
@@ -1145,7 +1154,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x11_initial_revisionB\v\n" +
 	"\t_heard_msB\x0e\n" +
 	"\f_row_versionB\x0f\n" +
-	"\r_row_revisionJ\x04\b\a\x10\b\"\xd3\x01\n" +
+	"\r_row_revisionJ\x04\b\a\x10\b\"\xf7\x01\n" +
 	"\fDeviceSearch\x12:\n" +
 	"\tselection\x18\x01 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +
@@ -1154,7 +1163,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\arollout\x18\x05 \x01(\fR\arollout\x12\x14\n" +
 	"\x05marks\x18\x06 \x03(\x06R\x05marks\x12\x1f\n" +
 	"\vonly_marked\x18\a \x01(\bR\n" +
-	"onlyMarkedB%\n" +
+	"onlyMarked\x12\"\n" +
+	"\rmay_use_index\x18\b \x01(\bR\vmayUseIndexB%\n" +
 	"\vholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3"
 
 var (

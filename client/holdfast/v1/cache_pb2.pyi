@@ -1245,7 +1245,9 @@ class Scan(_message.Message):
     instead of being refused.
     """
     device_search: _builtins.bytes
-    """Internal: an encoded DeviceSearch, which nodes send to each other for Devices.Find and Devices.Count."""
+    """Internal: an encoded DeviceSearch, which nodes send to each other for Devices.Find and Devices.Count. Anyone else
+    needs the permission to read the whole namespace.
+    """
     @_builtins.property
     def range(self) -> Global___KeyRange:
         """The keys to list. Default: the whole namespace."""

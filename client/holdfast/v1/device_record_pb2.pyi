@@ -476,6 +476,7 @@ class DeviceSearch(_message.Message):
     ROLLOUT_FIELD_NUMBER: _builtins.int
     MARKS_FIELD_NUMBER: _builtins.int
     ONLY_MARKED_FIELD_NUMBER: _builtins.int
+    MAY_USE_INDEX_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     """The page ends after this many matches, which are its items. If 0, matches are only counted."""
     run: _builtins.int
@@ -486,6 +487,8 @@ class DeviceSearch(_message.Message):
     """
     only_marked: _builtins.bool
     """With `rollout`: no other devices are."""
+    may_use_index: _builtins.bool
+    """The caller may read every key. Otherwise the index is not used, because its plan depends on all devices of a shard."""
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
         """The range of the scan takes the place of the selection's prefix."""
@@ -506,10 +509,11 @@ class DeviceSearch(_message.Message):
         rollout: _builtins.bytes = ...,
         marks: _abc.Iterable[_builtins.int] | None = ...,
         only_marked: _builtins.bool = ...,
+        may_use_index: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "limit", b"limit", "marks", b"marks", "only_marked", b"only_marked", "rollout", b"rollout", "run", b"run", "selection", b"selection"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "limit", b"limit", "marks", b"marks", "may_use_index", b"may_use_index", "only_marked", b"only_marked", "rollout", b"rollout", "run", b"run", "selection", b"selection"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -19,6 +19,7 @@ from holdfast_node.devices.index.shard_index import ShardIndex
 from holdfast_node.shard.shard import Shard
 
 QUERY_BYTES_MAX: Final = 512 << 10
+_NOT_PERMITTED: Final = "the index serves only callers who may read the whole namespace"
 
 RolloutExaminer = Callable[[DeviceSearch], Examiner]
 """Makes the examiner for a search with `rollout`. Raises INVALID if that is malformed."""
@@ -60,8 +61,9 @@ class Searcher:
             query = DeviceSearch.FromString(op.feature)
         except DecodeError:
             raise invalid("scan.device_search", "is for nodes: call Devices.Find or Count") from None
-        search, index, units = Search(query), self.index, self.shard.entry.units
-        if not (query.limit or query.rollout) and (counted := self._counted(op, search, hide_at)):
+        search, units = Search(query), self.shard.entry.units
+        index = self.index if query.may_use_index else None
+        if index and not (query.limit or query.rollout) and (counted := self._counted(op, search, hide_at)):
             return counted
         terms = planning.terms_for(index, query, search.selection) if index else None
         candidates = index.candidates(terms, op.range) if index and terms is not None else None
@@ -73,7 +75,8 @@ class Searcher:
         if not query.rollout and not (search.selection.is_open and query.limit):
             is_narrowed = index is not None and index.unbuilt is None and candidates is not None
             if result.examined and not is_narrowed:
-                result.tally.scan.CopyFrom(DeviceScan(devices=result.examined, reason=self._why_scan(search)))
+                reason = self._why_scan(search) if query.may_use_index else _NOT_PERMITTED
+                result.tally.scan.CopyFrom(DeviceScan(devices=result.examined, reason=reason))
         self.has_devices |= bool(result.work)
         return Page(
             tuple([items[at] for at in result.matches]),

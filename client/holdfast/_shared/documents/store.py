@@ -61,6 +61,10 @@ class Store(Protocol):
         """Whether all nodes support `DeviceSearch.rollout`."""
 
     @property
+    def may_read_all(self) -> bool:
+        """Whether the caller may read every key of the namespace."""
+
+    @property
     def has_connections(self) -> bool:
         """Whether all nodes support storing a device's connection state (`DeviceRecord.connection`)."""
 

@@ -83,6 +83,7 @@ class Walk:
         """`keys` is the most documents that one scan examines. `query` may change between two parts."""
         self._store, self._query, self._examiner, self._keys = store, query, examiner, keys
         self.place, self._until = places
+        query.may_use_index = store.may_read_all
         self._is_at_shards = store.judges_at_shards if query.rollout else store.searches_at_shards
         starts = (each.start for each in store.ranges_of(query.selection.prefix))
         self._cuts = [start for start in starts if start > self.place and start in places]
