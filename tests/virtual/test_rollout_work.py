@@ -130,8 +130,14 @@ async def test_a_group_rests_until_its_members_change_or_a_deadline_passes(clust
 
         await fleet.move(NAMES[50], "lamp-00")
         await fleet.gets(NAMES[50], 1, within_s=1)
+        await asyncio.sleep(10)
+        assert work.keys() - {"surveys"} == {NAMES[50]}
+        assert +Counter((await fleet.rollouts.get("group")).counts) == {"pending": 11}
+
         await fleet.move(NAMES[50], "elsewhere")
         await fleet.gets(NAMES[50], None, within_s=1)
+        await asyncio.sleep(10)
+        assert +Counter((await fleet.rollouts.get("group")).counts) == {"pending": 10}
 
         await fleet.devices.sync(NAMES[1])
         await asyncio.sleep(10)

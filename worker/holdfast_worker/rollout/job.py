@@ -117,9 +117,8 @@ class Rollout:
         """Counts the devices that were written, and all others only if the decision depends on them."""
         state, tally = self._state, await self._count(rest_factor, {}, only_marked=True)
         decide(tried := copy.copy(state), self._plan, self._settings, tally)
-        is_stuck = (
-            tried.problem and self._clock() >= self._pace.check_at
-        )  # perhaps nobody is waiting any more
+        # Perhaps nobody is waiting any more.
+        is_stuck = tried.problem and self._clock() >= self._pace.check_at
         if tried.ended or is_stuck or self._must_count_refusals:
             tally = await self._count(rest_factor, {})
             self._must_count_refusals = False
@@ -140,24 +139,24 @@ class Rollout:
                 due_s = (due_ms - tally.ended_ms) / 1000 if due_ms else math.inf
                 due_at = min(self._clock() + due_s, self._pace.check_at)
             elif news.movers:
-                await self._serve_movers()
+                await self._serve_movers(news)
+                await self._save()
             else:
-                was_resting = news.is_live and not news.must_count
                 await news.wait(count_at - self._clock())
-                if was_resting and news.movers:
-                    self._pace.postpone()
         self._news = None
 
-    async def _serve_movers(self) -> None:
-        """Serves the devices that have joined or left the group, which need not wait for a count."""
-        if self._news is None or not self._news.movers:
-            return
-        names = [*self._news.movers][: self._batch_size]
+    async def _serve_movers(self, news: News) -> None:
+        """Serves the devices that have joined or left the group, which need not wait for a count.
+
+        A step adds the devices that it has written to the pending ones. Any other result needs a count.
+        """
+        names, outcomes = [*news.movers][: self._batch_size], Counter[str]()
         for name in names:
-            del self._news.movers[name]
+            del news.movers[name]
         if await self._cluster.has_current_nodes():
             page = await self._survey(_FOLLOW_GROUP, len(names), EVERYWHERE, devices=names)
-            await self._act(_FOLLOW_GROUP, page.devices)
+            outcomes = await self._act(_FOLLOW_GROUP, page.devices)
+        news.must_count |= outcomes[Outcome.PENDING] != len(names)
 
     async def _give(self) -> None:
         state = self._state
@@ -230,7 +229,9 @@ class Rollout:
             if listed := devices_in(pages):
                 totals.replace(listed, await self._act(actions, listed))
             self._report()
-            await self._serve_movers()
+            if self._news and self._news.movers:
+                await self._serve_movers(self._news)
+                self._news.must_count = True  # this count may have passed them already
         return totals
 
     async def _act(self, actions: Mapping[Outcome, Action], devices: Iterable[RolloutDevice]) -> Counter[str]:

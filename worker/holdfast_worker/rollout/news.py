@@ -3,8 +3,8 @@
 All standing rollouts of a namespace in one worker share one watch of its keys. A write concerns a rollout if
 the device is in its group or has its mark, before or after, and something has changed that a verdict reads.
 
-Invariant: news only decides when a rollout counts. What it does follows from the count. While the watch is
-not live, and whenever it may have missed a write, every rollout is told to count.
+Invariant: news only decides when a rollout asks the nodes. What it does follows from their answers. While the
+watch is not live, and whenever it may have missed a write, every rollout is told to count.
 """
 
 from __future__ import annotations
@@ -65,12 +65,17 @@ class News:
             async with asyncio.timeout(seconds):
                 await self._changed.wait()
 
-    def tell(self, mover: str = "") -> None:
-        if mover and len(self.movers) < MOVERS_MAX:
-            self.movers[mover] = None
-        if mover or not self.must_count:
+    def tell(self) -> None:
+        if not self.must_count:
             self._changed.set()
         self.must_count = True
+
+    def add_mover(self, device: str) -> None:
+        if len(self.movers) < MOVERS_MAX:
+            self.movers[device] = None
+            self._changed.set()
+        else:
+            self.tell()
 
     def selects(self, device: str, labels: patches.Json | None) -> bool:
         return labels is not None and self._labels <= labels.items() and device.startswith(self._prefix)
@@ -174,11 +179,17 @@ class Feed:
         earlier = {mark.id for mark in before.marks[:]}
         for news in self._news:
             was_member, is_member = news.selects(device, old), news.selects(device, new)
-            has_it = news.mark in marks and not marks[news.mark].withdrawn
-            if is_member != has_it or (was_member and not is_member):
-                news.tell(device)
-            elif is_member or news.mark in marks or news.mark in earlier:
+            mark, had_mark = marks.get(news.mark), news.mark in earlier
+            if is_member != (mark is not None and not mark.withdrawn) or (was_member and not is_member):
+                news.add_mover(device)
+            is_joining = is_member and not (was_member or had_mark or mark)
+            is_given = is_member and was_member and not had_mark and mark is not None and _is_pending(mark)
+            if (was_member or is_member or had_mark or mark) and not (is_joining or is_given):
                 news.tell()
+
+
+def _is_pending(mark: DeviceRecord.Mark) -> bool:
+    return not (mark.withdrawn or mark.unchanged or mark.HasField("fetched_ms"))
 
 
 def _essence(record: DeviceRecord) -> tuple[object, ...]:

@@ -38,8 +38,3 @@ class Pace:
         self.count_at = now + max(REST_S_MIN, rest_s, rest_factor * busy_s)
         if is_whole:
             self.check_at = now + max(CHECK_S, CHECK_REST_FACTOR * busy_s)
-
-    def postpone(self) -> None:
-        """Delays the next count by a short pause, so that it also covers the writes of that time."""
-        pause_s = max(REST_S_MIN, min(self._spare_s, REST_S_MAX))
-        self.count_at = max(self.count_at, self._clock() + pause_s)
