@@ -169,8 +169,8 @@ class Feed:
     def _handle_document(self, device: str, before: DeviceRecord, after: DeviceRecord) -> None:
         marks = {mark.id: mark for mark in after.marks[:]}
         if _essence(before) == _essence(after):
-            for mark in marks.values():
-                if (news := self._by_mark.get(mark.id)) and news.reads_change(before, after, mark):
+            for each in marks.values():
+                if (news := self._by_mark.get(each.id)) and news.reads_change(before, after, each):
                     news.tell()
             return
         old, new = (
