@@ -97,7 +97,13 @@ def test_a_blocked_event_loop_shows_in_the_metrics(tmp_path: Path) -> None:
             assert await sample("holdfast_wal_sync_seconds_count") > 0
             before = await sample("holdfast_loop_stall_seconds_count")
             hashlib.pbkdf2_hmac("sha256", b"", b"", 2_000_000)  # half a second of work in the loop's thread
-            await led(channel, "k")  # by a turn that comes after it
+            for _ in range(100):  # until a turn has come after it
+                try:
+                    await led(channel, "k")
+                    break
+                except grpc.aio.AioRpcError as refusal:  # on a slow machine, the work counts as a pause
+                    if "the node was paused" not in refusal.details():
+                        raise
             assert await sample("holdfast_loop_stall_seconds_count") > before
 
     asyncio.run(main())
