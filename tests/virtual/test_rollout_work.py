@@ -13,6 +13,7 @@ from holdfast_node.rollouts import selecting, survey
 from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import Records
 from holdfast_worker.rollout import job
+from holdfast_worker.rollout.search import Search
 from holdfast_worker.run import Run
 
 from tests.virtual.scenarios import with_cluster
@@ -104,13 +105,16 @@ async def test_judging_the_canary_of_a_whole_fleet_reads_only_the_canary(cluster
 
 
 @with_cluster()
-async def test_a_fast_rollout_searches_ahead_but_stays_within_its_stage(cluster):
+async def test_a_fast_rollout_searches_ahead_but_stays_within_its_stage(cluster, monkeypatch):
+    looks, look = [], Search.looking_ahead
+    monkeypatch.setattr(Search, "looking_ahead", lambda *given: looks.append(1) or look(*given))
     async with Fleet(cluster) as fleet:
         await asyncio.gather(*(fleet.move(f"more-{number}", "more") for number in range(700)))
         await fleet.start("fast", {"tone": 9}, canary=780, rate=10_000)
         await asyncio.sleep(10)
 
         assert (await fleet.devices.count(where="desired/tone=9")).total == 780
+    assert looks
 
 
 @with_cluster()

@@ -200,21 +200,27 @@ class Group(NamedTuple):
     change: Change
 
 
+class _Reading(NamedTuple):
+    groups: list[Group]
+    guard: int
+    at_ms: int
+
+
 class KnownGroups:
     """The groups that a node has read recently. They are valid while their namespace's guard is unchanged."""
 
     def __init__(self) -> None:
-        self._known: dict[str, tuple[int, int, list[Group]]] = {}
+        self._readings: dict[str, _Reading] = {}
 
     def get(self, namespace: str, guard: int, now_ms: int) -> list[Group] | None:
-        for name, (read_ms, _, _) in list(self._known.items()):
-            if abs(now_ms - read_ms) > GROUPS_KNOWN_MS:
-                del self._known[name]
-        _, known_guard, groups = self._known.get(namespace, (0, 0, None))
-        return groups if known_guard == guard else None
+        self._readings = {
+            name: each for name, each in self._readings.items() if abs(now_ms - each.at_ms) <= GROUPS_KNOWN_MS
+        }
+        reading = self._readings.get(namespace)
+        return reading.groups if reading and reading.guard == guard else None
 
     def put(self, namespace: str, guard: int, now_ms: int, groups: list[Group]) -> None:
-        self._known[namespace] = now_ms, guard, groups
+        self._readings[namespace] = _Reading(groups, guard, now_ms)
 
 
 @lru_cache(maxsize=1024)
@@ -296,8 +302,11 @@ class Records:
     async def groups(self) -> list[Group]:
         """Returns the standing rollouts, oldest first. Some may have ended, or have been deleted."""
         guard = await self.guard()
-        if (groups := self._known.get(self._namespace, guard, now_ms := self._jobs.now_ms)) is None:
-            self._known.put(self._namespace, guard, now_ms, groups := await self._read_groups())
+        now_ms = self._jobs.now_ms
+        groups = self._known.get(self._namespace, guard, now_ms)
+        if groups is None:
+            groups = await self._read_groups()
+            self._known.put(self._namespace, guard, now_ms, groups)
         return groups
 
     async def _read_groups(self) -> list[Group]:

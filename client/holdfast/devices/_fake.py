@@ -54,8 +54,8 @@ class FakeDevices:
     It implements `_client.Service` and `store.Store`.
     """
 
-    has_queues = has_connections = has_trials = has_tombstones = has_rows = has_answers = True
-    searches_at_shards = judges_at_shards = may_read_all = found_tombstone = is_hashed = False
+    has_queues = has_connections = has_trials = has_tombstones = has_rows = has_answers = may_read_all = True
+    searches_at_shards = judges_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     home = Home(0)
 

@@ -80,6 +80,23 @@ class News:
     def selects(self, device: str, labels: patches.Json | None) -> bool:
         return labels is not None and self._labels <= labels.items() and device.startswith(self._prefix)
 
+    def follow(
+        self, device: str, old: patches.Json | None, new: patches.Json | None, *, had_mark: bool,
+        mark: DeviceRecord.Mark | None,
+    ) -> None:  # fmt: skip
+        """Handles a write that is more than a report, given the device's labels before and after it."""
+        was_member, is_member = self.selects(device, old), self.selects(device, new)
+        has_change = mark is not None and not mark.withdrawn
+        if is_member != has_change or (was_member and not is_member):
+            self.add_mover(device)
+        if is_member and not had_mark:
+            has_joined = not was_member and mark is None
+            was_served = was_member and mark is not None and _is_pending(mark)
+            if has_joined or was_served:  # the step that serves a new member accounts for both writes
+                return
+        if was_member or is_member or had_mark or mark is not None:
+            self.tell()
+
     def reads_change(self, before: DeviceRecord, after: DeviceRecord, mark: DeviceRecord.Mark) -> bool:
         """Returns whether a report or a contact can have changed the verdict of a device with the mark."""
         since_ms = max(mark.fetched_ms, mark.trial.received_ms, mark.trial.calm_ms)
@@ -178,14 +195,7 @@ class Feed:
         )
         earlier = {mark.id for mark in before.marks[:]}
         for news in self._news:
-            was_member, is_member = news.selects(device, old), news.selects(device, new)
-            mark, had_mark = marks.get(news.mark), news.mark in earlier
-            if is_member != (mark is not None and not mark.withdrawn) or (was_member and not is_member):
-                news.add_mover(device)
-            is_joining = is_member and not (was_member or had_mark or mark)
-            is_given = is_member and was_member and not had_mark and mark is not None and _is_pending(mark)
-            if (was_member or is_member or had_mark or mark) and not (is_joining or is_given):
-                news.tell()
+            news.follow(device, old, new, had_mark=news.mark in earlier, mark=marks.get(news.mark))
 
 
 def _is_pending(mark: DeviceRecord.Mark) -> bool:

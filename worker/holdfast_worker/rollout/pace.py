@@ -15,8 +15,9 @@ REST_FACTOR, WRITING_REST_FACTOR, IDLE_REST_FACTOR = 2, 5, 9
 A rollout is idle if it is standing, or lacks answers. Either may last for days.
 """
 CHECK_S: Final = 600.0
+"""The pause after which a rollout that stands or is stuck counts all its devices."""
 CHECK_REST_FACTOR: Final = 100
-"""The pause after which a rollout that stands or is stuck counts all its devices, and its least multiple."""
+"""That pause is at least so many times as long as the last such count."""
 
 
 class Pace:

@@ -100,7 +100,7 @@ class Totals:
         self._add_due(self.ended_ms)  # a step does not say when its devices are due
 
     def _add_due(self, due_ms: int) -> None:
-        self.due_ms = min(self.due_ms or due_ms, due_ms or self.due_ms)
+        self.due_ms = min(filter(None, (self.due_ms, due_ms)), default=0)
 
 
 def devices_in(pages: Sequence[RolloutsSurveyResponse]) -> list[RolloutDevice]:

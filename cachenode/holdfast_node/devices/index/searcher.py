@@ -63,7 +63,8 @@ class Searcher:
             raise invalid("scan.device_search", "is for nodes: call Devices.Find or Count") from None
         search, units = Search(query), self.shard.entry.units
         index = self.index if query.may_use_index else None
-        if index and not (query.limit or query.rollout) and (counted := self._counted(op, search, hide_at)):
+        is_count = not (query.limit or query.rollout)
+        if index and is_count and (counted := self._counted(index, op, search, hide_at)):
             return counted
         terms = planning.terms_for(index, query, search.selection) if index else None
         candidates = index.candidates(terms, op.range) if index and terms is not None else None
@@ -86,11 +87,11 @@ class Searcher:
             is_count=not query.limit,
         )
 
-    def _counted(self, op: Op, search: Search, hide_at: int) -> Page | None:
+    def _counted(self, index: ShardIndex, op: Op, search: Search, hide_at: int) -> Page | None:
         """Answers a count of the whole shard from the counters, if they can tell."""
-        shard, index = self.shard, self.index
+        shard = self.shard
         is_whole = op.among is None and op.range is not None and op.range.covers(shard.entry.range)
-        if index is None or not is_whole or shard.state.pages.deadlines.has_due(hide_at):
+        if not is_whole or shard.state.pages.deadlines.has_due(hide_at):
             return None
         if (counts := planning.counts_for(index, search)) is None or (
             tally := search.tally_of(counts)

@@ -73,7 +73,7 @@ class Reader:
 
     def facts(self, record: bytes | None) -> Facts | None:
         """Returns None unless a key's record holds a document. It runs twice for each write."""
-        if record is None or not record.startswith(_PREFIXES, HEADER_BYTES):
+        if record is None or not record.startswith(_PREFIXES, HEADER_BYTES):  # before a value is copied
             return None
         if (stored := record_in(record[HEADER_BYTES:])) is None:
             return None

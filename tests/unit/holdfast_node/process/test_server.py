@@ -104,6 +104,8 @@ def test_a_blocked_event_loop_shows_in_the_metrics(tmp_path: Path) -> None:
                 except grpc.aio.AioRpcError as refusal:  # on a slow machine, the work counts as a pause
                     if "the node was paused" not in refusal.details():
                         raise
+            else:
+                raise AssertionError("the node goes on refusing writes")
             assert await sample("holdfast_loop_stall_seconds_count") > before
 
     asyncio.run(main())
