@@ -125,6 +125,7 @@ UNCACHED_ROWS_LEVEL: Final = 7
 ANSWERS_LEVEL: Final = 8
 RULES_LEVEL: Final = 8
 INDEX_LEVEL: Final = 8
+DEFAULTS_LEVEL: Final = 8
 
 
 def known(level: int) -> int:

@@ -6,6 +6,8 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"iter"
+	"slices"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -47,9 +49,12 @@ type DeviceUpdate struct {
 	Desired, Reported, Labels any
 	// Replace also deletes the fields of these sections that their patches do not have.
 	Replace bool
-	// RowVersion is the version of the database row from which Desired was read. Desired then replaces all settings,
-	// unless the document has a newer version. It needs feature level 7.
+	// RowVersion is the version of the database row from which Desired was read. Desired then replaces the device's own
+	// values, and Labels, if given, all labels, unless the document has a newer version. An empty Desired stands for a
+	// deleted row. It needs feature level 7, and 8 with Labels.
 	RowVersion *uint64
+	// Live says that the row exists although Desired is empty, so that the device gets the defaults of its groups.
+	Live bool
 }
 
 // UpdatedDevice describes a document after an update.
@@ -145,24 +150,47 @@ func (c *Client) UpdateDevice(
 	if failure := cmp.Or(checkText("the device's name", name), badDesired, badReported, badLabels); failure != nil {
 		return UpdatedDevice{}, failure
 	}
-	if update.RowVersion != nil && (desired == "" || reported != "" || labels != "") {
-		return UpdatedDevice{}, invalid("RowVersion needs Desired, and excludes Reported and Labels")
+	if update.RowVersion != nil && (desired == "" || reported != "") {
+		return UpdatedDevice{}, invalid("RowVersion needs Desired, and excludes Reported")
 	}
-	condition := combineConditions(conditions)
+	if update.Live && update.RowVersion == nil {
+		return UpdatedDevice{}, invalid("Live describes a row, so it needs RowVersion")
+	}
 	request := &pb.DevicesUpdateRequest{
-		Device:     name,
-		Desired:    desired,
-		Reported:   reported,
-		Labels:     labels,
-		Replace:    update.Replace,
-		IfRevision: condition.revision,
-		IfVersion:  condition.version,
-		RequestId:  rand.Text(),
+		Device:   name,
+		Desired:  desired,
+		Reported: reported,
+		Labels:   labels,
+		Replace:  update.Replace,
 	}
 	if update.RowVersion != nil {
-		request.Row, request.Desired = &pb.DeviceRow{Version: update.RowVersion, Desired: desired}, ""
+		request.Row = &pb.DeviceRow{Version: update.RowVersion, Desired: desired, Live: update.Live}
+		request.Desired = ""
 	}
-	k := deviceCall(name, true)
+	return c.sendUpdate(ctx, request, conditions)
+}
+
+// ResetDevice removes a device's own values at these paths of Desired, such as "net/mtu". Each field then has the
+// default of the device's group, or disappears. It needs feature level 8.
+func (c *Client) ResetDevice(
+	ctx context.Context, name string, paths []string, conditions ...DeviceCondition,
+) (UpdatedDevice, error) {
+	if len(paths) == 0 {
+		return UpdatedDevice{}, invalid("there is no path: name a field, such as net/mtu")
+	}
+	joined := strings.Join(paths, " ")
+	if failure := cmp.Or(checkText("the device's name", name), checkText("the paths", joined)); failure != nil {
+		return UpdatedDevice{}, failure
+	}
+	return c.sendUpdate(ctx, &pb.DevicesUpdateRequest{Device: name, ResetPaths: slices.Clone(paths)}, conditions)
+}
+
+func (c *Client) sendUpdate(
+	ctx context.Context, request *pb.DevicesUpdateRequest, conditions []DeviceCondition,
+) (UpdatedDevice, error) {
+	condition := combineConditions(conditions)
+	request.IfRevision, request.IfVersion, request.RequestId = condition.revision, condition.version, rand.Text()
+	k := deviceCall(request.Device, true)
 	k.operation.Kind = &pb.Operation_UpdateDevice{UpdateDevice: request}
 	if failure := c.do(ctx, k); failure != nil {
 		return UpdatedDevice{}, failure

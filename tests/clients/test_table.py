@@ -341,6 +341,19 @@ def test_a_device_keeps_the_newest_version_of_its_row(fleet, key):
     assert stored() == ({}, str(2**60 + 1))
 
 
+@packages
+def test_a_live_row_brings_its_labels_and_a_reset_removes_an_own_value(cluster, fleet, key):
+    assert not fleet("device_empty_row", device=key, value='{"site": "oslo"}', row_version="2")
+    assert fleet("device_empty_row", device=key, value='{"site": "late"}', row_version="1")
+    fleet("device_update", device=key, desired='{"net": {"mtu": 1}, "a": 1}')
+
+    assert fleet("device_reset", device=key, value="net/mtu") == 3
+
+    with cluster.connect(cluster.token, namespace="fleet") as judge:
+        found = judge.devices.get(key)
+    assert (found.desired, found.labels, found.row_deleted) == ({"a": 1}, {"site": "oslo"}, False)
+
+
 def test_a_watch_of_a_device_resumes_with_what_was_missed(fleet, key):
     fleet("device_update", device=key, desired='{"a": 1}')
     first = fleet.send("device_watch", device=key)

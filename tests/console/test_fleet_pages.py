@@ -251,6 +251,28 @@ def test_a_setting_is_changed_by_keyboard_and_stays_exact(page, node):
     check_accessibility(page)
 
 
+def test_an_own_value_and_an_unset_field_are_given_back_to_the_group(page, node):
+    node.update("member-1", desired={"tz": "own"})
+    node.run(
+        "rollout start member tz=oslo hz=50 dim=1 --prefix member- --standing --canary 100% --wait -n fleet"
+    )
+    node.update("member-1", desired={"hz": None})
+    page.goto(node.device_url("member-1"))
+    expect(row(page, "Fields", "dim")).to_contain_text("default of rollout member")
+    expect(row(page, "Fields", "tz")).to_contain_text('in place of the default "oslo" of rollout member')
+    check_accessibility(page)
+
+    press(page, "Reset tz")
+    press(page, "Unlock for 5 minutes")
+    press(page, "Reset")
+    expect(row(page, "Fields", "tz")).to_contain_text("default of rollout member")
+    press(page, "Reset hz")
+    press(page, "Reset")
+
+    expect(page.get_by_role("button", name="Reset hz")).to_have_count(0)
+    assert node.desired("member-1") == {"tz": "oslo", "hz": 50, "dim": 1}
+
+
 def test_a_change_does_not_overwrite_that_of_somebody_else(page, node):
     """It is refused until the user has compared. What the user typed stays."""
     node.update("shared", desired={"level": 1})

@@ -174,6 +174,8 @@ def test_a_device_reads_and_reports_through_the_sdk_without_a_shard_map(cluster)
         assert client.devices.get(LONGEST, level=holdfast.Level.SESSION).reported["by"] == "sdk"
         with pytest.raises(holdfast.PermissionDeniedError):
             client.devices.update(LONGEST, {}, row_version=1)
+        with pytest.raises(holdfast.PermissionDeniedError, match="reset_paths of"):
+            client.devices.reset(LONGEST, "level")
 
 
 def test_a_revoked_device_stays_out_after_a_restore_and_the_others_stay_in(cluster):

@@ -62,12 +62,14 @@ def server():
         yield started
 
 
+def url_of(server, driver: str):
+    url = server.url.replace("psycopg", driver)
+    return url.replace("host=", "unix_sock=").replace("&port=", "/.s.PGSQL.") if driver == "pg8000" else url
+
+
 def warm(server, driver: str, query: str):
     """Returns the console and the command's result."""
-    url = server.url.replace("psycopg", driver)
-    if driver == "pg8000":
-        url = url.replace("host=", "unix_sock=").replace("&port=", "/.s.PGSQL.")
-    console = Console()
+    console, url = Console(), url_of(server, driver)
     words = ["--database", url, "--query", query, "--prefix", "d/", "--ttl", "1h", "--rate", "100000"]
     return console, console.run("warm", *words, "-o", "json")
 
@@ -135,3 +137,17 @@ def test_a_lost_connection_is_a_failure(server, driver):
     _, result = warm(server, driver, f"SELECT n, {ends} AS ends FROM generate_series(1, 450) n")
 
     assert (result.exit_code, "the database reports" in result.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_a_device_s_name_and_labels_lose_their_padding(server, driver):
+    """A NUMERIC is a row version, and a setting."""
+    columns = (
+        """'lamp'::char(8), 12::numeric AS row_version, 1.50 AS dim, 'oslo'::char(8) AS "labels/site\""""
+    )
+    console = Console()
+
+    console.run("warm", "--devices", "--database", url_of(server, driver), "--query", f"SELECT {columns}")
+
+    found = console.json("device", "show", "lamp")
+    assert (found["row_version"], found["desired"], found["labels"]) == (12, {"dim": 1.5}, {"site": "oslo"})

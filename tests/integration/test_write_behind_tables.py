@@ -306,7 +306,7 @@ class Device:
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return (self.value, self.revision) if key == b"p/d" else (b"", 0)
 
-    rules, has_answers = DeviceRules(is_adopted=True), True
+    rules, has_answers, has_defaults = DeviceRules(is_adopted=True), True, True
 
     async def write(self, request):
         return await carry_out(methods.WRITE_OF[type(request)](request, self), self)

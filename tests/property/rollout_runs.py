@@ -54,7 +54,7 @@ def shards_of(prefix):
 class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
-    has_queues = has_connections = has_trials = has_rows = has_answers = may_read_all = True
+    has_queues = has_connections = has_trials = has_rows = has_answers = has_defaults = may_read_all = True
     searches_at_shards = judges_at_shards = has_tombstones = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     is_full = False

@@ -6,8 +6,9 @@ import asyncio
 import functools
 import json
 
+from holdfast._shared.documents import methods
 from holdfast._shared.documents.store import SCHEMA_KEY
-from holdfast.v1 import cache_pb2
+from holdfast.v1 import cache_pb2, devices_pb2
 
 from tests import counted_time
 
@@ -63,3 +64,13 @@ async def answer(world, names, **report):
     for name in names:
         await world.sync(name)
         await world.sync(name, report)
+
+
+async def row(world, name, version, values, labels=None, live=False):
+    given = {"version": version, "desired": json.dumps(values), "live": live}
+    request = devices_pb2.DevicesUpdateRequest(device=name, row=given, labels=labels and json.dumps(labels))
+    return await methods.write(world.keys, request)
+
+
+async def reset(world, name, *paths):
+    return await methods.write(world.keys, devices_pb2.DevicesUpdateRequest(device=name, reset_paths=paths))

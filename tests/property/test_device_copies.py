@@ -21,7 +21,7 @@ class Place:
     """A namespace of one shard, as `methods.Store`. Each counts revisions from 1."""
 
     now_ms, age_ms, elapsed_ms, has_queues = 1000, 0, 0, True
-    has_answers = has_tombstones = found_tombstone = False
+    has_answers = has_defaults = has_tombstones = found_tombstone = False
     rules = NO_RULES
 
     def __init__(self, name="fleet", drawn=0, incarnation=1, *, seals=True):

@@ -373,6 +373,7 @@ async def test_a_write_by_hand_takes_over_a_field_that_the_device_has_refused(wo
     assert await tried(world, "it", {"x": 2}, desired={"x": 3}, from_device=True) == {"failed": 1}
 
     await world.update("d", desired={"x": 2})
+    await asyncio.sleep(SOAK_S)
 
     assert [*await world.outcomes("it", "overridden")] == ["d"]
 

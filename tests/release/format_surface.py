@@ -30,6 +30,12 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.DeviceSearch may_use_index": 8,
     "messages holdfast.v1.DeviceSearch only_marked": 8,
     "messages holdfast.v1.DeviceSearch rollout": 8,
+    **{
+        f"messages holdfast.v1.DeviceRecord.Mark {name}": 8
+        for name in ("covered", "had_confirmed", "knows_unsets", "owed_ms")
+    },
+    "messages holdfast.v1.DeviceRecord row_deleted": 8,
+    "messages holdfast.v1.DeviceRecord row_has_labels": 8,
     # These travel between nodes only inside DeviceSearch.rollout and its tally.
     "messages holdfast.v1.RolloutDevice": 8,
     "messages holdfast.v1.RolloutPlan": 8,

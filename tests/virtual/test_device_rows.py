@@ -105,3 +105,15 @@ async def test_below_level_7_a_row_is_refused_and_a_delete_keeps_its_effect(clus
 
     assert (refusal.reason, refusal.field) == (Reason.INVALID, "row")
     assert await Firmware("lamp").refresh(stub) == {}
+
+
+@with_cluster(1)
+async def test_reports_do_not_push_the_changes_of_settings_out_of_the_history(cluster):
+    devices, stub = (await fleet(cluster)).devices, cluster.stubs(1).devices
+    for level in (1, 2):
+        await devices.update("lamp", {"level": level})
+    await asyncio.gather(*(devices.update("lamp", reported={"uptime": number}) for number in range(1050)))
+
+    found = await call(stub, "History", "lamp", section="desired")
+
+    assert [(change.previous, change.value) for change in found.changes] == [("1", "2"), ("null", "1")]

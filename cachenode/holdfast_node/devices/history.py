@@ -36,12 +36,13 @@ async def device_history(
     sections = SECTIONS if current.HasField("document") else ()
     stamped = {name: _stamped(getattr(current.document, name)) for name in sections}
     key = cache.Key(namespace=request.namespace, key=request.device.encode())
-    kept = await key_history(cache.HistoryRequest(key=key, limit=history.WRITES_MAX), call)
+    writes = {}
+    for name in [request.section] if request.section else SECTIONS:
+        asked = cache.HistoryRequest(key=key, limit=history.WRITES_MAX, device_section=name)
+        writes[name] = [*map(_write, (await key_history(asked, call)).changes)]
     response, size = pb.DevicesHistoryResponse(), 0
-    for count, changes in enumerate(history.rows(request.device, [*map(_write, kept.changes)], stamped), 1):
+    for count, changes in enumerate(history.rows(request.device, writes, stamped), 1):
         for change in changes:
-            if request.section not in ("", change["section"]):
-                continue
             if len(response.changes) >= (request.limit or CHANGES_DEFAULT) or size >= MIB:
                 response.more = True
                 return response

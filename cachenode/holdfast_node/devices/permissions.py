@@ -64,7 +64,7 @@ def _field_denied_to_device(method: str, request: Any) -> str:
     if method == "Update" and request.HasField("row"):
         return "row"
     if method == "Update":
-        return "desired" if request.desired else "labels" if request.labels else ""
+        return next((name for name in ("desired", "labels", "reset_paths") if getattr(request, name)), "")
     if method == "Watch":
         return "labels" if request.section == "labels" else ""
     return "" if method in {"Get", "Sync"} else "device"

@@ -471,11 +471,12 @@ def _finish(store: ClusterStore, request: Any, is_device: bool, done: Finish, ou
 
 
 def _hide_from_device(response: Any) -> None:
-    """Removes labels and the names of rollouts. Both can reveal which group a device is in."""
+    """Removes labels, defaults and the names of rollouts. They can reveal which group a device is in."""
     for _, part in response.ListFields():
         if isinstance(part, pb.DeviceDocument):
             part.ClearField("labels")
             part.ClearField("rollouts")
+            part.ClearField("defaults")
 
 
 def _wake(turn: asyncio.Future[HoldfastError | None], _: Ticket, refusal: HoldfastError | None) -> None:

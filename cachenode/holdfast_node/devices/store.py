@@ -30,6 +30,7 @@ from holdfast_node.devices.repeats import operation_of
 from holdfast_node.feature_levels import (
     ANSWERS_LEVEL,
     CONNECTIONS_LEVEL,
+    DEFAULTS_LEVEL,
     DEVICE_SEARCH_LEVEL,
     INDEX_LEVEL,
     QUEUES_LEVEL,
@@ -131,6 +132,10 @@ class ClusterStore:
     @property
     def has_answers(self) -> bool:
         return self._context.feature_level >= ANSWERS_LEVEL
+
+    @property
+    def has_defaults(self) -> bool:
+        return self._context.feature_level >= DEFAULTS_LEVEL
 
     @property
     def elapsed_ms(self) -> int:

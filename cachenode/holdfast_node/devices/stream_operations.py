@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import views
-from holdfast._shared.documents.document import Document
+from holdfast._shared.documents import history, views
+from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.preface import settings_response
 from holdfast._shared.documents.stored import StoredDocument
+from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as pb
 
@@ -58,6 +60,11 @@ class StreamOperations:
             spec.session, spec.answered_below = frame.session, frame.answered_below
             spec.encoded = operation.SerializeToString()
         self._service.start_write(DEVICE_METHODS[kind], spec, call, done)
+
+    def changes_of(self, section: str) -> Callable[[bytes, bytes], bool]:
+        if section not in SECTIONS:
+            raise invalid("device_section", f"must be desired, reported or labels, not {section[:40]!r}")
+        return partial(history.has_changed, section)
 
     def reader(self, frame: Batch) -> Reader:
         return _Reader(self._context, self._service, frame)

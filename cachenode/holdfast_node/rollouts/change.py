@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.documents import confirmation, crash_signals, marks, patches, schema
+from holdfast._shared.documents import confirmation, crash_signals, layers, marks, patches, rows, schema
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Field, Holder, Mark, Restored
 from holdfast._shared.documents.patches import Json, Path
@@ -16,7 +16,6 @@ from holdfast.errors import InvalidError
 from holdfast.v1 import rollouts_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
-from holdfast_node.rollouts import layers
 from holdfast_node.rollouts.verdicts import undo_soak_ms
 
 SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
@@ -42,6 +41,36 @@ class Draft(NamedTuple):
     doubted: list[Path]
 
 
+class Rebuilt(NamedTuple):
+    """The desired values of a changed stack, which has not been saved yet."""
+
+    desired: Json
+    stack: layers.Stack
+
+    def store(self, document: Document) -> None:
+        self.stack.save()
+        document.patch("desired", self.desired, replace=True)
+
+
+class Conditions(NamedTuple):
+    """What a change must know of its cluster and namespace.
+
+    Attributes:
+        rules: The namespace's schema.
+        has_trials, has_defaults: As in `Store`.
+        has_bridge: Whether the namespace has had an MQTT bridge.
+    """
+
+    rules: str = ""
+    has_trials: bool = False
+    has_defaults: bool = True
+    has_bridge: bool = False
+
+
+ANY: Final = Conditions()
+"""For a change that only selects devices, and judges them."""
+
+
 def scaled(count: int, plan: pb.RolloutPlan) -> int:
     """Returns how many documents take as long with this plan as `count` do with a short patch."""
     return max(1, min(count, count * PATCH_CHARS // len(plan.desired)))
@@ -53,17 +82,15 @@ class Change:
     Methods raise INVALID, before they change anything, if the result would violate the schema or a limit.
     """
 
-    def __init__(
-        self, plan: pb.RolloutPlan, name: str, job_id: str, rules: str = "", *, has_trials: bool = False
-    ) -> None:
-        """Parses the plan. `rules` is the namespace's schema, and `has_trials` is `Store.has_trials`."""
-        self._has_trials = has_trials
-        self.plan, self.name, self.id, self._rules = plan, name, mark_id(job_id), rules
+    def __init__(self, plan: pb.RolloutPlan, name: str, job_id: str, conditions: Conditions = ANY) -> None:
+        self._rules, self._has_trials, self.has_defaults, self._has_bridge = conditions
+        self.plan, self.name, self.id = plan, name, mark_id(job_id)
         self.values = patches.fields(patches.loads(plan.desired))
         self._selection, self._names = Selection(plan.selection), frozenset(plan.devices)
 
     def selects(self, document: Document) -> bool:
-        return (not self._names or document.device in self._names) and self._selection.matches(document)
+        is_named = not self._names or document.device in self._names
+        return is_named and self._selection.matches(document) and not rows.is_deleted(document.record)
 
     def shared_path(self, paths: Iterable[Path]) -> Path | None:
         """Returns a path of this change that overlaps one of `paths`, or None."""
@@ -79,8 +106,10 @@ class Change:
         size = len(document.record.desired.json) + len(self.plan.desired)
         return bool(self.plan.standing or document.record.marks or size > SMALL_CHARS)
 
-    def draft(self, document: Document) -> Draft:
-        before, untried = document.values("desired"), confirmation.untried(document.record)
+    def draft(self, document: Document, remaining: Json | None = None) -> Draft:
+        """`remaining` has the desired values, if the same write has lifted other rollouts."""
+        before = document.values("desired") if remaining is None else remaining
+        untried = confirmation.untried(document.record)
         untried += crash_signals.unrecovered(document.record, document.now_ms)
         stated, reported = document.values("reported"), marks.trusted_report(document.record, untried)
         fields = [layers.field_over(before, path) for path in self.values]
@@ -92,7 +121,7 @@ class Change:
             path for path, value in given.items() if patches.is_identical(patches.at(before, path), value)
         }
         _check_limits(desired)
-        if self._rules and len(same) < len(given):
+        if self._rules and (len(same) < len(given) or remaining is not None):
             schema.check(self._rules, desired)
         lacking = [path for path in given if not self._is_reported(reported, path)]
         deleted = [path for path, value in given.items() if value is None and path not in same]
@@ -101,7 +130,8 @@ class Change:
         again = [path for path in lacking if path in same]
         return Draft(desired, fields, again, not (lacking or deleted), doubted)
 
-    def give(self, document: Document, draft: Draft, step: int) -> None:
+    def give(self, document: Document, draft: Draft, step: int, covered: Collection[Path] = ()) -> None:
+        """Applies a draft. The mark keeps the defaults at the paths in `covered`."""
         plan, earlier = self.plan, marks.find(document, self.id)
         mark = Mark(
             id=self.id, name=self.name, step=step, standing=plan.standing, unchanged=draft.is_unchanged
@@ -112,13 +142,33 @@ class Change:
         given = {each.path for each in draft.fields}
         exceptions = [each for each in marks.fields_of(earlier) if each.path not in given] if earlier else []
         fields = [*exceptions, *draft.fields]
+        if plan.standing and self.has_defaults:
+            known = [each.path for each in fields if each.holder not in layers.NOTES]
+            fields += [Field(path, len(path), None, Holder.OWN) for path in self.values if path not in known]
+            mark.covered = patches.dumps([(path, self.values[path]) for path in covered]) if covered else ""
+            mark.knows_unsets = True
+        if earlier is not None and earlier.HasField("owed_ms"):
+            mark.owed_ms = earlier.owed_ms
         for path in draft.doubted:
             marks.add_doubt(document.record, fields, path)
         marks.store_fields(mark, fields)
         if fallbacks := self._fallbacks(document, draft.fields):
             mark.fallbacks = patches.dumps([*fallbacks.items()])
         document.patch("desired", draft.desired, replace=True, again=draft.again)
-        marks.add(document, mark)
+        layers.add(document, mark)
+
+    def lacking(self, mark: Mark) -> list[Path]:
+        """Returns the defaults that a mark neither holds nor keeps, as one from below feature level 8."""
+        if not (self.plan.standing and self.has_defaults):
+            return []
+        known = {*marks.paths_of(mark), *marks.covered_of(mark)}
+        return [path for path in self.values if path not in known]
+
+    def completed(self, document: Document, mark: Mark, paths: Collection[Path]) -> Rebuilt:
+        """Returns the document as it would be if the mark had these defaults too."""
+        stack = layers.Stack(document, document.values("desired"), mark)
+        stack.add_defaults({path: self.values[path] for path in paths})
+        return self._checked(document, stack)
 
     def _begin_trial(self, mark: Mark, soak_ms: int) -> None:
         if self._has_trials:
@@ -140,21 +190,30 @@ class Change:
 
     # ---- taking back ----
 
-    def restored(self, document: Document, mark: Mark, present: Json) -> layers.Remainder:
+    def restored(self, document: Document, mark: Mark, present: Json, *, is_final: bool = True) -> Rebuilt:
         """Returns the document as it would be without this rollout.
 
-        `present` holds its current desired values.
+        `present` holds its current desired values. Unless `is_final`, the same write gives other values, and
+        the schema is not checked.
         """
-        if mark.HasField("fetched_ms") and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
-            with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
-                return self._checked(document, layers.without(document, mark, present, fallbacks))
-        return self._checked(document, layers.without(document, mark, present, {}))
 
-    def _checked(self, document: Document, remainder: layers.Remainder) -> layers.Remainder:
-        _check_limits(remainder.desired)
+        def without(fallbacks: dict[Path, Any]) -> Rebuilt:
+            (stack := layers.Stack(document, present, mark)).remove(fallbacks)
+            return self._checked(document, stack) if is_final else Rebuilt(stack.settings(), stack)
+
+        # A row and its groups decide the settings, but no delta tells an MQTT device of a deletion.
+        follows_row = mark.standing and document.record.HasField("row_version") and self.has_defaults
+        may_fall_back = mark.HasField("fetched_ms") and (self._has_bridge or not follows_row)
+        if may_fall_back and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
+            with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
+                return without(fallbacks)
+        return without({})
+
+    def _checked(self, document: Document, stack: layers.Stack) -> Rebuilt:
+        _check_limits(desired := stack.settings())
         if self._rules and self._is_valid(document.values("desired")):  # else the schema is newer than both
-            schema.check(self._rules, remainder.desired)
-        return remainder
+            schema.check(self._rules, desired)
+        return Rebuilt(desired, stack)
 
     def _is_valid(self, desired: Json) -> bool:
         try:
@@ -170,16 +229,24 @@ class Change:
         """
         mark = marks.find(document, self.id)
         if mark is None:
-            marks.add(document, Mark(id=self.id, name=self.name, step=step, withdrawn=True))
+            layers.add(document, Mark(id=self.id, name=self.name, step=step, withdrawn=True))
         else:
             desired = self.lift(document, mark, document.values("desired"), step)
             if document.patch("desired", desired, replace=True) and not mark.restored:
                 document.record_unsent()
 
-    def lift(self, document: Document, mark: Mark, present: Json, step: int) -> Json:
+    def withdraw_unsent(self, document: Document, mark: Mark, step: int) -> None:
+        """Takes back only the defaults that the device has not received, covered or not."""
+        (stack := layers.Stack(document, document.values("desired"), mark)).drop_unsent()
+        self._checked(document, stack).store(document)
+        mark.step = step
+
+    def lift(
+        self, document: Document, mark: Mark, present: Json, step: int, *, is_final: bool = True
+    ) -> Json:
         """Withdraws the rollout, and returns the remaining desired values for the caller to store."""
         held = layers.held_paths(document, mark)
-        desired, later = self.restored(document, mark, present)
+        desired, stack = self.restored(document, mark, present, is_final=is_final)
         reported, kept = document.values("reported"), []
         has_it = not mark.withdrawn and (mark.unchanged or mark.HasField("fetched_ms"))
         # The device may also still run another rollout's value, which was taken back while this rollout
@@ -191,9 +258,9 @@ class Change:
         changed = self._to_confirm(mark, held, desired)
         restored = changed if has_it or has_other else []
         for field in marks.fields_of(mark):
-            if field.holder != Holder.ROLLOUT:
+            if field.holder not in (Holder.ROLLOUT, Holder.UNSENT):
                 kept.append(field)
-            elif field.path not in held:
+            elif field.holder == Holder.ROLLOUT and field.path not in held:
                 kept.append(Field(field.path, field.depth, None, Holder.LATER_ROLLOUT))
         for path, value, _ in changed:  # the report is from before the rollout, or has no such field
             if value is None:
@@ -208,11 +275,12 @@ class Change:
             mark.restored = patches.dumps(restored) if restored else ""
             mark.restored_ms = document.now_ms - document.record.created_ms
             self._begin_trial(mark, undo_soak_ms(self.plan))
-        for each, fields in [*later, (mark, kept)]:
-            marks.store_fields(each, fields)
+        stack.save()
+        marks.store_fields(mark, kept)
         mark.step, mark.withdrawn = step, True
         mark.ClearField("fetched_ms")
         mark.ClearField("fallbacks")
+        mark.ClearField("covered")
         return desired
 
     def _to_confirm(self, mark: Mark, held: list[Path], desired: Json) -> list[Restored]:
@@ -225,7 +293,8 @@ class Change:
             path = field.path if field.predecessor is None else field.path[: field.depth]
             value = patches.at(desired, path)
             is_same = path == field.path and patches.is_identical(value, self.values.get(path))
-            if field.path in held and not is_same and not (mark.unchanged and value is None):
+            is_held = field.holder == Holder.ROLLOUT and field.path in held
+            if is_held and not is_same and not (mark.unchanged and value is None):
                 by_path[path] = Restored(path, value, value is not None and path in fallbacks)
         return [*by_path.values()]
 

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 
 from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.marks import Mark
+from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.selection import DAMAGE
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import ACTIVE, RANK_MAX, Action, Outcome
 from holdfast.errors import HoldfastError, InvalidError, Reason
 
-from holdfast_node.rollouts import layers
+from holdfast_node.rollouts import moves
 from holdfast_node.rollouts.change import Change, Draft
 from holdfast_node.rollouts.ranks import rank_of
 from holdfast_node.rollouts.surroundings import Surroundings
@@ -25,11 +28,14 @@ class Fleet:
     """
 
     def __init__(self, change: Change, state: str, began_ms: int, around: Surroundings) -> None:
+        """`state` is the rollout's `Record.phase`."""
         self.change, self.state, self.began_ms, self._around = change, state, began_ms, around
-        self._is_active, self._is_undone = state in ACTIVE, state == "undone"
+        self._is_active = state in ACTIVE
 
     def _is_outside_group(self, document: Document) -> bool:
         return self._is_active and self.change.plan.standing and not self.change.selects(document)
+
+    # ---- judging ----
 
     def judgment(self, document: Document, *, must_prove: bool = False) -> Judgment | None:
         """Judges a device, or returns None if the rollout has nothing to do with it.
@@ -45,39 +51,69 @@ class Fleet:
                 raise
             return None
 
+    def judgment_after_step(self, document: Document) -> Judgment | None:
+        """A device that a step could not serve is still on trial, if it was before."""
+        judgment, mark = self.judgment(document), marks.find(document, self.change.id)
+        if judgment and mark and judgment.outcome in (Outcome.LEFT, Outcome.WAITING, Outcome.REFUSED):
+            trial = self._judge(document, mark)
+            return trial if trial and trial.outcome in (Outcome.TRYING, Outcome.FAILED) else judgment
+        return judgment
+
     def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
         change = self.change
         mark = marks.find(document, change.id)
         if document.record.marks and self._is_outside_group(document):
             has_it = mark is not None and not mark.withdrawn
-            if has_it or self._around.replaced(document, mark):
+            if has_it or self._around.replaced(document, change):
                 return Judgment(Outcome.LEFT, "it has left the group, and is about to get its earlier values")
         if mark is not None and not mark.withdrawn:
-            if self._is_undone:
-                self._around.before_schema()
-                change.restored(document, mark, document.values("desired"))  # raises if the undo is invalid
-            return self._judge(document, mark)
+            return self._of_holder(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
             return self._judge(document, mark)
-        if not change.selects(document):  # it may have left a standing rollout
-            judgment = self._judge(document, mark) if mark is not None and mark.restored else None
-            return judgment if judgment and judgment.outcome in (Outcome.REVERTING, Outcome.KEPT) else None
+        if not change.selects(document):
+            return None if mark is None else self._of_former_member(document, mark)
         if self._is_active and (must_prove or self._around.has_schema or change.may_refuse(document)):
             judgment = self.prospect(document)
             if must_prove or judgment.outcome is Outcome.OVERRIDDEN:
                 return judgment
         return Judgment(Outcome.WAITING)
 
-    def prospect(self, document: Document) -> Judgment:
-        """Judges a selected device that does not have the change yet. Raises the same errors as `draft`."""
-        if not (draft := self.draft(document)).fields:
-            return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
-        return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING)
+    def _of_former_member(self, document: Document, mark: Mark) -> Judgment | None:
+        """Judges a device that has left a group, as long as it has yet to answer."""
+        judgment = self._judge(document, mark) if mark.restored or mark.HasField("owed_ms") else None
+        return judgment if judgment and judgment.outcome not in (Outcome.UNDONE, Outcome.OVERRIDDEN) else None
 
-    def _judge(self, document: Document, mark: marks.Mark) -> Judgment | None:
+    def _of_holder(self, document: Document, mark: Mark) -> Judgment | None:
+        """Judges a device whose mark is not withdrawn."""
+        if self.state == "undone":
+            self._around.before_schema()
+            self.change.restored(document, mark, document.values("desired"))  # raises if the undo is invalid
+        if self.state == "aborting" and _has_unsent(document, mark):
+            return Judgment(Outcome.PENDING, "it has not received all of the change")
+        if self.state in ("running", "standing") and (paths := self._lacking(document, mark)):
+            self._around.before_schema()
+            with suppress(InvalidError):
+                self.change.completed(document, mark, paths)
+                return Judgment(Outcome.WAITING)
+        return self._judge(document, mark)
+
+    def prospect(self, document: Document) -> Judgment:
+        """Judges a selected device that does not have the change yet. Raises the same errors as `draft`.
+
+        Once the stages are over, a device with values of its own is written too, so that it has the defaults
+        when it needs them.
+        """
+        if (draft := self.draft(document)).fields:
+            return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING)
+        if self.state == "standing" and self._covered(document, draft):
+            return Judgment(Outcome.WAITING)
+        return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
+
+    def _judge(self, document: Document, mark: Mark) -> Judgment | None:
         run = self._around.bridge_run() if document.record.connection.run else 0
         try:
-            return Judge(self.change.plan, self.change.values, document, mark, run).judgment()
+            judge = Judge(self.change.plan, self.change.values, document, mark, run)
+            return judge.judgment(is_undo=self.state in ("undoing", "undone"))
         except DAMAGE:
             return None
 
@@ -85,10 +121,38 @@ class Fleet:
         """Returns the device's judgment if it is waiting or refused, and its rank is at most `rank_max`."""
         mark = marks.find(document, self.change.id)
         is_ranked = rank_max <= RANK_MAX
-        if (mark and not mark.withdrawn) or (is_ranked and rank_of(document, self.began_ms) > rank_max):
+        has_place = mark is not None and (not mark.withdrawn or self._keeps_place(mark))
+        if has_place or (is_ranked and rank_of(document, self.began_ms) > rank_max):
             return None
         judgment = self.judgment(document, must_prove=is_ranked)
         return judgment if judgment and judgment.outcome in (Outcome.WAITING, Outcome.REFUSED) else None
+
+    def _keeps_place(self, mark: Mark) -> bool:
+        """Returns whether a device that returns to the group needs no new place in a stage."""
+        return (
+            self.state == "running"
+            and mark.standing
+            and self.change.has_defaults
+            and mark.HasField("given_ms")
+        )
+
+    def vacancy(self, document: Document) -> str:
+        """Returns VACANT or SPENT if a device holds a place in a stage but not the change, or else ""."""
+        if (mark := marks.find(document, self.change.id)) is None or not mark.HasField("given_ms"):
+            return ""
+        if _has_missed(mark):
+            return Outcome.VACANT
+        if not self._keeps_place(mark):
+            return ""
+        outcome = judgment.outcome if (judgment := self.judgment(document)) else None
+        if outcome is Outcome.WAITING or (mark.withdrawn and self.change.selects(document)):
+            return Outcome.VACANT
+        is_unharmed = mark.had_confirmed and not (
+            mark.trial.grave or mark.trial.signs_ms or marks.paths_of(mark)
+        )
+        return Outcome.SPENT if is_unharmed and outcome in (None, Outcome.OVERRIDDEN, Outcome.KEPT) else ""
+
+    # ---- other rollouts ----
 
     def draft(self, document: Document) -> Draft:
         """Returns what the change would do to a document.
@@ -97,52 +161,127 @@ class Fleet:
         """
         for mark in document.record.marks:
             path = self.change.shared_path(marks.paths_of(mark))
-            if path and mark.id != self.change.id and self._around.is_active(mark):
+            if path and self._has_claim(document, mark):
                 raise overlap_error(mark.name, path, document.device)
         self._around.before_schema()
         draft = self.change.draft(document)
         if self.change.plan.standing and draft.fields:
             paths = [each.path for each in draft.fields]
-            if older := self._around.older_group(document, paths):
+            if older := self._older_group(document, paths):
                 raise overlap_error(older.name, older.shared_path(paths) or (), document.device)
         return draft
 
-    def act(self, document: Document, mark: marks.Mark | None, step: int, action: Action) -> bool:
+    def _has_claim(self, document: Document, mark: Mark) -> bool:
+        """Returns whether a mark is that of another active rollout, other than a group that it has left."""
+        if mark.id == self.change.id or (other := self._around.active(mark)) is None:
+            return False
+        return not (mark.standing and self.change.plan.standing and other.has_defaults) or other.selects(
+            document
+        )
+
+    def _older_group(self, document: Document, paths: Sequence[Path]) -> Change | None:
+        older = (each.change for each in self._around.groups_of(document, self.change))
+        return next((each for each in older if each.shared_path(paths)), None)
+
+    def _unclaimed(self, document: Document, paths: list[Path]) -> list[Path]:
+        """Leaves out the defaults that another group has, or is about to give."""
+        for mark in document.record.marks[:] if paths else ():
+            taken = [*marks.paths_of(mark), *marks.covered_of(mark)]
+            rest = [path for path in paths if not any(marks.overlap(path, each) for each in taken)]
+            if mark.standing and rest != paths and self._has_claim(document, mark):
+                paths = rest
+        return [path for path in paths if not self._older_group(document, [path])]
+
+    def _covered(self, document: Document, draft: Draft) -> list[Path]:
+        given = [each.path for each in draft.fields]
+        is_group = self.change.plan.standing and self.change.has_defaults
+        return self._unclaimed(
+            document, [path for path in self.change.values if is_group and path not in given]
+        )
+
+    def _lacking(self, document: Document, mark: Mark) -> list[Path]:
+        return self._unclaimed(document, self.change.lacking(mark))
+
+    def _awaits_other_group(self, document: Document) -> bool:
+        """Returns whether another group is about to serve the device, and so to complete its move."""
+        for change, phase in self._around.groups_of(document) if self.change.has_defaults else ():
+            mark = marks.find(document, change.id)
+            if phase == "standing" and change.id != self.change.id and (mark is None or mark.withdrawn):
+                judgment = Fleet(change, phase, 0, self._around).judgment(document)
+                if judgment and judgment.outcome is Outcome.WAITING:
+                    return True
+        return False
+
+    # ---- writing ----
+
+    def act(self, document: Document, mark: Mark | None, step: int, action: Action) -> bool:
         """Applies a step to a document that has this mark of the rollout. Returns whether it has changed."""
         change, has_it = self.change, mark is not None and not mark.withdrawn
+        if action is Action.REFILL:
+            return mark is not None and self._refill(document, mark, step)
         if action is Action.GIVE:
-            if has_it or not change.selects(document) or not (draft := self.draft(document)).fields:
-                return False
-            change.give(document, draft, step)
-            return True
+            return self._give(document, mark, step)
         if action is Action.UNDO and self._is_outside_group(document):
-            return self._leave_group(document, mark if has_it else None, step)
-        is_unreceived = (
-            mark is None or mark in marks.unfetched(document.record) or marks.may_have_missed(mark)
-        )
-        if action is Action.WITHDRAW and has_it and not is_unreceived:
-            return False
+            if self._awaits_other_group(document):
+                return False
+            return moves.leave(document, change, step, self._around)
+        if (
+            action is Action.WITHDRAW
+            and mark
+            and has_it
+            and not (marks.is_new(mark) or marks.may_have_missed(mark))
+        ):
+            if has_unsent := _has_unsent(document, mark):
+                change.withdraw_unsent(document, mark, step)
+            return has_unsent
         change.take_back(document, step)
         return True
 
-    def _leave_group(self, document: Document, own: marks.Mark | None, step: int) -> bool:
-        """Takes back a group's current and replaced defaults from a device that has left the group.
+    def _refill(self, document: Document, mark: Mark, step: int) -> bool:
+        if not (vacancy := self.vacancy(document)):
+            return False
+        if vacancy == Outcome.VACANT and not _has_missed(mark):
+            return self._give(document, mark, step, has_place=True)
+        if mark.standing and not mark.withdrawn:  # it may get the defaults again, in another turn
+            self.change.take_back(document, step)
+        mark.step = step
+        mark.ClearField("given_ms")
+        return True
 
-        Returns whether there were any.
-        """
-        replaced = self._around.replaced(document, own)
-        leaving = [mark for mark, _ in replaced] + ([] if own is None else [own])
-        layers.merge_defaults(document, leaving)
-        desired = document.values("desired")
-        if own is not None:
-            desired = self.change.lift(document, own, desired, step)
-        for mark, change in reversed(replaced):
-            if change is not None:
-                with suppress(InvalidError):  # the schema requires the field, so its default stays
-                    desired = change.lift(document, mark, desired, mark.step)
-        if document.patch("desired", desired, replace=True) and not any(mark.restored for mark in leaving):
-            document.record_unsent()
-        return any(mark.withdrawn for mark in leaving)
+    def _give(self, document: Document, mark: Mark | None, step: int, *, has_place: bool = False) -> bool:
+        change = self.change
+        if not change.selects(document):
+            return False
+        if mark is not None and not mark.withdrawn:
+            if paths := self._lacking(document, mark):
+                change.completed(document, mark, paths).store(document)
+                mark.step, mark.knows_unsets = step, True
+            return bool(paths)
+        draft = self.draft(document)
+        covered = self._covered(document, draft)
+        if not (draft.fields or has_place or (covered and self.state == "standing")):
+            return False
+        is_move = (
+            change.plan.standing and change.has_defaults and moves.has_left_a_group(document, self._around)
+        )
+        if is_move and not self._awaits_other_group(document):
+            draft = moves.draft_of_move(document, change, self._around) or draft
+            covered = self._covered(document, draft)
+        change.give(document, draft, step, covered)
+        if has_place and draft.fields and draft.is_unchanged:  # its report must not spare it the soak time
+            given = document.record.marks[-1]
+            given.unchanged, given.fetched_ms, given.answered = False, given.given_ms, True
+        return True
+
+
+def _has_missed(mark: Mark) -> bool:
+    """Returns whether a device has lost all of a change before it has fetched any."""
+    was_sent = mark.unchanged or mark.restored_ms or mark.HasField("fetched_ms") or mark.HasField("owed_ms")
+    return not (was_sent or marks.paths_of(mark))
+
+
+def _has_unsent(document: Document, mark: Mark) -> bool:
+    return bool(mark.covered or marks.awaited_paths(document.record, mark))
 
 
 def overlap_error(other: str, path: patches.Path, device: str) -> HoldfastError:

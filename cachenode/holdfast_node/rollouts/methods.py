@@ -9,7 +9,7 @@ from typing import Final
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import BATCH_MAX, VERDICTS, Action, Goal, Outcome, mark_id
+from holdfast._shared.rollouts import BATCH_MAX, GIVING, VERDICTS, Action, Goal, Outcome, mark_id
 from holdfast.errors import Reason, error
 from holdfast.keys import KEY_BYTES_MAX, KeyRange
 from holdfast.v1 import rollouts_pb2 as pb
@@ -178,7 +178,7 @@ class Methods:
         record = await self._own(request.name)
         if (record.job.id, record.saved.get("step")) != (request.id, request.step):
             raise error(Reason.CONDITION_FAILED, f"step {request.step} is not the job's latest")
-        if record.job.paused or (record.saved["action"] == Action.GIVE and not record.is_active):
+        if record.job.paused or (record.saved["action"] in GIVING and not record.is_active):
             raise error(Reason.CONDITION_FAILED, f"rollout {request.name} is {record.state}")
         return record
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
@@ -78,6 +79,12 @@ class Record:
     def state(self) -> str:
         """The rollout's state, as the API reports it in Rollout.state."""
         return state_of(self.goal, self.saved, self.job.generation, is_paused=self.job.paused)
+
+    @property
+    def phase(self) -> str:
+        """Its state, except that a standing rollout counts as standing once a stage has room for everyone."""
+        has_room = self.saved.get("limit", -1) >= self.job.settings.get("total", math.inf)
+        return "standing" if self.state == "running" and self.plan.standing and has_room else self.state
 
     @property
     def is_active(self) -> bool:

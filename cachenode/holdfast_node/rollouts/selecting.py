@@ -31,7 +31,7 @@ Found = tuple[list[Document], bytes]
 
 
 def fleet_of(record: Record, around: LookedUp) -> Fleet:
-    return Fleet(around.change_of(record), record.state, record.job.created_ms, around)
+    return Fleet(around.change_of(record), record.phase, record.job.created_ms, around)
 
 
 class Selector:
@@ -58,7 +58,7 @@ class Selector:
         query.selection.CopyFrom(record.plan.selection)
         search.plan.CopyFrom(record.plan)
         search.plan.ClearField("devices")
-        search.job_id, search.state, search.created_ms = job.id, record.state, job.created_ms
+        search.job_id, search.state, search.created_ms = job.id, record.phase, job.created_ms
         search.home.CopyFrom(RolloutSearch.Home(**self._store.home._asdict()))
         search.has_schema = around.has_schema
         self.survey, self.missing = Survey(fleet_of(record, around), query, search), list[str]()
@@ -79,8 +79,7 @@ class Selector:
 
     async def count(self, document: Document) -> None:
         """Judges a device that `read` has yielded, and adds it to the tally."""
-        if judgment := await self._around.inputs.supply(partial(self.survey.judgment, document)):
-            self.survey.count(document, judgment)
+        self.survey.count(document, await self._around.inputs.supply(partial(self.survey.judgment, document)))
 
     async def _walk(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
         store, query = self._store, self._query

@@ -64,9 +64,10 @@ class DeviceStep(Write):
             self._result = _GONE
             return Effect.NONE
         fleet, has_changed = self._allowed.fleet, self._act(document, attempt.inputs)
-        judgment, mark = fleet.judgment(document), marks.find(document, fleet.change.id)
-        is_given = bool(judgment and mark and mark.step == self.request.step and not mark.withdrawn)
-        self._result = cache.DeviceStepResult(given=is_given, outcome=judgment.outcome if judgment else "")
+        judgment, mark = fleet.judgment_after_step(document), marks.find(document, fleet.change.id)
+        self._result = result = cache.DeviceStepResult(outcome=judgment.outcome if judgment else "")
+        if mark is not None and mark.step == self.request.step:
+            result.given, result.freed = not mark.withdrawn, not mark.HasField("given_ms")
         return Effect.STORE if has_changed else Effect.NONE
 
     def _act(self, document: Document, inputs: Inputs) -> bool:
@@ -99,7 +100,8 @@ async def run_step(
             _write(store, device, request) for device in devices[first : first + size]
         )
     counts = Counter(each.outcome for each in results if each.outcome)
-    return pb.RolloutsStepResponse(given=sum(each.given for each in results), counts=counts)
+    given, freed = sum(each.given for each in results), sum(each.freed for each in results)
+    return pb.RolloutsStepResponse(given=given, freed=freed, counts=counts)
 
 
 async def _write(store: Store, device: str, request: pb.RolloutsStepRequest) -> cache.DeviceStepResult:

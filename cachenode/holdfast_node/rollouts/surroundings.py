@@ -6,7 +6,7 @@ the other documents to the node. See docs/internals/rollouts.md.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple, NoReturn, Protocol
 
@@ -14,12 +14,22 @@ from holdfast._shared.documents import marks, schema
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.inputs import Inputs, Lacking
 from holdfast._shared.documents.marks import Mark
-from holdfast._shared.documents.patches import Path
-from holdfast._shared.rollouts import mark_id
+from holdfast._shared.rollouts import ACTIVE, mark_id
 
-from holdfast_node.rollouts.change import Change
+from holdfast_node.rollouts.change import Change, Conditions
 from holdfast_node.rollouts.records import Record, Records
 from holdfast_node.v1.rollout_search_pb2 import RolloutSearch
+
+
+class Neighbour(NamedTuple):
+    """Another rollout, and its `Record.phase`."""
+
+    change: Change
+    phase: str
+
+
+Leaving = list[tuple[Mark, Change | None]]
+"""Standing rollouts to take back, oldest first. One whose job was deleted has None as its change."""
 
 
 class Surroundings(Protocol):
@@ -32,23 +42,14 @@ class Surroundings(Protocol):
 
     def bridge_run(self) -> int: ...
 
-    def is_active(self, mark: Mark) -> bool:
-        """Returns whether the rollout that made a mark is still active."""
+    def active(self, mark: Mark) -> Change | None:
+        """Returns the rollout that made a mark, if it is still active."""
 
-    def older_group(self, document: Document, paths: Sequence[Path], /) -> Change | None:
-        """Returns an older standing rollout that is active, and gives the device one of these fields."""
+    def groups_of(self, document: Document, before: Change | None = None, /) -> Iterator[Neighbour]:
+        """Yields the active standing rollouts that select a device, oldest first, and up to `before`."""
 
-    def replaced(self, document: Document, own: Mark | None, /) -> list[tuple[Mark, Change | None]]:
-        """Returns the ended standing rollouts to take back when a device leaves this rollout's group.
-
-        `own` is this rollout's mark. The oldest rollout comes first, and a rollout whose job was deleted has
-        None as its change.
-        """
-
-
-class _Neighbour(NamedTuple):
-    change: Change
-    is_active: bool
+    def replaced(self, document: Document, group: Change, /) -> Leaving:
+        """Returns the ended standing rollouts to take back when a device leaves this group."""
 
 
 class LookedUp:
@@ -65,8 +66,9 @@ class LookedUp:
         self.run: int | None = None
 
     def change_of(self, record: Record) -> Change:
-        job = record.job
-        return Change(record.plan, job.name, job.id, self._rules, has_trials=self.inputs.store.has_trials)
+        store, has_bridge = self.inputs.store, self.inputs.rules.keeps_versions
+        conditions = Conditions(self._rules, store.has_trials, store.has_defaults, has_bridge)
+        return Change(record.plan, record.job.name, record.job.id, conditions)
 
     def before_schema(self) -> None:
         if self._rules and schema.is_slow(self._rules):
@@ -76,45 +78,44 @@ class LookedUp:
         self.run = self.inputs.bridge_run()
         return self.run
 
-    def _find(self, source: Mark | Change) -> _Neighbour | None:
+    def _find(self, source: Mark | Change) -> Neighbour | None:
         """Returns the rollout that a mark or a change belongs to, or None if its job was deleted."""
         return self.inputs.fetched((self, source.id), partial(self._read, source))
 
-    async def _read(self, source: Mark | Change) -> _Neighbour | None:
+    async def _read(self, source: Mark | Change) -> Neighbour | None:
         record = await self._records.find(source.name)
         is_same = record and mark_id(record.job.id) == source.id
-        return _Neighbour(self.change_of(record), record.is_active) if record and is_same else None
+        return Neighbour(self.change_of(record), record.phase) if record and is_same else None
 
-    def is_active(self, mark: Mark | Change) -> bool:
-        if (neighbour := self._find(mark)) is not None and neighbour.is_active:
-            return True
+    def active(self, mark: Mark) -> Change | None:
+        if (neighbour := self._find(mark)) is not None and neighbour.phase in ACTIVE:
+            return neighbour.change
         self.ended.add(mark.id)
-        return False
-
-    def older_group(self, document: Document, paths: Sequence[Path]) -> Change | None:
-        for seniority, other in self.inputs.fetched(self, self._records.groups):
-            if seniority >= self._own.seniority:
-                break
-            if other.selects(document) and other.shared_path(paths) and self.is_active(other):
-                return other
         return None
+
+    def groups_of(self, document: Document, before: Change | None = None) -> Iterator[Neighbour]:
+        for _, other in self.inputs.fetched(self, self._records.groups):
+            if before is not None and other.id == before.id:
+                return
+            if other.selects(document) and (neighbour := self._find(other)) and neighbour.phase in ACTIVE:
+                yield neighbour
 
     async def marks_of_group(self) -> list[int]:
         """Returns the marks of the standing rollouts with this selection, which it may have replaced."""
         groups = await self.inputs.supply(partial(self.inputs.fetched, self, self._records.groups))
         return [it.change.id for it in groups if it.change.plan.selection == self._own.plan.selection]
 
-    def replaced(self, document: Document, own: Mark | None) -> list[tuple[Mark, Change | None]]:
-        ended: list[tuple[Mark, Change | None]] = []
-        given = marks.paths_of(own) if own is not None else []
+    def replaced(self, document: Document, group: Change) -> Leaving:
+        ended: Leaving = []
+        given = marks.paths_of(own) if (own := marks.find(document, group.id)) else []
         for mark in document.record.marks[:]:
-            if not mark.standing or mark.withdrawn or self.is_active(mark) or mark == own:
+            if not mark.standing or mark.withdrawn or mark.id == group.id or self.active(mark):
                 continue
             is_covered = any(marks.overlap(at, path) for at in marks.paths_of(mark) for path in given)
             if (other := self._find(mark)) is None:
                 if is_covered:
                     ended.append((mark, None))
-            elif other.change.plan.selection == self._own.plan.selection or (
+            elif other.change.plan.selection == group.plan.selection or (
                 is_covered and not other.change.selects(document)
             ):
                 ended.append((mark, other.change))
@@ -134,13 +135,13 @@ class Told:
     def bridge_run(self) -> int:
         return self._search.run if self._search.HasField("run") else leave_to_caller()
 
-    def is_active(self, mark: Mark) -> bool:
-        return False if mark.id in self._ended else leave_to_caller()
+    def active(self, mark: Mark) -> Change | None:
+        return None if mark.id in self._ended else leave_to_caller()
 
-    def older_group(self, _document: Document, _paths: Sequence[Path], /) -> NoReturn:
+    def groups_of(self, _document: Document, _before: Change | None = None, /) -> NoReturn:
         leave_to_caller()
 
-    def replaced(self, _document: Document, _own: Mark | None, /) -> NoReturn:
+    def replaced(self, _document: Document, _group: Change, /) -> NoReturn:
         leave_to_caller()
 
 

@@ -41,7 +41,7 @@ class Tally:
 
     def __init__(self) -> None:
         self.counts, self.unmarked, self.ranks = Counter[str](), Counter[str](), Counter[int]()
-        self.step = self.kept_bad = self.due_ms = 0
+        self.step = self.kept_bad = self.due_ms = self.places = 0
         self.devices: list[RolloutDevice] = []
 
     def add(self, other: RolloutTally) -> None:
@@ -49,6 +49,7 @@ class Tally:
         self.unmarked.update(dict(other.unmarked))
         self.ranks.update(dict(other.ranks))
         self.devices += other.devices
+        self.places += other.places
         self.add_figures(other.step, other.kept_bad, other.due_ms)
 
     def add_figures(self, step: int, kept_bad: int, due_ms: int) -> None:
@@ -59,7 +60,7 @@ class Tally:
         """Returns the fields that RolloutTally shares with RolloutsSurveyResponse."""
         return {
             name: getattr(self, name)
-            for name in ("counts", "unmarked", "step", "kept_bad", "due_ms", "devices")
+            for name in ("counts", "unmarked", "step", "kept_bad", "due_ms", "places", "devices")
         }
 
 
@@ -87,15 +88,20 @@ class Survey:
                 return fleet.prospect(document)
             if search.HasField("rank_max"):
                 return fleet.candidate(document, search.rank_max)
+            if Outcome.VACANT in self._wanted and (vacancy := fleet.vacancy(document)) in self._wanted:
+                return Judgment(Outcome(vacancy))
             return fleet.judgment(document)
         except HoldfastError:
             raise
         except (LookupError, *DAMAGE):
             return None
 
-    def count(self, document: Document, judgment: Judgment) -> None:
-        tally, mark, outcome = self.tally, marks.find(document, self.fleet.change.id), judgment.outcome
-        tally.counts[outcome] += 1
+    def count(self, document: Document, judgment: Judgment | None) -> None:
+        tally, mark = self.tally, marks.find(document, self.fleet.change.id)
+        tally.places += mark is not None and mark.HasField("given_ms")
+        if judgment is None:
+            return
+        tally.counts[outcome := judgment.outcome] += 1
         verdict = verdict_of(outcome, self.fleet.state, is_bad=judgment.is_bad)
         if outcome in self._wanted or verdict in self._wanted:
             tally.devices.append(
@@ -167,6 +173,5 @@ def _has_counted(survey: Survey, document: Document, *, has_rivals: bool) -> boo
         judgment = survey.judgment(document)
     except (Lacking, HoldfastError):
         return False
-    if judgment is not None:
-        survey.count(document, judgment)
+    survey.count(document, judgment)
     return True

@@ -6,17 +6,15 @@ Both use the same rule, which docs/guide/rollouts.md states.
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from holdfast._shared.documents import crash_signals, marks, patches
+from holdfast._shared.documents import crash_signals, layers, marks, patches
 from holdfast._shared.documents.confirmation import SHOWN_CHARS_MAX, Confirmations
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.marks import Holder, Mark
+from holdfast._shared.documents.marks import Field, Holder, Mark
 from holdfast._shared.documents.patches import Path
 from holdfast._shared.rollouts import Outcome
 from holdfast.v1 import rollouts_pb2 as pb
-
-from holdfast_node.rollouts import layers
 
 
 class Judgment(NamedTuple):
@@ -31,6 +29,16 @@ class Judgment(NamedTuple):
     detail: str = ""
     is_bad: bool = False
     due_ms: int = 0
+
+
+_UNFETCHED: Final = Judgment(Outcome.PENDING, "it has not received the change")
+_NEVER_MS: Final = 1 << 62
+_LOST_BY: Final[dict[int, str]] = {
+    Holder.HAND: "set by hand",
+    Holder.DEVICE: "set by the device",
+    Holder.LATER_ROLLOUT: "set by a later rollout",
+    Holder.OWN: "decided by its own values",
+}
 
 
 class Judge:
@@ -66,39 +74,75 @@ class Judge:
             self._awaited_ms.append(time_ms)
         return self._now_ms >= time_ms
 
-    def judgment(self) -> Judgment:
-        judgment = self._judgment()
+    def judgment(self, *, is_undo: bool = False) -> Judgment:
+        owes_answer = self._mark.HasField("owed_ms") and not is_undo
+        judgment = self._of_leaver() if owes_answer else self._judgment()
         if not self._awaited_ms:
             return judgment
         return judgment._replace(due_ms=self._record.created_ms + min(self._awaited_ms))
+
+    def owed_ms(self) -> int | None:
+        """Returns from when a leaving device's deadline counts, or None if silence would not make it bad."""
+        now_ms, outcome = self._now_ms, self.judgment().outcome
+        if outcome is Outcome.FAILED:
+            return now_ms - self._plan.deadline_ms
+        self._now_ms = _NEVER_MS
+        will_fail = outcome is Outcome.TRYING and self.judgment().outcome is Outcome.FAILED
+        self._now_ms = now_ms
+        return (self._mark.owed_ms if self._mark.HasField("owed_ms") else now_ms) if will_fail else None
+
+    def _of_leaver(self) -> Judgment:
+        is_due = self._has_come(self._mark.owed_ms + self._plan.deadline_ms)
+        detail = "it left the group during its trial, and has been silent since"
+        return Judgment(Outcome.FAILED if is_due else Outcome.TRYING, detail)
 
     def _judgment(self) -> Judgment:
         mark = self._mark
         if not mark.withdrawn and (refused := marks.paths_of(mark, Holder.DEVICE)):
             return Judgment(Outcome.FAILED, f"it has set {patches.where(refused[0])} to a value of its own")
-        if held := layers.held_paths(self._document, mark):
-            return self._of_change(held)
-        return self._of_undo() or _without_fields(mark)
+        held = layers.held_paths(self._document, mark)
+        is_on_trial = mark.HasField("fetched_ms") and not marks.paths_of(mark)  # although it is overwritten
+        if not (held or is_on_trial):
+            return self._of_undo() or _without_fields(mark)
+        judgment = self._of_change(held)
+        if judgment.outcome not in (Outcome.SUCCEEDED, Outcome.UNCHANGED):
+            return judgment
+        if marks.awaited_paths(self._record, mark):
+            return _UNFETCHED
+        # A group expects own values. But a device proves nothing about a change of which it has lost a part.
+        is_overwritten = not held or (not mark.standing and _lost_fields(mark))
+        return _without_fields(mark) if is_overwritten else judgment
 
     def _of_change(self, held: list[Path]) -> Judgment:
-        mark = self._mark
-        if not (mark.unchanged or mark.HasField("fetched_ms")):
-            return Judgment(Outcome.PENDING, "it has not received the change")
-        confirmations = self._confirmations
-        objections = {path: confirmations.objection(path, self._values[path]) for path in held}
+        mark, confirmations, unsent = self._mark, self._confirmations, marks.unsent_paths(self._mark)
+        if marks.is_new(mark) and marks.awaited_paths(self._record, mark):
+            return _UNFETCHED
+        sent = [path for path in held if path not in unsent]
+        objections = {path: confirmations.objection(path, self._values[path]) for path in sent}
         of_value = next((it for path, it in objections.items() if it and self._values[path] is not None), "")
         objection = of_value or next(filter(None, objections.values()), "")
-        if mark.unchanged and not objection:
-            return Judgment(Outcome.UNCHANGED)
-        if mark.unchanged:
-            return Judgment(Outcome.PENDING if of_value else Outcome.KEPT, objection)
-        if not mark.answered and (objection or confirmations.reported_ms(held) < mark.fetched_ms):
+        if not mark.HasField("fetched_ms"):
+            outcome = Outcome.PENDING if of_value else Outcome.KEPT
+            return Judgment(outcome if objection else Outcome.UNCHANGED, objection)
+        of_value = of_value or self._objection_to_lost(sent)
+        objection = of_value or objection
+        if not mark.answered and (objection or confirmations.reported_ms(sent) < mark.fetched_ms):
             silence = "it has been silent since it fetched the change"
             return self._unreceived() or self._by_rule(silence, self._plan.soak_ms)
         judgment = self._by_rule(objection, self._plan.soak_ms)
         if judgment.outcome is Outcome.FAILED and objection and not of_value and not marks.is_down(mark):
             return Judgment(Outcome.KEPT, objection)  # no delta tells a device of a deletion
         return judgment
+
+    def _objection_to_lost(self, sent: list[Path]) -> str:
+        """Returns why the device has not answered for a field that was overwritten after it was fetched.
+
+        Any contact will do if the value was pushed, because it may never have arrived.
+        """
+        lost = [path for path in marks.paths_of(self._mark, Holder.UNCONFIRMED) if path not in sent]
+        if not lost or (self._mark.answered and self._mark.trial.received_ms):
+            return ""
+        return f"it has not reported {patches.where(lost[0])} since it fetched the change"
 
     def _of_undo(self) -> Judgment | None:
         """Returns a device's outcome in an undo, or None if it runs no value that was taken back."""
@@ -110,7 +154,7 @@ class Judge:
             wanted = [each for each in (present, value) if each is not None] or [None]
             objections.append(min(confirmations.objection(path, each, own) for each in wanted))
         doubted = marks.doubted(self._record) if mark.restored_ms else []
-        for path in (*marks.paths_of(mark, Holder.HAND), *marks.paths_of(mark, Holder.LATER_ROLLOUT)):
+        for path in (each.path for each in _lost_fields(mark) if each.holder != Holder.DEVICE):
             present = patches.at(confirmations.desired, path)
             is_set_again = patches.is_identical(present, self._values.get(path))
             if not is_set_again and any(marks.overlap(path, each) for each in doubted):
@@ -203,13 +247,17 @@ def undo_soak_ms(plan: pb.RolloutPlan) -> int:
     return min(plan.soak_ms, plan.deadline_ms)
 
 
+def _lost_fields(mark: Mark) -> list[Field]:
+    return [each for each in marks.fields_of(mark) if each.holder in _LOST_BY]
+
+
 def _without_fields(mark: Mark) -> Judgment:
-    """Returns the outcome for a device on which all the rollout's fields were undone or overridden."""
-    fields = [each for each in marks.fields_of(mark) if each.holder != Holder.UNCONFIRMED]
+    """Returns the outcome for a device on which the rollout's fields were undone or overridden."""
+    fields = _lost_fields(mark) or [it for it in marks.fields_of(mark) if it.holder == Holder.ROLLOUT]
+    if mark.withdrawn and mark.standing:  # a default that was only covered needs no undo
+        fields = [each for each in fields if each.holder != Holder.OWN]
     if not fields:
         return Judgment(Outcome.UNDONE)
-    by = {Holder.HAND: "by hand", Holder.DEVICE: "by the device"}.get(
-        Holder(fields[0].holder), "by a later rollout"
-    )
+    cause = _LOST_BY.get(fields[0].holder, _LOST_BY[Holder.LATER_ROLLOUT])
     paths = ", ".join(patches.where(each.path) for each in fields)
-    return Judgment(Outcome.OVERRIDDEN, f"set {by}: {paths[:SHOWN_CHARS_MAX]}")
+    return Judgment(Outcome.OVERRIDDEN, f"{cause}: {paths[:SHOWN_CHARS_MAX]}")

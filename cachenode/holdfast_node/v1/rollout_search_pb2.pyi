@@ -73,7 +73,7 @@ class RolloutSearch(_message.Message):
     ENDED_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     state: _builtins.str
-    """As in holdfast.v1.Rollout."""
+    """Record.phase in records.py."""
     created_ms: _builtins.int
     has_schema: _builtins.bool
     """The namespace has a schema, so only the caller can tell whether a write is allowed."""
@@ -198,11 +198,13 @@ class RolloutTally(_message.Message):
     STEP_FIELD_NUMBER: _builtins.int
     KEPT_BAD_FIELD_NUMBER: _builtins.int
     DUE_MS_FIELD_NUMBER: _builtins.int
+    PLACES_FIELD_NUMBER: _builtins.int
     RANKS_FIELD_NUMBER: _builtins.int
     DEVICES_FIELD_NUMBER: _builtins.int
     step: _builtins.int
     kept_bad: _builtins.int
     due_ms: _builtins.int
+    places: _builtins.int
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
     @_builtins.property
@@ -223,12 +225,13 @@ class RolloutTally(_message.Message):
         step: _builtins.int = ...,
         kept_bad: _builtins.int = ...,
         due_ms: _builtins.int = ...,
+        places: _builtins.int = ...,
         ranks: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
         devices: _abc.Iterable[_rollouts_pb2.RolloutDevice] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "ranks", b"ranks", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "places", b"places", "ranks", b"ranks", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -60,6 +60,7 @@ class Observed:
         reports: For each device, its last accepted report and the value in its document.
         refusals: The rejected requests that AWS would have accepted.
         reason: Why the rollout aborted on its own, if it did.
+        overwritten: How often the backend has written a device that had got the value.
     """
 
     plan: Plan
@@ -71,6 +72,7 @@ class Observed:
     refusals: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     reason: str = ""
+    overwritten: int = 0
 
     def is_calm(self, since: float, until: float) -> bool:
         return not any(began < until and since < ended for began, ended in self.faults)
@@ -96,6 +98,7 @@ def judge(seen: Observed) -> CheckResult:
         "devices": len(seen.plan.devices),
         "reached": len(_reached(seen.looks[-1])) if seen.looks else 0,
         "faults": len(seen.faults),
+        "overwritten": seen.overwritten,
         "unseen": len(_passed_unseen(seen)),
     }
     return conclude("zoo", violations=unique_findings.values(), stats=stats)
@@ -120,13 +123,15 @@ def _findings(seen: Observed) -> Iterator[Finding]:
             number > 0 and snapshot.stage > seen.looks[number - 1].stage
         )
         for device in seen.plan.devices:
-            for rule, message in _of_a_device(seen, snapshot, device, has_advanced=has_advanced):
+            found = _of_a_device(seen, snapshot, device, has_advanced=has_advanced)
+            # The other rules assume that nobody else writes.
+            for rule, message in (it for it in found if it[0] == "growth" or not seen.plan.has_writes):
                 habits = ", ".join(filter(None, (*sorted(device.kinds), device.harm))) or "plain"
                 yield Finding(rule, f"{message} ({habits}; the rollout is {snapshot.state})", device.name)
-    if seen.plan.purpose == "good" and seen.reason:
+    if seen.reason and seen.plan.purpose == ("obedient" if seen.plan.has_writes else "good"):
         yield Finding("aborted", f"a good rollout has aborted: {seen.reason}")
     if seen.plan.purpose == "obedient" and not seen.failures:
-        yield from _of_the_obedient(seen)
+        yield from (_of_the_obedient_group if seen.plan.is_standing else _of_the_obedient)(seen)
     for name, (before, after) in seen.versions.items():
         if before != after:
             yield Finding("version", f"a label has changed its version from {before} to {after}", name)
@@ -142,12 +147,19 @@ def _of_the_fleet(seen: Observed, snapshot: RolloutSnapshot) -> Iterator[Finding
     # The first stage cannot pass if the value harms every device. A running rollout may have grown since.
     stage = 1 if must_stop else snapshot.stage
     allowed, reached = plan.canary * GROWTH ** (stage - 1), len(_reached(snapshot))
-    if reached > allowed and (must_stop or snapshot.state != "running"):
+    # A group replaces the devices that the value has not harmed, and in the end serves all.
+    if reached > allowed and (must_stop or (snapshot.state != "running" and not plan.is_standing)):
         yield Finding("stage", f"{reached} devices have got the value, but stage {stage} allows {allowed}")
     if snapshot.state == "done" and snapshot.counts.get("trying"):
         yield Finding("growth", f"it is done while {snapshot.counts['trying']} devices are trying")
     behind = sum(snapshot.devices[each.name].runs != each.earlier for each in plan.devices)
-    if snapshot.state == "undone" and behind > (kept := snapshot.counts.get("kept", 0)):
+    if must_stop and plan.has_writes and (snapshot.stage > 1 or snapshot.state in {"done", "standing"}):
+        yield Finding("stage", f"a bad rollout is {snapshot.state} in stage {snapshot.stage}")
+    if (
+        snapshot.state == "undone"
+        and not plan.has_writes
+        and behind > (kept := snapshot.counts.get("kept", 0))
+    ):
         yield Finding("undone", f"it is undone with {kept} kept, but {behind} devices have not gone back")
 
 
@@ -167,7 +179,8 @@ def _of_a_device(
     if got_at is not None and got_at < snapshot.began_at and outcome in UNSENT:
         yield "unjudged", f"it has got the value, but is {outcome}"
     # Plans allow no failure, so a device that is harmed or not yet judged holds its rollout back.
-    if has_advanced and got_at is not None and (is_harmed or outcome in UNSENT):
+    is_unjudged = outcome in UNSENT and not seen.plan.has_writes  # a write may have given it the value anew
+    if has_advanced and got_at is not None and (is_harmed or is_unjudged):
         counted_at = snapshot.unchanged_at - COUNT_S_MAX
         if got_at < counted_at and seen.is_calm(counted_at, snapshot.began_at):
             yield "growth", f"it has long had the value and is {outcome}, but the rollout has gone on"
@@ -189,3 +202,12 @@ def _of_the_obedient(seen: Observed) -> Iterator[Finding]:
                 yield Finding(
                     "progress", f"it is {actual} when the rollout is {state} ({kinds})", device.name
                 )
+
+
+def _of_the_obedient_group(seen: Observed) -> Iterator[Finding]:
+    if not (standing := [each for each in seen.looks if each.state == "standing"]):
+        yield Finding("progress", f"it was never standing. {seen.reason}", "standing")
+        return
+    for name, truth in standing[-1].devices.items():
+        if truth.runs != seen.plan.value:
+            yield Finding("progress", f"it runs {truth.runs} instead of its group's default", name)

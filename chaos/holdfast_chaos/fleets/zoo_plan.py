@@ -73,6 +73,8 @@ class Plan(NamedTuple):
         patience_s: How long the operator waits, after the value has reached a device, before ending a rollout
             that is still running.
         aborts: Whether the operator then aborts the rollout before undoing it.
+        has_writes: Whether the devices have rows, and a backend writes their documents during the rollout.
+        is_standing: Whether the rollout is a group's. Its devices then have no value of their own at first.
     """
 
     seed: int
@@ -82,6 +84,8 @@ class Plan(NamedTuple):
     heard_again: bool = False
     patience_s: float = 0
     aborts: bool = True
+    has_writes: bool = False
+    is_standing: bool = False
 
     @property
     def value(self) -> Value:
@@ -98,6 +102,8 @@ def plan_of(seed: int, *, shows_log: bool = True) -> Plan:
     Without the broker's log, only `heard_again` can reveal a crash, and nothing reveals a restart.
     """
     plan, rng = _plan_of(seed), random.Random(f"late {seed}")
+    if plan.purpose in {"obedient", "bad", "partly bad"} and seed // len(PURPOSES) % 2:
+        return _with_writes(plan, is_standing=plan.purpose == "obedient" or rng.random() < 0.5)
     if plan.purpose == "good":
         devices = [
             each._replace(kinds=each.kinds | {"dozes"})
@@ -113,6 +119,18 @@ def plan_of(seed: int, *, shows_log: bool = True) -> Plan:
         for each in plan.devices
     ]
     return plan._replace(devices=tuple(devices))
+
+
+def _with_writes(plan: Plan, *, is_standing: bool) -> Plan:
+    """A write cures a device that loops, which then proves nothing. Only a bad rollout must stop even so."""
+    devices = [
+        each._replace(
+            harm="hangs" if each.harm == "loops" and plan.purpose != "bad" else each.harm,
+            is_desired=each.is_desired and not is_standing,
+        )
+        for each in plan.devices
+    ]
+    return plan._replace(devices=tuple(devices), has_writes=True, is_standing=is_standing)
 
 
 def _plan_of(seed: int) -> Plan:

@@ -19,6 +19,7 @@ from holdfast import InvalidError
 from holdfast_cli.tools.dev.mosquitto import HOST, OPEN, Mosquitto
 
 from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
+from holdfast_chaos.fleets.zoo_backend import Backend
 from holdfast_chaos.fleets.zoo_firmware import SimulatedDevice
 from holdfast_chaos.fleets.zoo_judge import Observed, RolloutSnapshot
 from holdfast_chaos.fleets.zoo_plan import FIELD, GROWTH, plan_of
@@ -160,6 +161,7 @@ class _Seed:
         self.seen, self._plan, self._name = seen, seen.plan, f"s{seen.plan.seed}"
         self.simulators = [SimulatedDevice(broker, seen.plan, device) for device in seen.plan.devices]
         self._versioned = [each for each in self.simulators if "versions" in each.device.kinds]
+        self._backend = Backend(self._devices, self._name)
         self._unchanged_at = 0.0  # the last time that the rollout still matched the latest snapshot
 
     async def provision(self) -> None:
@@ -173,6 +175,8 @@ class _Seed:
             is_unheard = "early" in device.kinds and device.is_desired and self._plan.value is not None
             desired = own if device.is_desired else None
             await self._devices.update(device.name, desired, reported=None if is_unheard else own)
+            if self._plan.has_writes:
+                await self._backend.send_row(device)
 
     async def prepare(self) -> None:
         """Puts the absent devices to sleep, and records whether setting a label changes a version."""
@@ -207,14 +211,10 @@ class _Seed:
             simulator.is_busy = True
         await self._rollouts.start(
             self._name, {FIELD: plan.value}, prefix=f"{self._name}-", canary=plan.canary, growth=GROWTH,
-            soak=plan.soak_s, deadline=deadline_s, max_failures="0%",
-            heard_again=plan.heard_again,
+            soak=plan.soak_s, deadline=deadline_s, max_failures="0%", heard_again=plan.heard_again,
+            labels=self._backend.labels if plan.has_writes else None, standing=plan.is_standing,
         )  # fmt: skip
-        for _ in range(20):  # all canary devices may be offline
-            if all(each.truth.got_at is None for each in self.simulators):
-                await self._follow((), 0)
-                await asyncio.sleep(POLL_S)
-        await self._follow(ENDS, PATIENT_S if is_obedient else plan.patience_s)
+        await self._spread(PATIENT_S if is_obedient else plan.patience_s)
         if not await self._follow(ENDS, 0, force_snapshot=True) and plan.aborts:
             with suppress(InvalidError):  # the rollout has just ended
                 await patiently(partial(self._rollouts.abort, self._name))
@@ -228,6 +228,33 @@ class _Seed:
         await self._bring_back()
         await self._follow((), 0, force_snapshot=True)
         await self._read_reports()
+
+    async def _spread(self, limit_s: float) -> None:
+        """Follows the rollout until it ends or stands, while the backend writes."""
+        has_ended = asyncio.Event()
+        async with asyncio.TaskGroup() as tasks:
+            if self._plan.has_writes:
+                tasks.create_task(self._backend.run(self.simulators, has_ended))
+            for _ in range(20):  # all canary devices may be offline
+                if all(each.truth.got_at is None for each in self.simulators):
+                    await self._follow((), 0)
+                    await asyncio.sleep(POLL_S)
+            await self._follow((*ENDS, "standing"), limit_s)
+            has_ended.set()
+        self.seen.overwritten = self._backend.count
+        if self._plan.has_writes and self._plan.purpose == "obedient":
+            await self._await_defaults()
+
+    async def _await_defaults(self) -> None:
+        """Sends the rows again now and then, because firmware that clears `desired` may unset a default."""
+        end = time.monotonic() + PATIENT_S
+        while time.monotonic() < end and (
+            others := [each for each in self.simulators if each.truth.runs != self._plan.value]
+        ):
+            await asyncio.sleep(4 * POLL_S)
+            for simulator in others:
+                if "clears" in simulator.device.kinds:
+                    await self._backend.send_row(simulator.device)
 
     async def _bring_back(self) -> None:
         for simulator in self.simulators:
@@ -249,7 +276,7 @@ class _Seed:
             status = await patiently(partial(self._rollouts.get, self._name))
             self.seen.reason = status.reason or ""
             is_new = not snapshots or (status.state, status.stage) != snapshots[-1][:2]
-            if force_snapshot or (is_new and status.state in {"running", *ENDS}):
+            if force_snapshot or (is_new and status.state in {"running", "standing", *ENDS}):
                 began_at, outcomes = time.monotonic(), await patiently(self._outcomes)
                 truths = {each.device.name: each.truth for each in self.simulators}
                 snapshots.append(

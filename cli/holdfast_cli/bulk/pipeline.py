@@ -105,7 +105,7 @@ class Pipeline:
         self.position: Any = None
         self.seconds_left: float | None = None
         self._began, self._written, self._items_a_second = 0.0, 0, 0.0
-        self._cluster = ""
+        self._cluster, self._due = "", 0.0
         if saved := read_state(state) if state is not None else None:
             try:
                 content = json.loads(saved)
@@ -147,9 +147,8 @@ class Pipeline:
             await self._wait_until(lambda: not self._running)
             if self._failure is not None:
                 raise self._failure
-            if self._is_complete and self._state is not None:
-                self.position = None
-                self._state.unlink(missing_ok=True)
+            if self._is_complete:
+                self.finish()
         finally:
             gc.set_threshold(*usual)
             ticking.cancel()
@@ -158,9 +157,21 @@ class Pipeline:
                 task.cancel()
             self.save()
 
+    def finish(self) -> None:
+        """Removes the state file, because nothing remains to be written."""
+        if self._state is not None:
+            self.position = None
+            self._state.unlink(missing_ok=True)
+
+    async def pace(self, count: int) -> None:
+        """Waits as long as the rate demands after so many items."""
+        now = asyncio.get_running_loop().time()
+        self._due = max(now, self._due + count / self._rate)
+        await asyncio.sleep(self._due - now)
+
     async def _start_all(self, pages: AsyncIterator[Page], write: WritePage) -> None:
         now = asyncio.get_running_loop().time
-        due = now()
+        self._due = now()
         async for page in pages:
             await self._wait_until(lambda: all(page.keys.isdisjoint(it.keys) for _, it in self._running))  # noqa: B023 - awaited here
             if self._has_failed():
@@ -168,8 +179,7 @@ class Pipeline:
             if not (self._written or self._running):  # the source may have taken long to begin
                 self._began = now()
             self._running.append((asyncio.ensure_future(write(page.items)), page))
-            due = max(now(), due + len(page.items) / self._rate)
-            await asyncio.sleep(due - now())
+            await self.pace(len(page.items))
             await self._wait_until(lambda: len(self._running) < PAGES_MAX)
             if self._has_failed():
                 return

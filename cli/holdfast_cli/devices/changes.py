@@ -12,11 +12,12 @@ from holdfast.devices import Device
 from holdfast_cli.output import Fields
 
 
-def rows(device: str, kept: Fields, current: Device | None) -> list[Fields]:
-    """Returns a row for each changed field, newest first. `kept` is the Cache.History response."""
+def rows(device: str, kept: dict[str, Fields], current: Device | None) -> list[Fields]:
+    """Returns a row for each changed field, newest first. `kept` has a Cache.History by section."""
     sections: dict[str, Any] = {name: getattr(current, name) for name in SECTIONS} if current else {}
     stamped = {name: (section, section.stamps) for name, section in sections.items()}
-    return [row for each in history.rows(device, [*map(_write, kept["changes"])], stamped) for row in each]
+    writes = {name: [*map(_write, response["changes"])] for name, response in kept.items()}
+    return [row for each in history.rows(device, writes, stamped) for row in each]
 
 
 def made_by(row: Fields) -> str:

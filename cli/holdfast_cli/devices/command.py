@@ -34,12 +34,12 @@ from holdfast_cli.output import (
     print_notes,
     print_result,
     print_rows,
-    print_table,
     time_text,
 )
 from holdfast_cli.parameters import LABEL
 
 if TYPE_CHECKING:
+    from holdfast._admin.methods import Admin
     from holdfast.devices import Changes, Device, Devices, Updated
 
 T = TypeVar("T")
@@ -62,6 +62,7 @@ _EXAMPLES = {
     "# Replace a whole object instead of merging into it\n"
     '$ holdfast device set lamp-17 \'wifi={"ssid":"guest"}\' --replace-path wifi -n fleet',
     "unset": "# Delete a setting\n$ holdfast device unset lamp-17 net/mtu -n fleet",
+    "reset": "# Return to the group's default\n$ holdfast device reset lamp-17 net/mtu -n fleet",
     "sync": "# Report as the device would, and get its settings\n"
     "$ holdfast device sync lamp-17 mode=eco -n fleet",
     "list": finding.LIST_EXAMPLES,
@@ -80,6 +81,7 @@ def register(root: click.Group) -> None:
         show,
         set_fields,
         unset,
+        reset,
         sync,
         finding.list_devices,
         finding.watch,
@@ -190,48 +192,18 @@ def _warn_of_merge(
 def show(options: Options, device: str, namespace: str) -> None:
     """Shows a device's desired settings next to the values that it has reported.
 
-    REVISION and TIME refer to the desired value, if there is one. The connection state and rejected requests
-    are known only for devices that use an MQTT bridge. The exit code is 1 if the device does not exist.
+    REVISION and TIME refer to the desired value, if there is one. SOURCE says whether it is the device's own,
+    or comes from a group or a rollout. The connection state and rejected requests are known only for devices
+    that use an MQTT bridge. The exit code is 1 if the device does not exist.
     """
     document = _existing(
         _call_devices(options, namespace, lambda devices: devices.get(device)), device, namespace
     )
     print_staleness([document.age_ms])
     if options.is_json:
-        stamps = {
-            n: {path: at._asdict() for path, at in getattr(document, n).stamps.items()}
-            for n in showing.SECTIONS
-        }
-        more = {"row_version": document.row_version, "point": document.desired.point, "stamps": stamps}
-        print_json(showing.fields(document) | more)
-        return
-    heard = f"last heard: {time_text(document.heard_ms or 0) or 'never'}"
-    click.echo(
-        "\n".join([heard, *showing.connection_lines(document), f"labels: {showing.labels(document) or '-'}"])
-    )
-    if document.version:
-        click.echo(f"version: {document.version}")
-    if document.row_version is not None:
-        click.echo(f"row version: {document.row_version}")
-    click.echo(
-        "revisions: " + ", ".join(f"{name} {getattr(document, name).revision}" for name in showing.SECTIONS)
-    )
-    if document.unconfirmed:
-        paths = ", ".join(patches.where(patches.path_of(each)) for each in document.unconfirmed)
-        click.echo(f"unconfirmed: {paths} (it may run a deleted value, or went down during a soak time)")
-    desired, reported = patches.fields(document.desired), patches.fields(document.reported)
-    delta = showing.differing(document)
-    known, rows = document.reported.stamps | document.desired.stamps, []
-    for path in sorted(desired | reported):
-        revision, time_ms = known[patches.pointer(path)]
-        values = showing.cell(desired.get(path)), showing.cell(reported.get(path))
-        rows.append((patches.where(path), *values, path in delta, revision, time_text(time_ms)))
-    print_table(("FIELD", "DESIRED", "REPORTED", "DIFFERS", "REVISION", "TIME"), rows)
-    if any(
-        len(patches.dumps(value)) > showing.CELL_CHARS_MAX
-        for value in (*desired.values(), *reported.values())
-    ):
-        note("long values are truncated: -o json shows them in full")
+        print_json(showing.all_fields(document))
+    else:
+        showing.print_device(document)
 
 
 @_patch_options
@@ -245,8 +217,10 @@ def show(options: Options, device: str, namespace: str) -> None:
 @click.option("--label", "labels", type=LABEL, multiple=True, help="Set a label. May be repeated.")
 @click.option(
     "--row-version", type=click.IntRange(0, 2**64 - 1), metavar="N",
-    help="Replace all desired settings with this version of a database row, unless a newer one is stored.",
+    help="Replace the device's own values, and any labels given, with this version of a database row, unless"
+    " a newer one is stored.",
 )  # fmt: skip
+@click.option("--live", is_flag=True, help="With --row-version: the row is not deleted, although it is {}.")
 @_if_revision
 @_if_version
 @wait_option
@@ -262,13 +236,18 @@ def set_fields(
     object instead of the PATH=VALUE pairs. Objects are merged into the stored ones.
     """
     typed = assignments.patch_of(words, file, "desired")
-    if typed is None and (paths or given["resend"] or not labels):
-        raise click.UsageError("give PATH=VALUE or --file" + ", or --label" * (not labels))
-    if replace and paths:
-        raise click.UsageError("give --replace or --replace-path, not both")
     is_row = given["row_version"] is not None
-    if is_row and (paths or labels):
-        raise click.UsageError("--row-version cannot be combined with --replace-path or --label")
+    for is_wrong, message in (
+        (
+            typed is None and (paths or given["resend"] or is_row or not labels),
+            "give PATH=VALUE or --file" + ", or --label" * (not labels),
+        ),
+        (replace and paths, "give --replace or --replace-path, not both"),
+        (is_row and paths, "--row-version cannot be combined with --replace-path"),
+        (given["live"] and not is_row, "--live needs --row-version"),
+    ):
+        if is_wrong:
+            raise click.UsageError(message)
     replaced = [assignments.path_of(path) for path in paths]
     for path in replaced:
         if patches.at(typed, path) is None:
@@ -318,7 +297,10 @@ def unset(
     if_revision: int | None,
     namespace: str,
 ) -> None:
-    """Deletes desired settings and labels."""
+    """Deletes desired settings and labels.
+
+    A setting then has no value, even if the device's group has a default. `device reset` returns to that.
+    """
     if not paths and not labels:
         raise click.UsageError("give a PATH or --label")
     wanted: Fields = {"desired": {*map(assignments.path_of, paths)}, "labels": {(name,) for name in labels}}
@@ -354,6 +336,32 @@ def _deleting(device: Device, section: str, paths: set[patches.Path]) -> patches
         elif not any(path[:depth] in paths for depth in range(len(path))):
             patches.put(patch, path, None)
     return patch
+
+
+@click.argument("device")
+@click.argument("paths", metavar="PATH...", nargs=-1, required=True)
+@_if_revision
+@_if_version
+@in_namespace
+def reset(options: Options, device: str, paths: tuple[str, ...], namespace: str, **conditions: Any) -> None:
+    """Gives settings back to the device's groups.
+
+    It removes the device's own values, and ends an `unset`. Each field then has its group's default, or
+    disappears.
+    """
+    wanted = [*map(assignments.path_of, paths)]
+
+    async def work(devices: Devices) -> Updated:
+        with suppress(PermissionDeniedError):  # the caller may have only the write permission
+            document = _existing(await devices.get(device), device, namespace)
+            known = [*patches.fields(document.desired), *map(patches.path_of, document.defaults)]
+            for path in wanted:
+                if not any(each[: len(path)] == path for each in known):
+                    syntax_hints.check_missing(path, document.desired)
+                    note(f"{patches.where(path)} has neither a value nor a default")
+        return await devices.reset(device, [*map(patches.pointer, wanted)], **conditions)
+
+    _print_update(options, device, _call_devices(options, namespace, work, writes=True))
 
 
 @_patch_options
@@ -403,18 +411,22 @@ def sync(
 def history(options: Options, device: str, section: str | None, limit: int, namespace: str) -> None:
     """Shows who changed each field, when, and its old and new values.
 
-    The history covers the document's last 1000 writes or 1 MiB, as far as they are within the latest 32 MiB
+    The history covers each section's last 1000 changes or 1 MiB, as far as they are within the latest 32 MiB
     of changes in its shard. An older change is shown only if its value is still current, with ? in the FROM
     column. To record users, and the time at which a document is deleted, run `holdfast auth namespace NAME
     --authors`.
     """
     current = _call_devices(options, namespace, lambda devices: devices.get(device))
     with sendable():
-        request = cache_pb2.HistoryRequest(
-            key=cache_pb2.Key(namespace=namespace, key_text=device), limit=1000
-        )
-    kept = json_fields(call_admin(options, lambda admin: admin.history(request)))
-    _existing(current or kept["changes"], device, namespace)
+        key = cache_pb2.Key(namespace=namespace, key_text=device)
+
+    async def read(admin: Admin) -> dict[str, Fields]:
+        names = [section] if section and current else showing.SECTIONS  # any of them shows a deleted device
+        asked = {name: cache_pb2.HistoryRequest(key=key, limit=1000, device_section=name) for name in names}
+        return {name: json_fields(await admin.history(request)) for name, request in asked.items()}
+
+    kept = call_admin(options, read)
+    _existing(current or any(each["changes"] for each in kept.values()), device, namespace)
     rows = [row for row in changes.rows(device, kept, current) if section in (None, row["section"])]
     columns: Columns[Fields] = {
         "REVISION": "revision", "TIME": ("time_ms", time_text), "USER": changes.made_by,
@@ -424,7 +436,7 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     }  # fmt: skip
     print_rows(options, rows[:limit], columns)
     if len(rows) > limit:
-        note("there are older changes: raise --limit")
+        note("there are older changes: raise --limit" + ", or choose a --section" * (not section))
 
 
 @click.argument("device")

@@ -210,7 +210,8 @@ class Import:
                 except HoldfastError as exc:
                     outcomes[at] = exc
                     continue
-            self._deletions.add(before, after)
+            if not merging.is_superseded(request, stored):
+                self._deletions.add(before, after)
             self._compared += 1
         return outcomes
 
@@ -349,10 +350,13 @@ class Import:
             note(f"  created, because no device has the name: {_some(self._names['created'], SHOWN)}")
         if self._names["kept"]:
             names = _some(self._names["kept"], 3)
-            note(
-                f"  kept, because they exist with other values: {names}. --merge sets the fields of the file;"
-                " --overwrite also deletes the others"
-            )
+            if self._merge or self._overwrite:
+                note(f"  kept, because they have a newer row version: {names}")
+            else:
+                note(
+                    f"  kept, because they exist with other values: {names}. --merge sets the fields of the"
+                    " file; --overwrite also deletes the others"
+                )
         for text, count in self._warnings.items():
             note(f"  {text} ({f'{count} times, first ' * (count > 1)}in {self._first_places[text]})")
 

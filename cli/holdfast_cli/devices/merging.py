@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from holdfast._admin.devices import call_many_devices
-from holdfast._shared.documents import patches
+from holdfast._admin.devices import call_many_devices, has_current_nodes
+from holdfast._shared.documents import patches, rows
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
 from holdfast.v1 import devices_pb2 as pb
@@ -27,7 +27,16 @@ def outcome_of(response: Any) -> Outcome:
     """Names what an import or a merging update has done. An error stays as it is."""
     if type(response) is pb.DevicesImportResponse:
         return OUTCOMES[response.result]
-    return response if isinstance(response, HoldfastError) else "merged"
+    if isinstance(response, HoldfastError):
+        return response
+    return "kept" if response.superseded else "merged"
+
+
+def is_superseded(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse) -> bool:
+    given = request.document
+    return given.HasField("row_version") and rows.is_superseded(
+        stored.document.row_version, given.row_version
+    )
 
 
 async def read(client: Client, requests: Sequence[pb.DevicesImportRequest]) -> list[Any]:
@@ -42,13 +51,15 @@ async def merge(
 ) -> list[Outcome]:
     """Merges each device, and tries again if another writer changes it between the read and the write."""
     outcomes: list[Outcome] = [""] * len(requests)
-    left = list(range(len(requests)))
+    left, stores_versions = list(range(len(requests))), await has_current_nodes(client)
     for _ in range(ATTEMPTS):
         writes = {}
         for at, stored in zip(left, await read(client, [requests[at] for at in left]), strict=True):
             if isinstance(stored, HoldfastError):
                 outcomes[at] = stored
-            elif (write := _write_of(requests[at], stored, dry_run=dry_run)) is None:
+            elif is_superseded(requests[at], stored):
+                outcomes[at] = "kept"
+            elif (write := _write_of(requests[at], stored, dry_run, stores_versions)) is None:
                 outcomes[at] = "unchanged"
             elif dry_run and type(write) is pb.DevicesUpdateRequest:
                 outcomes[at] = "merged"
@@ -56,14 +67,16 @@ async def merge(
                 writes[at] = write
         for at, response in zip(writes, await call_many_devices(client, [*writes.values()]), strict=True):
             outcomes[at] = outcome_of(response)
-            if outcomes[at] == "kept":
+            if outcomes[at] == "kept" and type(response) is pb.DevicesImportResponse:
                 outcomes[at] = error(Reason.CONDITION_FAILED, "another writer created it during the import")
         if not (left := [at for at in writes if isinstance(outcomes[at], ConditionFailedError)]):
             break
     return outcomes
 
 
-def _write_of(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, *, dry_run: bool) -> Any:
+def _write_of(
+    request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, dry_run: bool, stores_versions: bool
+) -> Any:
     """Returns the request that merges a device into what is stored, or None if nothing would change."""
     before = effects.sections_of(stored.document)
     after = effects.merged(before, effects.sections_of(request.document))
@@ -75,9 +88,16 @@ def _write_of(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, *
             getattr(new.document, name).json = patches.dumps(values)
         return new
     texts: dict[str, Any] = effects.changes(before, after)
+    given, row = request.document, None
+    if given.HasField("row_version") and stores_versions:
+        is_known = (
+            stored.document.HasField("row_version") and stored.document.row_version == given.row_version
+        )
+        if texts or not is_known:
+            texts, row = {"desired": "{}"} | texts, pb.DeviceRow(version=given.row_version)
     if not texts:
         return None
     revision = max(getattr(stored.document, name).revision for name in texts)
     return pb.DevicesUpdateRequest(
-        device=request.device, **texts, unheard=True, if_revision=revision, first_attempt=True
+        device=request.device, **texts, row=row, unheard=True, if_revision=revision, first_attempt=True
     )

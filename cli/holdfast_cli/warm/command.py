@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +24,7 @@ from holdfast_cli.files.options import file_options
 from holdfast_cli.output import parse_bytes, print_json
 from holdfast_cli.parameters import MILLISECONDS, TTL_MS
 from holdfast_cli.state_files import StateFile
-from holdfast_cli.warm import database, sources, warming
+from holdfast_cli.warm import database, device_warming, sources, warming
 
 EXAMPLES = """
 # Store database rows as JSON, for Cached(prefix="device/", ttl=600)
@@ -52,7 +51,11 @@ def register(root: click.Group) -> None:
     metavar="SELECT",
     help="The query for --database. It runs once, and its first column is the key.",
 )
-@click.option("--devices", is_flag=True, help="Store each row of --query as a device's desired settings.")
+@click.option("--devices", is_flag=True, help="Store each row of --query as a device's own settings.")
+@click.option(
+    "--rewind", is_flag=True,
+    help="With --devices: also store rows whose version has gone back, as after a restore of the database.",
+)  # fmt: skip
 @click.option(
     "--serializer",
     type=click.Choice(["json", "text"]),
@@ -87,7 +90,7 @@ def register(root: click.Group) -> None:
 def warm(
     options: Options, url: str | None, query: str | None, serializer: str | None, file: Path | None,
     cluster: str | None, from_namespace: str | None, prefix: str, ttl_ms: int | None, stale_ms: int | None,
-    rate: int, state: Path | None, devices: bool, namespace: str, **how: Any,
+    rate: int, state: Path | None, devices: bool, rewind: bool, namespace: str, **how: Any,
 ) -> None:  # fmt: skip
     """Warms the cache from a database, a file or a cluster.
 
@@ -99,7 +102,9 @@ def warm(
     but before it is written, the key can stay stale until it expires.
 
     With --devices, the first column names a device, and one must be called row_version. The others are its
-    settings, or one JSON column called desired. They replace all desired settings, unless those are newer.
+    settings, or one JSON column called desired. A column desired/PATH is a nested setting, and labels/NAME a
+    label. A row replaces the device's own values, unless its document has a newer version. If the row is
+    still older when the query runs again, it counts as bad.
 
     Bad rows are reported, and the others are stored. The exit code is 1 if there were bad rows, or no rows at
     all.
@@ -116,29 +121,33 @@ def warm(
         (stale_ms, ttl_ms, "--stale-for needs --ttl"),
         (serializer, url, "--serializer needs --database"),
         (devices, url, "--devices needs --database"),
+        (rewind, devices, "--rewind needs --devices"),
         (devices, not (ttl_ms or serializer), "--devices cannot be combined with --ttl or --serializer"),
     ):
         if given and not needed:
             raise click.UsageError(message)
     version = _version(file, file_settings) if file and state else None
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
-    kind = warming.DeviceWarming if devices else warming.Warming
     pipeline = bulk.Pipeline(state, repr(job) + " devices" * devices, rate=rate)
-    work = kind(pipeline, ttl_ms or 0, stale_ms or 0)
-    start = parse_bytes(prefix)
+    work = (
+        device_warming.DeviceWarming(pipeline, rewinds=rewind)
+        if devices
+        else warming.Warming(pipeline, ttl_ms or 0, stale_ms or 0)
+    )
+    start, size = parse_bytes(prefix), max(1, min(work.page_rows_max, rate // 20))
+
+    def read(at: Any) -> sources.Pages:
+        if file is not None:
+            return sources.of_file(file, file_settings, start, size, at)
+        if cluster is not None:
+            return sources.of_cluster(options, cluster, from_namespace or namespace, start, size, at)
+        return database.pages(url or "", query or "", start, size, at, serializer, devices=devices)
 
     async def fill() -> None:
-        size, at = max(1, min(work.page_rows_max, rate // 20)), pipeline.position
-        if file is not None:
-            pages = sources.of_file(file, file_settings, start, size, at)
-        elif cluster is not None:
-            pages = sources.of_cluster(options, cluster, from_namespace or namespace, start, size, at)
-        else:
-            pages = database.pages(url or "", query or "", start, size, at, serializer, devices=devices)
-        async with open_client(options, namespace) as client, aclosing(pages):
+        async with open_client(options, namespace) as client:
             before = await evictions.eviction_counters(options, client)
             with bulk.patient(client, options):
-                await work.run(client, pages)
+                await work.run(client, read)
             if evicted := evictions.evicted_between(
                 before, await evictions.eviction_counters(options, client)
             ):

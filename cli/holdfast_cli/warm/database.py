@@ -157,7 +157,7 @@ class _Spool:
             return key, None, f"row {key[:80]!r}: {error}"
         return key, value, None
 
-    def _value(self, result: drivers.Result, values: list[Any], key: bytes) -> bytes:
+    def _value(self, result: drivers.Result, values: list[Any], key: bytes, /) -> bytes:
         row = dict(zip(result.names, values, strict=True))
         value = values[1] if result.names[1:] == ["value"] else row
         if value is None:
@@ -190,22 +190,21 @@ class _DeviceSpool(_Spool):
     """A temporary table with each device's newest row, or the reason why one of its rows is bad."""
 
     def fill(self, result: drivers.Result) -> None:
-        if device_rows.VERSION_COLUMN not in result.names[1:] or len(result.names) < 3:
-            raise CommandError(
-                "with --devices, --query needs the device's name first, a column called"
-                f" {device_rows.VERSION_COLUMN}, and the settings; it has {result.names}"
-            )
-        if device_rows.has_whole_section(result.names[1:]) and len(result.names) > 3:
-            raise CommandError(
-                f"the column desired holds all settings: leave out the other columns of {result.names}"
-            )
+        self._reader = device_rows.Reader(result.names, result.is_padded)
         super().fill(result)
+
+    def _row(
+        self, result: drivers.Result, values: list[Any]
+    ) -> tuple[bytes | None, bytes | None, str | None]:
+        if result.is_padded[0] and values[0] is not None:
+            values[0] = values[0].rstrip(" ")
+        return super()._row(result, values)
 
     def _precedence(self, later: bytes | None, first: bytes | None, /) -> int:
         if not first:
             return 0
         return 1 if later is None else device_rows.version_of(later) - device_rows.version_of(first)
 
-    def _value(self, result: drivers.Result, values: list[Any], key: bytes) -> bytes:
+    def _value(self, _result: drivers.Result, values: list[Any], key: bytes, /) -> bytes:
         device_rows.check_name(key)
-        return device_rows.encode(dict(zip(result.names[1:], values[1:], strict=True)))
+        return self._reader.encode(values)

@@ -33,6 +33,7 @@ _READ_ONLY: Final = {
     "mariadb": "SET SESSION TRANSACTION READ ONLY",
 }
 _POSTGRESQL_JSON: Final = (114, 3802)
+_POSTGRESQL_CHAR: Final = 1042
 _MYSQL_JSON: Final = 245
 
 
@@ -47,10 +48,16 @@ class Unreadable:
 
 
 class Result(NamedTuple):
-    """The result of a query. `is_json` says for each column whether its database type is JSON."""
+    """The result of a query.
+
+    Attributes:
+        is_json: For each column, whether its database type is JSON.
+        is_padded: For each column, whether the database fills its text up with spaces, as for char(8).
+    """
 
     names: list[str]
     is_json: list[bool]
+    is_padded: list[bool]
     rows: Iterator[list[Any]]
 
 
@@ -166,7 +173,8 @@ def _result(result: Any, database: str, *, keeps_json_text: bool) -> Result:
             json.loads(value) if at in parsed and value else _plain(value) for at, value in enumerate(row)
         ]
 
-    return Result(list(result.keys()), is_json, map(values, result))
+    is_padded = [database == "postgresql" and kind == _POSTGRESQL_CHAR for kind in types]
+    return Result(list(result.keys()), is_json, is_padded, map(values, result))
 
 
 def _plain(value: Any) -> Any:

@@ -3,31 +3,27 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
+from contextlib import aclosing
 from datetime import timedelta
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
-from holdfast._admin.devices import call_many_devices
 from holdfast._shared.cached_values import jittered
 from holdfast._shared.retry import is_unstored
 from holdfast.client import Client
 from holdfast.errors import (
     BusyError,
     ConditionFailedError,
-    HoldfastError,
     InvalidError,
-    Reason,
     UnknownOutcomeError,
 )
 from holdfast.patterns._caching import caching
-from holdfast.types import Outcome
-from holdfast.v1.devices_pb2 import DevicesUpdateResponse
 
 from holdfast_cli.bulk.pipeline import Pipeline, all_of
 from holdfast_cli.commands import note
 from holdfast_cli.files.redis.keys import ttl_now_ms
 from holdfast_cli.files.rows import BadRow, Row
-from holdfast_cli.warm import device_rows
 from holdfast_cli.warm.sources import Pages
 
 JITTER: Final = 0.1
@@ -49,9 +45,11 @@ class Warming:
         """Returns whether this run has neither added nor found a key, and did not resume an earlier run."""
         return not (self.counts["added"] or self.counts["present"] or self._pipeline.has_resumed)
 
-    async def run(self, client: Client, pages: Pages) -> None:
+    async def run(self, client: Client, read: Callable[[Any], Pages]) -> None:
+        """Writes the pages that `read` yields after a position."""
         await self._pipeline.bind(client)
-        await self._pipeline.run(pages, partial(self._write, client), self._show)
+        async with aclosing(read(self._pipeline.position)) as pages:
+            await self._pipeline.run(pages, partial(self._write, client), self._show)
 
     def _show(self) -> None:
         if time.monotonic() >= self._noted_at + NOTE_EVERY_S:
@@ -63,11 +61,11 @@ class Warming:
         for row in page:
             if isinstance(row, BadRow):
                 self._skip(f"line {row.line}: {row.message}" if row.line else row.message)
-        await self._store_all(client, [row for row in page if isinstance(row, Row)])
-        return True
+        return await self._store_all(client, [row for row in page if isinstance(row, Row)])
 
-    async def _store_all(self, client: Client, rows: list[Row]) -> None:
+    async def _store_all(self, client: Client, rows: list[Row]) -> bool:
         await all_of(self._store(client, row) for row in rows)
+        return True
 
     async def _store(self, client: Client, row: Row) -> None:
         ttl_ms = ttl_now_ms(row) or (
@@ -94,39 +92,3 @@ class Warming:
 
     def summary(self) -> str:
         return "{added} added, {present} already there, {bad} skipped".format(**self.counts)
-
-
-class DeviceWarming(Warming):
-    """Stores each row as the desired settings of a device."""
-
-    page_rows_max = 2048
-    _superseded = 0
-
-    async def _store_all(self, client: Client, rows: list[Row]) -> None:
-        failures = []
-        outcomes = await call_many_devices(client, [*map(device_rows.request_of, rows)])
-        for row, outcome in zip(rows, outcomes, strict=True):
-            if not isinstance(outcome, HoldfastError):
-                self._count(row, outcome)
-            elif _is_about_row(outcome):
-                self._skip(f"{row.key[:80]!r}: {outcome.message}")
-            else:
-                failures.append(outcome)
-        if failures:  # the other rows would fail too
-            raise next((each for each in failures if each.outcome is not Outcome.REFUSED), failures[0])
-
-    def _count(self, row: Row, done: DevicesUpdateResponse) -> None:
-        is_known = done.HasField("changes") or (done.superseded and not done.repeated)
-        is_present = not done.created and is_known and not done.changes.desired
-        self.counts["present" if is_present else "added"] += 1
-        self._superseded += done.superseded
-        if done.superseded and self._superseded <= BAD_SHOWN:
-            note(
-                f"{row.key[:80]!r} has a newer row_version than {device_rows.version_of(row.value)} and keeps"
-                " its settings: unless the row has changed since the query, raise its version"
-            )
-
-
-def _is_about_row(error: HoldfastError) -> bool:
-    is_invalid = isinstance(error, InvalidError) and error.field.startswith(("desired", "device"))
-    return is_invalid or error.reason is Reason.WRONG_TYPE

@@ -4722,7 +4722,10 @@ type HistoryRequest struct {
 	// The key whose changes to list. Required.
 	Key *Key `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The maximum number of changes, at most 1000. Default: 20.
-	Limit         uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// For a device's document: leaves out the writes that have not changed this section, which is "desired", "reported" or
+	// "labels". Nodes of 0.6.0 and earlier ignore it.
+	DeviceSection string `protobuf:"bytes,3,opt,name=device_section,json=deviceSection,proto3" json:"device_section,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4769,6 +4772,13 @@ func (x *HistoryRequest) GetLimit() uint32 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *HistoryRequest) GetDeviceSection() string {
+	if x != nil {
+		return x.DeviceSection
+	}
+	return ""
 }
 
 type HistoryResponse struct {
@@ -5906,7 +5916,9 @@ type DeviceStepResult struct {
 	// Whether it counts as `given`.
 	Given bool `protobuf:"varint,1,opt,name=given,proto3" json:"given,omitempty"`
 	// As in RolloutDevice. Empty if the rollout has nothing to do with the device.
-	Outcome       string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	// Whether it counts as `freed`.
+	Freed         bool `protobuf:"varint,3,opt,name=freed,proto3" json:"freed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5953,6 +5965,13 @@ func (x *DeviceStepResult) GetOutcome() string {
 		return x.Outcome
 	}
 	return ""
+}
+
+func (x *DeviceStepResult) GetFreed() bool {
+	if x != nil {
+		return x.Freed
+	}
+	return false
 }
 
 // Reads many keys of one shard, at a fraction of the cost of one Get per key. Needs feature level 3.
@@ -8790,10 +8809,11 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\fSameSettings\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\rR\aversion\"J\n" +
+	"\aversion\x18\x02 \x01(\rR\aversion\"q\n" +
 	"\x0eHistoryRequest\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\"\x80\x01\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\x12%\n" +
+	"\x0edevice_section\x18\x03 \x01(\tR\rdeviceSection\"\x80\x01\n" +
 	"\x0fHistoryResponse\x120\n" +
 	"\achanges\x18\x01 \x03(\v2\x16.holdfast.v1.KeyChangeR\achanges\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12'\n" +
@@ -8887,10 +8907,11 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x04 \x01(\tR\x02id\x12\x12\n" +
-	"\x04step\x18\x05 \x01(\x04R\x04step\"B\n" +
+	"\x04step\x18\x05 \x01(\x04R\x04step\"X\n" +
 	"\x10DeviceStepResult\x12\x14\n" +
 	"\x05given\x18\x01 \x01(\bR\x05given\x12\x18\n" +
-	"\aoutcome\x18\x02 \x01(\tR\aoutcome\"A\n" +
+	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x14\n" +
+	"\x05freed\x18\x03 \x01(\bR\x05freed\"A\n" +
 	"\aGetMany\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\"\n" +
 	"\x03get\x18\b \x01(\v2\x10.holdfast.v1.GetR\x03get\"\x8c\x01\n" +

@@ -65,7 +65,11 @@ type DeviceRecord struct {
 	// Level 7. Only in a namespace with a consumer that stores.
 	Intents *DeviceRecord_Intents `protobuf:"bytes,24,opt,name=intents,proto3" json:"intents,omitempty"`
 	// Level 7. It is never deflated, because the nodes compress it better with their dictionaries.
-	StaysPlain    bool `protobuf:"varint,25,opt,name=stays_plain,json=staysPlain,proto3" json:"stays_plain,omitempty"`
+	StaysPlain bool `protobuf:"varint,25,opt,name=stays_plain,json=staysPlain,proto3" json:"stays_plain,omitempty"`
+	// Level 8. Present if the latest row had no settings: whether it stands for a deleted row. See rows.py.
+	RowDeleted *bool `protobuf:"varint,26,opt,name=row_deleted,json=rowDeleted,proto3,oneof" json:"row_deleted,omitempty"`
+	// Level 8. The latest row brought labels, so they were equal to the row's at `row_revision`.
+	RowHasLabels  bool `protobuf:"varint,27,opt,name=row_has_labels,json=rowHasLabels,proto3" json:"row_has_labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -243,6 +247,20 @@ func (x *DeviceRecord) GetIntents() *DeviceRecord_Intents {
 func (x *DeviceRecord) GetStaysPlain() bool {
 	if x != nil {
 		return x.StaysPlain
+	}
+	return false
+}
+
+func (x *DeviceRecord) GetRowDeleted() bool {
+	if x != nil && x.RowDeleted != nil {
+		return *x.RowDeleted
+	}
+	return false
+}
+
+func (x *DeviceRecord) GetRowHasLabels() bool {
+	if x != nil {
+		return x.RowHasLabels
 	}
 	return false
 }
@@ -557,7 +575,8 @@ type DeviceRecord_Mark struct {
 	// The values were taken back, or never given.
 	Withdrawn bool `protobuf:"varint,6,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	// The device had or reported the values before, so it proves nothing about them.
-	Unchanged bool   `protobuf:"varint,7,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Unchanged bool `protobuf:"varint,7,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// Absent if the device holds no place in the rollout's stages.
 	GivenMs   *int64 `protobuf:"zigzag64,8,opt,name=given_ms,json=givenMs,proto3,oneof" json:"given_ms,omitempty"`
 	FetchedMs *int64 `protobuf:"zigzag64,9,opt,name=fetched_ms,json=fetchedMs,proto3,oneof" json:"fetched_ms,omitempty"`
 	// The device was heard after it had fetched the values.
@@ -571,7 +590,16 @@ type DeviceRecord_Mark struct {
 	RestoredMs int64  `protobuf:"zigzag64,14,opt,name=restored_ms,json=restoredMs,proto3" json:"restored_ms,omitempty"`
 	// The trial of the rollout's values or, after an undo, of the restored values. Absent if they were written below
 	// feature level 6.
-	Trial         *DeviceRecord_Trial `protobuf:"bytes,15,opt,name=trial,proto3" json:"trial,omitempty"`
+	Trial *DeviceRecord_Trial `protobuf:"bytes,15,opt,name=trial,proto3" json:"trial,omitempty"`
+	// Level 8. A JSON array with [path, value] for each default that does not apply, because the device has its own.
+	Covered string `protobuf:"bytes,16,opt,name=covered,proto3" json:"covered,omitempty"`
+	// Level 8. If false, a default that `fields` and `desired` both lack may have been unset for this device.
+	KnowsUnsets bool `protobuf:"varint,17,opt,name=knows_unsets,json=knowsUnsets,proto3" json:"knows_unsets,omitempty"`
+	// Level 8. The device left the group while silence would have made it bad, and has not been heard since. Its
+	// deadline is measured from this time.
+	OwedMs *int64 `protobuf:"zigzag64,18,opt,name=owed_ms,json=owedMs,proto3,oneof" json:"owed_ms,omitempty"`
+	// Level 8. The device had confirmed the defaults when it last lost some, to own values or by leaving the group.
+	HadConfirmed  bool `protobuf:"varint,19,opt,name=had_confirmed,json=hadConfirmed,proto3" json:"had_confirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -709,6 +737,34 @@ func (x *DeviceRecord_Mark) GetTrial() *DeviceRecord_Trial {
 		return x.Trial
 	}
 	return nil
+}
+
+func (x *DeviceRecord_Mark) GetCovered() string {
+	if x != nil {
+		return x.Covered
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Mark) GetKnowsUnsets() bool {
+	if x != nil {
+		return x.KnowsUnsets
+	}
+	return false
+}
+
+func (x *DeviceRecord_Mark) GetOwedMs() int64 {
+	if x != nil && x.OwedMs != nil {
+		return *x.OwedMs
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Mark) GetHadConfirmed() bool {
+	if x != nil {
+		return x.HadConfirmed
+	}
+	return false
 }
 
 // What an MQTT bridge has seen of a device since it was sent the values of a mark. See crash_signals.py.
@@ -1052,7 +1108,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xe9\x13\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xd1\x15\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1082,7 +1138,10 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x10unsent_revisions\x18\x14 \x03(\x04R\x0funsentRevisions\x12;\n" +
 	"\aintents\x18\x18 \x01(\v2!.holdfast.v1.DeviceRecord.IntentsR\aintents\x12\x1f\n" +
 	"\vstays_plain\x18\x19 \x01(\bR\n" +
-	"staysPlain\x1a\x9e\x01\n" +
+	"staysPlain\x12$\n" +
+	"\vrow_deleted\x18\x1a \x01(\bH\x03R\n" +
+	"rowDeleted\x88\x01\x01\x12$\n" +
+	"\x0erow_has_labels\x18\x1b \x01(\bR\frowHasLabels\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\x12\x16\n" +
@@ -1097,7 +1156,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
 	"\acreated\x18\x05 \x01(\bR\acreated\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\rR\aversion\x12\x18\n" +
-	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xd9\x03\n" +
+	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xe5\x04\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1116,9 +1175,15 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\brestored\x18\r \x01(\tR\brestored\x12\x1f\n" +
 	"\vrestored_ms\x18\x0e \x01(\x12R\n" +
 	"restoredMs\x125\n" +
-	"\x05trial\x18\x0f \x01(\v2\x1f.holdfast.v1.DeviceRecord.TrialR\x05trialB\v\n" +
+	"\x05trial\x18\x0f \x01(\v2\x1f.holdfast.v1.DeviceRecord.TrialR\x05trial\x12\x18\n" +
+	"\acovered\x18\x10 \x01(\tR\acovered\x12!\n" +
+	"\fknows_unsets\x18\x11 \x01(\bR\vknowsUnsets\x12\x1c\n" +
+	"\aowed_ms\x18\x12 \x01(\x12H\x02R\x06owedMs\x88\x01\x01\x12#\n" +
+	"\rhad_confirmed\x18\x13 \x01(\bR\fhadConfirmedB\v\n" +
 	"\t_given_msB\r\n" +
-	"\v_fetched_ms\x1a\xed\x01\n" +
+	"\v_fetched_msB\n" +
+	"\n" +
+	"\b_owed_ms\x1a\xed\x01\n" +
 	"\x05Trial\x12\x17\n" +
 	"\asoak_ms\x18\x01 \x01(\x04R\x06soakMs\x12\x18\n" +
 	"\aunasked\x18\x02 \x01(\bR\aunasked\x12\x10\n" +
@@ -1154,7 +1219,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x11_initial_revisionB\v\n" +
 	"\t_heard_msB\x0e\n" +
 	"\f_row_versionB\x0f\n" +
-	"\r_row_revisionJ\x04\b\a\x10\b\"\xf7\x01\n" +
+	"\r_row_revisionB\x0e\n" +
+	"\f_row_deletedJ\x04\b\a\x10\b\"\xf7\x01\n" +
 	"\fDeviceSearch\x12:\n" +
 	"\tselection\x18\x01 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +

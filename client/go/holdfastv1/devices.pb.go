@@ -92,7 +92,7 @@ const (
 	DevicesImportResponse_RESULT_REPLACED DevicesImportResponse_Result = 2
 	// The document already has the same values and, if you set `overwrite`, at least the same version.
 	DevicesImportResponse_RESULT_UNCHANGED DevicesImportResponse_Result = 3
-	// The document exists with different values, and was kept because `overwrite` is not set.
+	// The document exists with different values, and was kept: `overwrite` is not set, or it has a newer row version.
 	DevicesImportResponse_RESULT_KEPT DevicesImportResponse_Result = 4
 )
 
@@ -205,7 +205,7 @@ const (
 	DevicesGetRequest_VIEW_UNSPECIFIED DevicesGetRequest_View = 0
 	// Only `device`, `desired` without its `fields`, `version`, `row_version` and `created_ms`. This is the fastest.
 	DevicesGetRequest_VIEW_DESIRED DevicesGetRequest_View = 1
-	// Everything but `fields`, `rollouts` and `connection`.
+	// Everything but `fields`, `rollouts`, `defaults` and `connection`.
 	DevicesGetRequest_VIEW_VALUES DevicesGetRequest_View = 2
 )
 
@@ -309,7 +309,7 @@ func (x DeviceDoubt_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceDoubt_Kind.Descriptor instead.
 func (DeviceDoubt_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24, 0}
 }
 
 type DevicesUpdateRequest struct {
@@ -368,9 +368,16 @@ type DevicesUpdateRequest struct {
 	Connection *DeviceConnectionNote `protobuf:"bytes,18,opt,name=connection,proto3" json:"connection,omitempty"`
 	// If true, the response includes a session token for read-your-writes.
 	WithToken bool `protobuf:"varint,19,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
-	// Replaces all of `desired` with a row of your database, unless the document has a newer version of that row. Send it
-	// without any patch. A device may not set it. Needs feature level 7; earlier nodes refuse the update.
-	Row           *DeviceRow `protobuf:"bytes,20,opt,name=row,proto3" json:"row,omitempty"`
+	// Replaces the device's own values with a row of your database, unless the document has a newer version of that row.
+	// A device may not set it. Needs feature level 7; earlier nodes refuse the update. From feature level 8, the defaults
+	// of the device's groups apply to the fields that the row lacks, and `labels` may be given: they then belong to the
+	// row, and replace all labels. Send no other patch.
+	Row *DeviceRow `protobuf:"bytes,20,opt,name=row,proto3" json:"row,omitempty"`
+	// Removes the device's own values at these paths, such as "net/mtu", and forgets that they were unset. Each field then
+	// has its group's default, or disappears. A path is a JSON Pointer into `desired`, whose first slash may be left out.
+	// At most 1000 paths. Send them without any patch. A device may not set them. Needs feature level 8; earlier nodes
+	// refuse the update.
+	ResetPaths    []string `protobuf:"bytes,21,rep,name=reset_paths,json=resetPaths,proto3" json:"reset_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -545,13 +552,27 @@ func (x *DevicesUpdateRequest) GetRow() *DeviceRow {
 	return nil
 }
 
+func (x *DevicesUpdateRequest) GetResetPaths() []string {
+	if x != nil {
+		return x.ResetPaths
+	}
+	return nil
+}
+
 // The settings of a device whose source of truth is a database.
 type DeviceRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A number that rises with each change of the row, including its deletion and a later insert. Required.
 	Version *uint64 `protobuf:"varint,1,opt,name=version,proto3,oneof" json:"version,omitempty"`
-	// All settings, as a JSON object. For a deleted row, send "{}". Required.
-	Desired       string `protobuf:"bytes,2,opt,name=desired,proto3" json:"desired,omitempty"`
+	// All of the device's own values, as a JSON object. "{}" stands for a deleted row, which gets no default or rollout.
+	// Required. From feature level 8 you can send patches in its place, which are then applied like those of any update,
+	// but on the row's terms: they store its version, and a newer row supersedes them.
+	Desired string `protobuf:"bytes,2,opt,name=desired,proto3" json:"desired,omitempty"`
+	// Set this if the row exists although `desired` is "{}", so that the device gets the defaults of its groups.
+	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
+	// For a database that was restored, so that its versions went back: the row also applies if the document has exactly
+	// this newer version. Needs feature level 8; below it, the row is superseded.
+	Rewinds       *uint64 `protobuf:"varint,4,opt,name=rewinds,proto3,oneof" json:"rewinds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -598,6 +619,20 @@ func (x *DeviceRow) GetDesired() string {
 		return x.Desired
 	}
 	return ""
+}
+
+func (x *DeviceRow) GetLive() bool {
+	if x != nil {
+		return x.Live
+	}
+	return false
+}
+
+func (x *DeviceRow) GetRewinds() uint64 {
+	if x != nil && x.Rewinds != nil {
+		return *x.Rewinds
+	}
+	return 0
 }
 
 // What an MQTT bridge has seen of a device's connection. See docs/internals/devices.md.
@@ -1266,7 +1301,7 @@ type DevicesImportRequest struct {
 	// The document to store. Only these parts are used: each section's `json`, the `path` and `time_ms` of its `fields`,
 	// and `version`. A time applies to all fields at or below its path, where "" is the whole section, and fields without
 	// a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1.
-	// `row_version` is stored too, and needs feature level 7.
+	// With `row_version`, which needs feature level 7, `desired` is a row as in DeviceRow, and `row_deleted` is used too.
 	Document *DeviceDocument `protobuf:"bytes,3,opt,name=document,proto3" json:"document,omitempty"`
 	// What to do if the document already exists. If true, the sections that have `json` are replaced, the device receives
 	// the difference, and the version never decreases. If false, the document is left unchanged.
@@ -1634,6 +1669,8 @@ type DeviceDocument struct {
 	HiddenVersions uint32 `protobuf:"varint,9,opt,name=hidden_versions,json=hiddenVersions,proto3" json:"hidden_versions,omitempty"`
 	// The highest DeviceRow.version that the document has received. Absent if it has received none.
 	RowVersion *uint64 `protobuf:"varint,10,opt,name=row_version,json=rowVersion,proto3,oneof" json:"row_version,omitempty"`
+	// Present if the latest row had no settings: true if it was deleted, and false if it is live. Not in VIEW_DESIRED.
+	RowDeleted *bool `protobuf:"varint,11,opt,name=row_deleted,json=rowDeleted,proto3,oneof" json:"row_deleted,omitempty"`
 	// True if a rollout is waiting for the device to fetch its settings.
 	Unfetched bool `protobuf:"varint,15,opt,name=unfetched,proto3" json:"unfetched,omitempty"`
 	// Maps a JSON Pointer into `desired` to the rollout that set or deleted that field, and whose undo would revert it.
@@ -1645,7 +1682,10 @@ type DeviceDocument struct {
 	Connection *DeviceConnection `protobuf:"bytes,17,opt,name=connection,proto3" json:"connection,omitempty"`
 	// JSON Pointers to fields that are out of sync although `delta` does not show them. Either a rollout or its undo
 	// deleted a value that the device may still be using, or the device went down after it reported the value.
-	Unconfirmed   []string `protobuf:"bytes,18,rep,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	Unconfirmed []string `protobuf:"bytes,18,rep,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	// The defaults that the device has from its groups, including those that do not apply. A desired field that is neither
+	// here nor in `rollouts` is the device's own. Returned whenever `rollouts` is.
+	Defaults      []*DeviceDefault `protobuf:"bytes,19,rep,name=defaults,proto3" json:"defaults,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1750,6 +1790,13 @@ func (x *DeviceDocument) GetRowVersion() uint64 {
 	return 0
 }
 
+func (x *DeviceDocument) GetRowDeleted() bool {
+	if x != nil && x.RowDeleted != nil {
+		return *x.RowDeleted
+	}
+	return false
+}
+
 func (x *DeviceDocument) GetUnfetched() bool {
 	if x != nil {
 		return x.Unfetched
@@ -1778,6 +1825,86 @@ func (x *DeviceDocument) GetUnconfirmed() []string {
 	return nil
 }
 
+func (x *DeviceDocument) GetDefaults() []*DeviceDefault {
+	if x != nil {
+		return x.Defaults
+	}
+	return nil
+}
+
+// The value that a standing rollout gives a field of one device.
+type DeviceDefault struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A JSON Pointer into `desired`.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The value as JSON.
+	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// The name of the standing rollout.
+	Rollout string `protobuf:"bytes,3,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	// False if the device has a value of its own, or the field was unset. A reset then makes the default apply.
+	Applies       bool `protobuf:"varint,4,opt,name=applies,proto3" json:"applies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceDefault) Reset() {
+	*x = DeviceDefault{}
+	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceDefault) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceDefault) ProtoMessage() {}
+
+func (x *DeviceDefault) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceDefault.ProtoReflect.Descriptor instead.
+func (*DeviceDefault) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *DeviceDefault) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *DeviceDefault) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *DeviceDefault) GetRollout() string {
+	if x != nil {
+		return x.Rollout
+	}
+	return ""
+}
+
+func (x *DeviceDefault) GetApplies() bool {
+	if x != nil {
+		return x.Applies
+	}
+	return false
+}
+
 // What an MQTT bridge knows about a device's connection. It lags by a few seconds, or longer if many devices connect or
 // disconnect at the same time.
 type DeviceConnection struct {
@@ -1800,7 +1927,7 @@ type DeviceConnection struct {
 
 func (x *DeviceConnection) Reset() {
 	*x = DeviceConnection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +1939,7 @@ func (x *DeviceConnection) String() string {
 func (*DeviceConnection) ProtoMessage() {}
 
 func (x *DeviceConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +1952,7 @@ func (x *DeviceConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceConnection.ProtoReflect.Descriptor instead.
 func (*DeviceConnection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeviceConnection) GetState() string {
@@ -1879,7 +2006,7 @@ type DeviceSection struct {
 
 func (x *DeviceSection) Reset() {
 	*x = DeviceSection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +2018,7 @@ func (x *DeviceSection) String() string {
 func (*DeviceSection) ProtoMessage() {}
 
 func (x *DeviceSection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +2031,7 @@ func (x *DeviceSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSection.ProtoReflect.Descriptor instead.
 func (*DeviceSection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DeviceSection) GetJson() string {
@@ -1950,7 +2077,7 @@ type DeviceField struct {
 
 func (x *DeviceField) Reset() {
 	*x = DeviceField{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1962,7 +2089,7 @@ func (x *DeviceField) String() string {
 func (*DeviceField) ProtoMessage() {}
 
 func (x *DeviceField) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1975,7 +2102,7 @@ func (x *DeviceField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceField.ProtoReflect.Descriptor instead.
 func (*DeviceField) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeviceField) GetPath() string {
@@ -2034,7 +2161,7 @@ type DeviceSelection struct {
 
 func (x *DeviceSelection) Reset() {
 	*x = DeviceSelection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2046,7 +2173,7 @@ func (x *DeviceSelection) String() string {
 func (*DeviceSelection) ProtoMessage() {}
 
 func (x *DeviceSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2059,7 +2186,7 @@ func (x *DeviceSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSelection.ProtoReflect.Descriptor instead.
 func (*DeviceSelection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeviceSelection) GetPrefix() string {
@@ -2123,7 +2250,7 @@ type DevicesListRequest struct {
 
 func (x *DevicesListRequest) Reset() {
 	*x = DevicesListRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2262,7 @@ func (x *DevicesListRequest) String() string {
 func (*DevicesListRequest) ProtoMessage() {}
 
 func (x *DevicesListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2275,7 @@ func (x *DevicesListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesListRequest.ProtoReflect.Descriptor instead.
 func (*DevicesListRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DevicesListRequest) GetNamespace() string {
@@ -2224,7 +2351,7 @@ type DevicesListResponse struct {
 
 func (x *DevicesListResponse) Reset() {
 	*x = DevicesListResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2236,7 +2363,7 @@ func (x *DevicesListResponse) String() string {
 func (*DevicesListResponse) ProtoMessage() {}
 
 func (x *DevicesListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2249,7 +2376,7 @@ func (x *DevicesListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesListResponse.ProtoReflect.Descriptor instead.
 func (*DevicesListResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DevicesListResponse) GetDocuments() []*DeviceDocument {
@@ -2293,7 +2420,7 @@ type DeviceScan struct {
 
 func (x *DeviceScan) Reset() {
 	*x = DeviceScan{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2432,7 @@ func (x *DeviceScan) String() string {
 func (*DeviceScan) ProtoMessage() {}
 
 func (x *DeviceScan) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2445,7 @@ func (x *DeviceScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceScan.ProtoReflect.Descriptor instead.
 func (*DeviceScan) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeviceScan) GetDevices() uint64 {
@@ -2360,7 +2487,7 @@ type DevicesFindRequest struct {
 
 func (x *DevicesFindRequest) Reset() {
 	*x = DevicesFindRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2499,7 @@ func (x *DevicesFindRequest) String() string {
 func (*DevicesFindRequest) ProtoMessage() {}
 
 func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2512,7 @@ func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindRequest.ProtoReflect.Descriptor instead.
 func (*DevicesFindRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DevicesFindRequest) GetNamespace() string {
@@ -2457,7 +2584,7 @@ type DevicesFindResponse struct {
 
 func (x *DevicesFindResponse) Reset() {
 	*x = DevicesFindResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2596,7 @@ func (x *DevicesFindResponse) String() string {
 func (*DevicesFindResponse) ProtoMessage() {}
 
 func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2609,7 @@ func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindResponse.ProtoReflect.Descriptor instead.
 func (*DevicesFindResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DevicesFindResponse) GetDocuments() []*DeviceDocument {
@@ -2546,7 +2673,7 @@ type DeviceDoubt struct {
 
 func (x *DeviceDoubt) Reset() {
 	*x = DeviceDoubt{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2558,7 +2685,7 @@ func (x *DeviceDoubt) String() string {
 func (*DeviceDoubt) ProtoMessage() {}
 
 func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2571,7 +2698,7 @@ func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceDoubt.ProtoReflect.Descriptor instead.
 func (*DeviceDoubt) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeviceDoubt) GetAbout() string {
@@ -2631,7 +2758,7 @@ type DevicesCountRequest struct {
 
 func (x *DevicesCountRequest) Reset() {
 	*x = DevicesCountRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2643,7 +2770,7 @@ func (x *DevicesCountRequest) String() string {
 func (*DevicesCountRequest) ProtoMessage() {}
 
 func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2656,7 +2783,7 @@ func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountRequest.ProtoReflect.Descriptor instead.
 func (*DevicesCountRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DevicesCountRequest) GetNamespace() string {
@@ -2721,7 +2848,7 @@ type DevicesCountResponse struct {
 
 func (x *DevicesCountResponse) Reset() {
 	*x = DevicesCountResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2860,7 @@ func (x *DevicesCountResponse) String() string {
 func (*DevicesCountResponse) ProtoMessage() {}
 
 func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2873,7 @@ func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DevicesCountResponse) GetTotal() uint64 {
@@ -2806,7 +2933,7 @@ type DevicesWatchFleetRequest struct {
 
 func (x *DevicesWatchFleetRequest) Reset() {
 	*x = DevicesWatchFleetRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2818,7 +2945,7 @@ func (x *DevicesWatchFleetRequest) String() string {
 func (*DevicesWatchFleetRequest) ProtoMessage() {}
 
 func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2831,7 +2958,7 @@ func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DevicesWatchFleetRequest) GetNamespace() string {
@@ -2869,7 +2996,7 @@ type DevicesWatchFleetResponse struct {
 
 func (x *DevicesWatchFleetResponse) Reset() {
 	*x = DevicesWatchFleetResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2881,7 +3008,7 @@ func (x *DevicesWatchFleetResponse) String() string {
 func (*DevicesWatchFleetResponse) ProtoMessage() {}
 
 func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2894,7 +3021,7 @@ func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DevicesWatchFleetResponse) GetChanges() []*FleetChange {
@@ -2934,7 +3061,7 @@ type FleetChange struct {
 
 func (x *FleetChange) Reset() {
 	*x = FleetChange{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3073,7 @@ func (x *FleetChange) String() string {
 func (*FleetChange) ProtoMessage() {}
 
 func (x *FleetChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3086,7 @@ func (x *FleetChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FleetChange.ProtoReflect.Descriptor instead.
 func (*FleetChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FleetChange) GetDevice() string {
@@ -3038,7 +3165,7 @@ type DevicesSyncRequest struct {
 
 func (x *DevicesSyncRequest) Reset() {
 	*x = DevicesSyncRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3177,7 @@ func (x *DevicesSyncRequest) String() string {
 func (*DevicesSyncRequest) ProtoMessage() {}
 
 func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3190,7 @@ func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSyncRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DevicesSyncRequest) GetNamespace() string {
@@ -3151,7 +3278,7 @@ type DevicesSyncResponse struct {
 
 func (x *DevicesSyncResponse) Reset() {
 	*x = DevicesSyncResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3290,7 @@ func (x *DevicesSyncResponse) String() string {
 func (*DevicesSyncResponse) ProtoMessage() {}
 
 func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3303,7 @@ func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSyncResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DevicesSyncResponse) GetPatch() string {
@@ -3239,7 +3366,7 @@ type DevicesWatchRequest struct {
 
 func (x *DevicesWatchRequest) Reset() {
 	*x = DevicesWatchRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3251,7 +3378,7 @@ func (x *DevicesWatchRequest) String() string {
 func (*DevicesWatchRequest) ProtoMessage() {}
 
 func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3264,7 +3391,7 @@ func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DevicesWatchRequest) GetNamespace() string {
@@ -3324,7 +3451,7 @@ type DevicesWatchResponse struct {
 
 func (x *DevicesWatchResponse) Reset() {
 	*x = DevicesWatchResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3463,7 @@ func (x *DevicesWatchResponse) String() string {
 func (*DevicesWatchResponse) ProtoMessage() {}
 
 func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3476,7 @@ func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DevicesWatchResponse) GetPatch() string {
@@ -3426,7 +3553,7 @@ type DevicesDeleteRequest struct {
 
 func (x *DevicesDeleteRequest) Reset() {
 	*x = DevicesDeleteRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3438,7 +3565,7 @@ func (x *DevicesDeleteRequest) String() string {
 func (*DevicesDeleteRequest) ProtoMessage() {}
 
 func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3451,7 +3578,7 @@ func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteRequest.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DevicesDeleteRequest) GetNamespace() string {
@@ -3517,7 +3644,7 @@ type DevicesDeleteResponse struct {
 
 func (x *DevicesDeleteResponse) Reset() {
 	*x = DevicesDeleteResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3656,7 @@ func (x *DevicesDeleteResponse) String() string {
 func (*DevicesDeleteResponse) ProtoMessage() {}
 
 func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3669,7 @@ func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteResponse.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DevicesDeleteResponse) GetDeleted() bool {
@@ -3576,7 +3703,7 @@ type DevicesGetSchemaRequest struct {
 
 func (x *DevicesGetSchemaRequest) Reset() {
 	*x = DevicesGetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3715,7 @@ func (x *DevicesGetSchemaRequest) String() string {
 func (*DevicesGetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3728,7 @@ func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DevicesGetSchemaRequest) GetNamespace() string {
@@ -3621,7 +3748,7 @@ type DevicesGetSchemaResponse struct {
 
 func (x *DevicesGetSchemaResponse) Reset() {
 	*x = DevicesGetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3633,7 +3760,7 @@ func (x *DevicesGetSchemaResponse) String() string {
 func (*DevicesGetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[36]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3646,7 +3773,7 @@ func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{36}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DevicesGetSchemaResponse) GetSchema() string {
@@ -3669,7 +3796,7 @@ type DevicesSetSchemaRequest struct {
 
 func (x *DevicesSetSchemaRequest) Reset() {
 	*x = DevicesSetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +3808,7 @@ func (x *DevicesSetSchemaRequest) String() string {
 func (*DevicesSetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +3821,7 @@ func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{37}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DevicesSetSchemaRequest) GetNamespace() string {
@@ -3719,7 +3846,7 @@ type DevicesSetSchemaResponse struct {
 
 func (x *DevicesSetSchemaResponse) Reset() {
 	*x = DevicesSetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[38]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3731,7 +3858,7 @@ func (x *DevicesSetSchemaResponse) String() string {
 func (*DevicesSetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[38]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3744,7 +3871,7 @@ func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{38}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{39}
 }
 
 type DevicesCountResponse_Group struct {
@@ -3758,7 +3885,7 @@ type DevicesCountResponse_Group struct {
 
 func (x *DevicesCountResponse_Group) Reset() {
 	*x = DevicesCountResponse_Group{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[42]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3770,7 +3897,7 @@ func (x *DevicesCountResponse_Group) String() string {
 func (*DevicesCountResponse_Group) ProtoMessage() {}
 
 func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[42]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3783,7 +3910,7 @@ func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse_Group.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse_Group) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26, 0}
 }
 
 func (x *DevicesCountResponse_Group) GetValues() []string {
@@ -3804,7 +3931,7 @@ var File_holdfast_v1_devices_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
-	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\xc5\x05\n" +
+	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\xe6\x05\n" +
 	"\x14DevicesUpdateRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x18\n" +
@@ -3833,14 +3960,20 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"connection\x12\x1d\n" +
 	"\n" +
 	"with_token\x18\x13 \x01(\bR\twithToken\x12(\n" +
-	"\x03row\x18\x14 \x01(\v2\x16.holdfast.v1.DeviceRowR\x03rowB\x0e\n" +
+	"\x03row\x18\x14 \x01(\v2\x16.holdfast.v1.DeviceRowR\x03row\x12\x1f\n" +
+	"\vreset_paths\x18\x15 \x03(\tR\n" +
+	"resetPathsB\x0e\n" +
 	"\f_if_revisionB\r\n" +
-	"\v_if_version\"P\n" +
+	"\v_if_version\"\x8f\x01\n" +
 	"\tDeviceRow\x12\x1d\n" +
 	"\aversion\x18\x01 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x18\n" +
-	"\adesired\x18\x02 \x01(\tR\adesiredB\n" +
+	"\adesired\x18\x02 \x01(\tR\adesired\x12\x12\n" +
+	"\x04live\x18\x03 \x01(\bR\x04live\x12\x1d\n" +
+	"\arewinds\x18\x04 \x01(\x04H\x01R\arewinds\x88\x01\x01B\n" +
 	"\n" +
-	"\b_version\"\xa7\x03\n" +
+	"\b_versionB\n" +
+	"\n" +
+	"\b_rewinds\"\xa7\x03\n" +
 	"\x14DeviceConnectionNote\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x06R\x03run\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12!\n" +
@@ -3950,7 +4083,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x12DevicesGetResponse\x127\n" +
 	"\bdocument\x18\x01 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bdocument\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\fR\x05token\"\x96\x05\n" +
+	"\x05token\x18\x03 \x01(\fR\x05token\"\x84\x06\n" +
 	"\x0eDeviceDocument\x12\x16\n" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x124\n" +
 	"\adesired\x18\x02 \x01(\v2\x1a.holdfast.v1.DeviceSectionR\adesired\x126\n" +
@@ -3964,17 +4097,26 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x0fhidden_versions\x18\t \x01(\rR\x0ehiddenVersions\x12$\n" +
 	"\vrow_version\x18\n" +
 	" \x01(\x04H\x00R\n" +
-	"rowVersion\x88\x01\x01\x12\x1c\n" +
+	"rowVersion\x88\x01\x01\x12$\n" +
+	"\vrow_deleted\x18\v \x01(\bH\x01R\n" +
+	"rowDeleted\x88\x01\x01\x12\x1c\n" +
 	"\tunfetched\x18\x0f \x01(\bR\tunfetched\x12E\n" +
 	"\brollouts\x18\x10 \x03(\v2).holdfast.v1.DeviceDocument.RolloutsEntryR\brollouts\x12=\n" +
 	"\n" +
 	"connection\x18\x11 \x01(\v2\x1d.holdfast.v1.DeviceConnectionR\n" +
 	"connection\x12 \n" +
-	"\vunconfirmed\x18\x12 \x03(\tR\vunconfirmed\x1a;\n" +
+	"\vunconfirmed\x18\x12 \x03(\tR\vunconfirmed\x126\n" +
+	"\bdefaults\x18\x13 \x03(\v2\x1a.holdfast.v1.DeviceDefaultR\bdefaults\x1a;\n" +
 	"\rRolloutsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0e\n" +
-	"\f_row_version\"\xa0\x01\n" +
+	"\f_row_versionB\x0e\n" +
+	"\f_row_deleted\"m\n" +
+	"\rDeviceDefault\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\x12\x18\n" +
+	"\arollout\x18\x03 \x01(\tR\arollout\x12\x18\n" +
+	"\aapplies\x18\x04 \x01(\bR\aapplies\"\xa0\x01\n" +
 	"\x10DeviceConnection\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x04R\asinceMs\x12\x1a\n" +
@@ -4171,7 +4313,7 @@ func file_holdfast_v1_devices_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_holdfast_v1_devices_proto_goTypes = []any{
 	(DeviceConnectionEvent_Kind)(0),    // 0: holdfast.v1.DeviceConnectionEvent.Kind
 	(DevicesImportResponse_Result)(0),  // 1: holdfast.v1.DevicesImportResponse.Result
@@ -4192,35 +4334,36 @@ var file_holdfast_v1_devices_proto_goTypes = []any{
 	(*DevicesGetRequest)(nil),          // 16: holdfast.v1.DevicesGetRequest
 	(*DevicesGetResponse)(nil),         // 17: holdfast.v1.DevicesGetResponse
 	(*DeviceDocument)(nil),             // 18: holdfast.v1.DeviceDocument
-	(*DeviceConnection)(nil),           // 19: holdfast.v1.DeviceConnection
-	(*DeviceSection)(nil),              // 20: holdfast.v1.DeviceSection
-	(*DeviceField)(nil),                // 21: holdfast.v1.DeviceField
-	(*DeviceSelection)(nil),            // 22: holdfast.v1.DeviceSelection
-	(*DevicesListRequest)(nil),         // 23: holdfast.v1.DevicesListRequest
-	(*DevicesListResponse)(nil),        // 24: holdfast.v1.DevicesListResponse
-	(*DeviceScan)(nil),                 // 25: holdfast.v1.DeviceScan
-	(*DevicesFindRequest)(nil),         // 26: holdfast.v1.DevicesFindRequest
-	(*DevicesFindResponse)(nil),        // 27: holdfast.v1.DevicesFindResponse
-	(*DeviceDoubt)(nil),                // 28: holdfast.v1.DeviceDoubt
-	(*DevicesCountRequest)(nil),        // 29: holdfast.v1.DevicesCountRequest
-	(*DevicesCountResponse)(nil),       // 30: holdfast.v1.DevicesCountResponse
-	(*DevicesWatchFleetRequest)(nil),   // 31: holdfast.v1.DevicesWatchFleetRequest
-	(*DevicesWatchFleetResponse)(nil),  // 32: holdfast.v1.DevicesWatchFleetResponse
-	(*FleetChange)(nil),                // 33: holdfast.v1.FleetChange
-	(*DevicesSyncRequest)(nil),         // 34: holdfast.v1.DevicesSyncRequest
-	(*DevicesSyncResponse)(nil),        // 35: holdfast.v1.DevicesSyncResponse
-	(*DevicesWatchRequest)(nil),        // 36: holdfast.v1.DevicesWatchRequest
-	(*DevicesWatchResponse)(nil),       // 37: holdfast.v1.DevicesWatchResponse
-	(*DevicesDeleteRequest)(nil),       // 38: holdfast.v1.DevicesDeleteRequest
-	(*DevicesDeleteResponse)(nil),      // 39: holdfast.v1.DevicesDeleteResponse
-	(*DevicesGetSchemaRequest)(nil),    // 40: holdfast.v1.DevicesGetSchemaRequest
-	(*DevicesGetSchemaResponse)(nil),   // 41: holdfast.v1.DevicesGetSchemaResponse
-	(*DevicesSetSchemaRequest)(nil),    // 42: holdfast.v1.DevicesSetSchemaRequest
-	(*DevicesSetSchemaResponse)(nil),   // 43: holdfast.v1.DevicesSetSchemaResponse
-	nil,                                // 44: holdfast.v1.DeviceDocument.RolloutsEntry
-	nil,                                // 45: holdfast.v1.DeviceSelection.LabelsEntry
-	nil,                                // 46: holdfast.v1.DevicesListRequest.LabelsEntry
-	(*DevicesCountResponse_Group)(nil), // 47: holdfast.v1.DevicesCountResponse.Group
+	(*DeviceDefault)(nil),              // 19: holdfast.v1.DeviceDefault
+	(*DeviceConnection)(nil),           // 20: holdfast.v1.DeviceConnection
+	(*DeviceSection)(nil),              // 21: holdfast.v1.DeviceSection
+	(*DeviceField)(nil),                // 22: holdfast.v1.DeviceField
+	(*DeviceSelection)(nil),            // 23: holdfast.v1.DeviceSelection
+	(*DevicesListRequest)(nil),         // 24: holdfast.v1.DevicesListRequest
+	(*DevicesListResponse)(nil),        // 25: holdfast.v1.DevicesListResponse
+	(*DeviceScan)(nil),                 // 26: holdfast.v1.DeviceScan
+	(*DevicesFindRequest)(nil),         // 27: holdfast.v1.DevicesFindRequest
+	(*DevicesFindResponse)(nil),        // 28: holdfast.v1.DevicesFindResponse
+	(*DeviceDoubt)(nil),                // 29: holdfast.v1.DeviceDoubt
+	(*DevicesCountRequest)(nil),        // 30: holdfast.v1.DevicesCountRequest
+	(*DevicesCountResponse)(nil),       // 31: holdfast.v1.DevicesCountResponse
+	(*DevicesWatchFleetRequest)(nil),   // 32: holdfast.v1.DevicesWatchFleetRequest
+	(*DevicesWatchFleetResponse)(nil),  // 33: holdfast.v1.DevicesWatchFleetResponse
+	(*FleetChange)(nil),                // 34: holdfast.v1.FleetChange
+	(*DevicesSyncRequest)(nil),         // 35: holdfast.v1.DevicesSyncRequest
+	(*DevicesSyncResponse)(nil),        // 36: holdfast.v1.DevicesSyncResponse
+	(*DevicesWatchRequest)(nil),        // 37: holdfast.v1.DevicesWatchRequest
+	(*DevicesWatchResponse)(nil),       // 38: holdfast.v1.DevicesWatchResponse
+	(*DevicesDeleteRequest)(nil),       // 39: holdfast.v1.DevicesDeleteRequest
+	(*DevicesDeleteResponse)(nil),      // 40: holdfast.v1.DevicesDeleteResponse
+	(*DevicesGetSchemaRequest)(nil),    // 41: holdfast.v1.DevicesGetSchemaRequest
+	(*DevicesGetSchemaResponse)(nil),   // 42: holdfast.v1.DevicesGetSchemaResponse
+	(*DevicesSetSchemaRequest)(nil),    // 43: holdfast.v1.DevicesSetSchemaRequest
+	(*DevicesSetSchemaResponse)(nil),   // 44: holdfast.v1.DevicesSetSchemaResponse
+	nil,                                // 45: holdfast.v1.DeviceDocument.RolloutsEntry
+	nil,                                // 46: holdfast.v1.DeviceSelection.LabelsEntry
+	nil,                                // 47: holdfast.v1.DevicesListRequest.LabelsEntry
+	(*DevicesCountResponse_Group)(nil), // 48: holdfast.v1.DevicesCountResponse.Group
 }
 var file_holdfast_v1_devices_proto_depIdxs = []int32{
 	7,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
@@ -4236,57 +4379,58 @@ var file_holdfast_v1_devices_proto_depIdxs = []int32{
 	2,  // 10: holdfast.v1.DevicesGetRequest.level:type_name -> holdfast.v1.DevicesGetRequest.Level
 	3,  // 11: holdfast.v1.DevicesGetRequest.view:type_name -> holdfast.v1.DevicesGetRequest.View
 	18, // 12: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
-	20, // 13: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
-	20, // 14: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
-	20, // 15: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
-	44, // 16: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
-	19, // 17: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
-	21, // 18: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
-	45, // 19: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
-	46, // 20: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
-	18, // 21: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	25, // 22: holdfast.v1.DevicesListResponse.scan:type_name -> holdfast.v1.DeviceScan
-	22, // 23: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	18, // 24: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	28, // 25: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	25, // 26: holdfast.v1.DevicesFindResponse.scan:type_name -> holdfast.v1.DeviceScan
-	4,  // 27: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
-	22, // 28: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	47, // 29: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
-	28, // 30: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	25, // 31: holdfast.v1.DevicesCountResponse.scan:type_name -> holdfast.v1.DeviceScan
-	33, // 32: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
-	5,  // 33: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
-	16, // 34: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
-	11, // 35: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
-	23, // 36: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
-	26, // 37: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
-	29, // 38: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
-	31, // 39: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
-	34, // 40: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
-	36, // 41: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
-	38, // 42: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
-	14, // 43: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
-	40, // 44: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
-	42, // 45: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
-	9,  // 46: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
-	17, // 47: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
-	12, // 48: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
-	24, // 49: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
-	27, // 50: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
-	30, // 51: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
-	32, // 52: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
-	35, // 53: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
-	37, // 54: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
-	39, // 55: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
-	15, // 56: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
-	41, // 57: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
-	43, // 58: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
-	46, // [46:59] is the sub-list for method output_type
-	33, // [33:46] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	21, // 13: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
+	21, // 14: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
+	21, // 15: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
+	45, // 16: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
+	20, // 17: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
+	19, // 18: holdfast.v1.DeviceDocument.defaults:type_name -> holdfast.v1.DeviceDefault
+	22, // 19: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
+	46, // 20: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
+	47, // 21: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
+	18, // 22: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	26, // 23: holdfast.v1.DevicesListResponse.scan:type_name -> holdfast.v1.DeviceScan
+	23, // 24: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	18, // 25: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	29, // 26: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	26, // 27: holdfast.v1.DevicesFindResponse.scan:type_name -> holdfast.v1.DeviceScan
+	4,  // 28: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
+	23, // 29: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	48, // 30: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
+	29, // 31: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	26, // 32: holdfast.v1.DevicesCountResponse.scan:type_name -> holdfast.v1.DeviceScan
+	34, // 33: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
+	5,  // 34: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
+	16, // 35: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
+	11, // 36: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
+	24, // 37: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
+	27, // 38: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
+	30, // 39: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
+	32, // 40: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
+	35, // 41: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
+	37, // 42: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
+	39, // 43: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
+	14, // 44: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
+	41, // 45: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
+	43, // 46: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
+	9,  // 47: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
+	17, // 48: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
+	12, // 49: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
+	25, // 50: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
+	28, // 51: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
+	31, // 52: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
+	33, // 53: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
+	36, // 54: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
+	38, // 55: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
+	40, // 56: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
+	15, // 57: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
+	42, // 58: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
+	44, // 59: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
+	47, // [47:60] is the sub-list for method output_type
+	34, // [34:47] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_devices_proto_init() }
@@ -4298,14 +4442,14 @@ func file_holdfast_v1_devices_proto_init() {
 	file_holdfast_v1_devices_proto_msgTypes[1].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[2].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[13].OneofWrappers = []any{}
-	file_holdfast_v1_devices_proto_msgTypes[33].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_devices_proto_rawDesc), len(file_holdfast_v1_devices_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -66,8 +66,8 @@ type DevicesClient interface {
 	Update(ctx context.Context, in *DevicesUpdateRequest, opts ...grpc.CallOption) (*DevicesUpdateResponse, error)
 	// Reads a device's document. If it does not exist, the call succeeds and `document` is absent.
 	Get(ctx context.Context, in *DevicesGetRequest, opts ...grpc.CallOption) (*DevicesGetResponse, error)
-	// Lists who changed which field of a document, when, and from which value to which. The history covers the document's
-	// last 1000 writes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
+	// Lists who changed which field of a document, when, and from which value to which. The history covers each section's
+	// last 1000 changes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
 	// are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
 	// when the document has changed rather than in a polling loop.
 	History(ctx context.Context, in *DevicesHistoryRequest, opts ...grpc.CallOption) (*DevicesHistoryResponse, error)
@@ -288,8 +288,8 @@ type DevicesServer interface {
 	Update(context.Context, *DevicesUpdateRequest) (*DevicesUpdateResponse, error)
 	// Reads a device's document. If it does not exist, the call succeeds and `document` is absent.
 	Get(context.Context, *DevicesGetRequest) (*DevicesGetResponse, error)
-	// Lists who changed which field of a document, when, and from which value to which. The history covers the document's
-	// last 1000 writes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
+	// Lists who changed which field of a document, when, and from which value to which. The history covers each section's
+	// last 1000 changes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
 	// are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
 	// when the document has changed rather than in a polling loop.
 	History(context.Context, *DevicesHistoryRequest) (*DevicesHistoryResponse, error)

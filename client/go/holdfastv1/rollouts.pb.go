@@ -115,8 +115,8 @@ type RolloutPlan struct {
 	MaxFailuresPercent *float64 `protobuf:"fixed64,10,opt,name=max_failures_percent,json=maxFailuresPercent,proto3,oneof" json:"max_failures_percent,omitempty"`
 	// To be good, a device must also sync or report after the soak time, within the deadline.
 	HeardAgain bool `protobuf:"varint,11,opt,name=heard_again,json=heardAgain,proto3" json:"heard_again,omitempty"`
-	// Makes the values the defaults of a group: devices that match later get them too, and fields that someone has set are
-	// left alone. The selection may use only `prefix` and `labels`, and `desired` must not contain null.
+	// Makes the values the defaults of a group: devices that match later get them too, and a device's own values
+	// win. The selection may use only `prefix` and `labels`, and `desired` must not contain null.
 	Standing      bool `protobuf:"varint,12,opt,name=standing,proto3" json:"standing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -424,12 +424,15 @@ type RolloutDevice struct {
 	// succeeded   it is good with the new values
 	// failed      it is bad with the new values
 	// unchanged   it already reported the values before the rollout
-	// overridden  its fields were set by hand, or by another rollout
+	// overridden  it has values of its own, or those of another rollout, and its trial has not failed
 	// refused     the schema, a limit or a running rollout does not allow the write
 	// reverting   the change is taken back, and its deadline or soak time is running
 	// undone      it reports its earlier values again, or has never fetched the change
 	// kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
 	// left        it no longer matches a standing rollout, which is about to take its values back
+	// Two more are only for workers that ask for them. Such a device holds a place in a stage, but not the change:
+	// vacant      it has lost the change before it fetched it, or has returned to the group
+	// spent       it has lost a group's defaults after it had confirmed them, and has shown no sign of harm
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// Human-readable: why the device is not good.
 	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
@@ -1071,7 +1074,9 @@ type RolloutsSurveyResponse struct {
 	// For workers: the part of `counts` that the rollout has never written.
 	Unmarked map[string]uint64 `protobuf:"bytes,7,rep,name=unmarked,proto3" json:"unmarked,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can.
-	DueMs         uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
+	DueMs uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
+	// For workers, from feature level 8: how many of the examined devices hold a place in a stage.
+	Places        uint64 `protobuf:"varint,9,opt,name=places,proto3" json:"places,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1162,6 +1167,13 @@ func (x *RolloutsSurveyResponse) GetDueMs() uint64 {
 	return 0
 }
 
+func (x *RolloutsSurveyResponse) GetPlaces() uint64 {
+	if x != nil {
+		return x.Places
+	}
+	return 0
+}
+
 type RolloutsStepRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -1237,7 +1249,9 @@ type RolloutsStepResponse struct {
 	// How many of the step's devices were given the change, in this attempt or an earlier one. Deleted devices count too.
 	Given uint32 `protobuf:"varint,1,opt,name=given,proto3" json:"given,omitempty"`
 	// The step's devices by their outcome after the step.
-	Counts        map[string]uint64 `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Counts map[string]uint64 `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// How many of them have given up their place in a stage, in this attempt or an earlier one.
+	Freed         uint32 `protobuf:"varint,3,opt,name=freed,proto3" json:"freed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1284,6 +1298,13 @@ func (x *RolloutsStepResponse) GetCounts() map[string]uint64 {
 		return x.Counts
 	}
 	return nil
+}
+
+func (x *RolloutsStepResponse) GetFreed() uint32 {
+	if x != nil {
+		return x.Freed
+	}
+	return 0
 }
 
 var File_holdfast_v1_rollouts_proto protoreflect.FileDescriptor
@@ -1386,7 +1407,7 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\vonly_marked\x18\b \x01(\bR\n" +
 	"onlyMarked\x12\x18\n" +
 	"\adevices\x18\t \x03(\tR\adevicesB\v\n" +
-	"\t_rank_max\"\xcf\x03\n" +
+	"\t_rank_max\"\xe7\x03\n" +
 	"\x16RolloutsSurveyResponse\x124\n" +
 	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\x12G\n" +
 	"\x06counts\x18\x02 \x03(\v2/.holdfast.v1.RolloutsSurveyResponse.CountsEntryR\x06counts\x12\x12\n" +
@@ -1395,7 +1416,8 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\x04step\x18\x05 \x01(\x04R\x04step\x12\x19\n" +
 	"\bkept_bad\x18\x06 \x01(\x04R\akeptBad\x12M\n" +
 	"\bunmarked\x18\a \x03(\v21.holdfast.v1.RolloutsSurveyResponse.UnmarkedEntryR\bunmarked\x12\x15\n" +
-	"\x06due_ms\x18\b \x01(\x04R\x05dueMs\x1a9\n" +
+	"\x06due_ms\x18\b \x01(\x04R\x05dueMs\x12\x16\n" +
+	"\x06places\x18\t \x01(\x04R\x06places\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +
@@ -1406,10 +1428,11 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x12\n" +
-	"\x04step\x18\x04 \x01(\x04R\x04step\"\xae\x01\n" +
+	"\x04step\x18\x04 \x01(\x04R\x04step\"\xc4\x01\n" +
 	"\x14RolloutsStepResponse\x12\x14\n" +
 	"\x05given\x18\x01 \x01(\rR\x05given\x12E\n" +
-	"\x06counts\x18\x02 \x03(\v2-.holdfast.v1.RolloutsStepResponse.CountsEntryR\x06counts\x1a9\n" +
+	"\x06counts\x18\x02 \x03(\v2-.holdfast.v1.RolloutsStepResponse.CountsEntryR\x06counts\x12\x14\n" +
+	"\x05freed\x18\x03 \x01(\rR\x05freed\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x012\xe4\x03\n" +

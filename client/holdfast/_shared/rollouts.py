@@ -32,11 +32,20 @@ class Goal(StrEnum):
 
 
 class Action(StrEnum):
-    """What a rollout step does to a device. WITHDRAW is UNDO for devices that may have missed the change."""
+    """What a rollout step does to a device.
+
+    WITHDRAW is UNDO for what a device may have missed. REFILL frees the place of a VACANT or SPENT device,
+    or gives the change again to one that has returned to its group.
+    """
 
     GIVE = "give"
+    REFILL = "refill"
     WITHDRAW = "withdraw"
     UNDO = "undo"
+
+
+GIVING: Final = (Action.GIVE, Action.REFILL)
+"""The actions that only an active rollout may take."""
 
 
 class Outcome(StrEnum):
@@ -57,6 +66,8 @@ class Outcome(StrEnum):
     UNDONE = "undone"
     KEPT = "kept"
     LEFT = "left"
+    VACANT = "vacant"
+    SPENT = "spent"
 
 
 GOOD, BAD, UNKNOWN = "good", "bad", "unknown"

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
+from decimal import Decimal
 from functools import partial
 from typing import Any, Literal, Protocol, Self
 
@@ -15,11 +16,11 @@ from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterati
 from holdfast._process.home_loop import HomeLoop
 from holdfast._session.binding import Binding
 from holdfast._shared import system
-from holdfast._shared.documents import checks, patches
+from holdfast._shared.documents import checks, patches, rows
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.documents.walk import visit_all
-from holdfast._shared.protocol.argument_types import flag, invalid, text, whole, wrong_type
+from holdfast._shared.protocol.argument_types import flag, invalid, text, wrong_type
 from holdfast._shared.protocol.arguments import checked_bound, checked_level, checked_revision
 from holdfast.devices._fleet_watch import FleetWatch, Responses, nodes_part
 from holdfast.devices._listing import Listing, list_request, log_scan, pages_of, warn_of_patterns
@@ -37,7 +38,7 @@ from holdfast.devices._results import (
     device_of,
     updated_of,
 )
-from holdfast.errors import ClientUnusableError, MethodNotSupportedError
+from holdfast.errors import ClientUnusableError, InvalidError, MethodNotSupportedError
 from holdfast.keys import KeyRange
 from holdfast.types import Level
 from holdfast.v1 import devices_pb2 as pb
@@ -112,7 +113,8 @@ class Devices:
     ```
 
     A document has three sections: `desired`, `reported` and `labels`. You change a section with a patch,
-    which is a dict. Nested dicts are merged, None deletes a field, and any other value replaces it.
+    which is a dict. Nested dicts are merged, None deletes a field, and any other value replaces it. A
+    `Decimal` is stored as a number.
 
     The client's namespace must not evict keys. The methods raise the same errors as `Client`, and
     `InvalidError.field` is a path such as `"desired/net/mtu"`.
@@ -132,7 +134,8 @@ class Devices:
         resend: bool = False,
         if_revision: int | None = None,
         if_version: int | None = None,
-        row_version: int | None = None,
+        row_version: str | float | Decimal | None = None,
+        live: bool = False,
         timeout_s: float | None = None,
     ) -> Updated:
         """Atomically patches sections of a device's document, and creates the document if necessary.
@@ -148,9 +151,12 @@ class Devices:
             resend: Send all fields in `desired` to the device again, whatever it reports.
             if_revision: Update only if this is the highest revision of the given sections.
             if_version: Update only if the document has this version. Pass 0 if the document must not exist.
-            row_version: Declares that `desired` is this version of a database row. It replaces the whole
-                section unless the document has a newer row version. For a deleted row, pass `{}` as
-                `desired`. Requires feature level 7.
+            row_version: Declares that `desired` is this version of a database row. It replaces the device's
+                own values, and `labels`, if given, replace all labels, unless the document has a newer row
+                version. For a deleted row, pass `{}` as `desired`. Requires feature level 7, and 8 with
+                `labels`.
+            live: With `row_version`: the row exists although `desired` is empty, so the device gets the
+                defaults of its groups.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -174,8 +180,50 @@ class Devices:
             first_attempt=True,
         )
         if row_version is not None:
-            _make_row(request, row_version)
+            _make_row(request, row_version, flag(live, "live"))
+        elif live:
+            raise invalid("live", "describes a row: give row_version too")
         return updated_of(await self._call(request, timeout_s))
+
+    async def reset(
+        self,
+        device: str,
+        paths: str | Iterable[str],
+        *,
+        if_revision: int | None = None,
+        if_version: int | None = None,
+        timeout_s: float | None = None,
+    ) -> Updated:
+        """Removes a device's own values, so that each field has its group's default, or disappears.
+
+        It also ends an unset, which keeps a default away. Requires feature level 8.
+
+        Args:
+            device: The device's name.
+            paths: One or more fields or objects of `desired`, such as `"net/mtu"`.
+            if_revision: Reset only if the `desired` section has this revision.
+            if_version: Reset only if the document has this version.
+            timeout_s: Overrides the client's timeout.
+
+        Raises:
+            ConditionFailedError: `if_revision` or `if_version` did not match.
+            InvalidError: The new settings would violate the namespace's schema.
+        """
+        if not (names := texts_of(paths, "paths")):
+            raise invalid("paths", "is empty: name a field, such as net/mtu")
+        request = pb.DevicesUpdateRequest(
+            device=text(device, "device"),
+            reset_paths=names,
+            if_revision=_revision(if_revision),
+            if_version=_version(if_version),
+            first_attempt=True,
+        )
+        try:
+            return updated_of(await self._call(request, timeout_s))
+        except InvalidError as refusal:
+            if "unless reported or labels" in refusal.message:  # an older node sees an update without a patch
+                raise checks.unfinished_upgrade("reset", 8) from None
+            raise
 
     async def get(
         self,
@@ -461,18 +509,19 @@ def _get_request(device: str, level: Level | None, bound_ms: int | None, fetch: 
     return request
 
 
-def _make_row(request: pb.DevicesUpdateRequest, version: int) -> None:
-    """Turns an update request into a versioned row update, by moving `desired` into `row`.
-
-    No patch may remain, because an older node would apply it and ignore the row.
-    """
-    if request.reported or request.labels or request.replace_paths:
-        raise invalid("row_version", "cannot be combined with reported, labels or paths to replace")
+def _make_row(request: pb.DevicesUpdateRequest, version: object, is_live: bool) -> None:
+    """Turns an update request into a versioned row update, by moving `desired` into `row`."""
+    if request.reported or request.replace_paths:
+        raise invalid("row_version", "cannot be combined with reported or paths to replace")
     if not request.desired:
         raise invalid("desired", "is required with row_version: for a deleted row, give {}")
-    if not 0 <= (number := whole(version, "row_version")) < 1 << 64:
-        raise invalid("row_version", f"must be 0 to 2^64 - 1, not {number}")
-    request.row.version, request.row.desired, request.desired = number, request.desired, ""
+    row = request.row
+    row.version, row.desired, row.live, request.desired = (
+        rows.version_of(version),
+        request.desired,
+        is_live,
+        "",
+    )
 
 
 def _json(given: object, section: str) -> str:
@@ -527,6 +576,7 @@ class BlockingDevices(Adapter[Devices]):
         super().__init__(client._thread, client._inner.devices, client)
 
     update = blocking(Devices.update)
+    reset = blocking(Devices.reset)
     get = blocking(Devices.get)
     get_desired = blocking(Devices.get_desired)
     sync = blocking(Devices.sync)

@@ -54,7 +54,8 @@ class FakeDevices:
     It implements `_client.Service` and `store.Store`.
     """
 
-    has_queues = has_connections = has_trials = has_tombstones = has_rows = has_answers = may_read_all = True
+    has_queues = has_connections = has_trials = has_tombstones = has_rows = may_read_all = True
+    has_answers = has_defaults = True
     searches_at_shards = judges_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     home = Home(0)
@@ -73,6 +74,8 @@ class FakeDevices:
         name = _NAMES.get(method, method.lower())
         if method == "Get" and request.view == request.VIEW_DESIRED:
             name = "get_desired"
+        elif method == "Update" and request.reset_paths:
+            name = "reset"
         await asyncio.sleep(0)
         with self._backend.calling("devices." + name):
             response = await methods.UNARY[method](self, request)

@@ -6,7 +6,8 @@ import copy
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Self
+from types import MappingProxyType
+from typing import Any, NamedTuple, Self
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.section import Stamp
@@ -84,14 +85,31 @@ class Connection:
     rejection_ms: int | None = None
 
 
-class _FromRow(_Aged):
-    """A mixin that adds the `row_version` attribute to a result without making it a dataclass field."""
+class Default(NamedTuple):
+    """The value that a group gives a field of one device.
+
+    Attributes:
+        value: The default.
+        rollout: The name of the group's standing rollout.
+        applies: False if the device has a value of its own, or the field was unset.
+    """
+
+    value: Any
+    rollout: str
+    applies: bool
+
+
+class _Sourced(_Aged):
+    """A mixin that says where settings come from, in attributes that are not dataclass fields."""
 
     row_version: int | None = None
+    row_deleted: bool | None = None
+    rollouts: Mapping[str, str] = MappingProxyType({})
+    defaults: Mapping[str, Default] = MappingProxyType({})
 
 
 @dataclass(frozen=True)
-class Device(_FromRow):
+class Device(_Sourced):
     """A device's document. Times are Unix times in milliseconds.
 
     Attributes:
@@ -106,6 +124,10 @@ class Device(_FromRow):
         version (int): The document's version, for use as `if_version`. It increases by 1 with each change,
             and jumps after a restore or a copy.
         row_version (int | None): The highest `row_version` of any update, or None if no update had one.
+        row_deleted (bool | None): If the latest row had no settings, whether it was deleted or is live.
+        rollouts (Mapping[str, str]): The rollout that has set a field, by JSON Pointer. Other settings are
+            the device's own. `Devices.list` fills this and `defaults` in only with `stamps=True`.
+        defaults (Mapping[str, Default]): The defaults of the device's groups, by JSON Pointer.
         age_ms (int): How stale the document may be if it came from a mirror, or 0 if it came from the
             primary.
         unfetched (bool): Whether a rollout is waiting for the device to fetch its settings.
@@ -217,6 +239,14 @@ def device_of(message: Any, age_ms: int) -> Device:
     )._aged(age_ms, message.version)
     if message.HasField("row_version"):
         object.__setattr__(device, "row_version", message.row_version)
+    if message.HasField("row_deleted"):
+        object.__setattr__(device, "row_deleted", message.row_deleted)
+    if message.rollouts:
+        object.__setattr__(device, "rollouts", dict(message.rollouts))
+    if defaults := {
+        it.path: Default(json.loads(it.value), it.rollout, it.applies) for it in message.defaults
+    }:
+        object.__setattr__(device, "defaults", defaults)
     if message.unfetched:
         object.__setattr__(device, "unfetched", True)
     if message.unconfirmed:

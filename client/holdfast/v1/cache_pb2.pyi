@@ -2382,8 +2382,13 @@ class HistoryRequest(_message.Message):
 
     KEY_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
+    DEVICE_SECTION_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     """The maximum number of changes, at most 1000. Default: 20."""
+    device_section: _builtins.str
+    """For a device's document: leaves out the writes that have not changed this section, which is "desired", "reported" or
+    "labels". Nodes of 0.6.0 and earlier ignore it.
+    """
     @_builtins.property
     def key(self) -> Global___Key:
         """The key whose changes to list. Required."""
@@ -2393,10 +2398,11 @@ class HistoryRequest(_message.Message):
         *,
         key: Global___Key | None = ...,
         limit: _builtins.int = ...,
+        device_section: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "limit", b"limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device_section", b"device_section", "key", b"key", "limit", b"limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2940,19 +2946,23 @@ class DeviceStepResult(_message.Message):
 
     GIVEN_FIELD_NUMBER: _builtins.int
     OUTCOME_FIELD_NUMBER: _builtins.int
+    FREED_FIELD_NUMBER: _builtins.int
     given: _builtins.bool
     """Whether it counts as `given`."""
     outcome: _builtins.str
     """As in RolloutDevice. Empty if the rollout has nothing to do with the device."""
+    freed: _builtins.bool
+    """Whether it counts as `freed`."""
     def __init__(
         self,
         *,
         given: _builtins.bool = ...,
         outcome: _builtins.str = ...,
+        freed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["given", b"given", "outcome", b"outcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["freed", b"freed", "given", b"given", "outcome", b"outcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -136,6 +136,10 @@ class DeviceRecord(_message.Message):
         RESTORED_FIELD_NUMBER: _builtins.int
         RESTORED_MS_FIELD_NUMBER: _builtins.int
         TRIAL_FIELD_NUMBER: _builtins.int
+        COVERED_FIELD_NUMBER: _builtins.int
+        KNOWS_UNSETS_FIELD_NUMBER: _builtins.int
+        OWED_MS_FIELD_NUMBER: _builtins.int
+        HAD_CONFIRMED_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """A hash of the job's id."""
         name: _builtins.str
@@ -149,6 +153,7 @@ class DeviceRecord(_message.Message):
         unchanged: _builtins.bool
         """The device had or reported the values before, so it proves nothing about them."""
         given_ms: _builtins.int
+        """Absent if the device holds no place in the rollout's stages."""
         fetched_ms: _builtins.int
         answered: _builtins.bool
         """The device was heard after it had fetched the values."""
@@ -159,6 +164,16 @@ class DeviceRecord(_message.Message):
         restored: _builtins.str
         """A JSON array with [path, value, is_fallback] for each field that was taken back after the device had fetched it."""
         restored_ms: _builtins.int
+        covered: _builtins.str
+        """Level 8. A JSON array with [path, value] for each default that does not apply, because the device has its own."""
+        knows_unsets: _builtins.bool
+        """Level 8. If false, a default that `fields` and `desired` both lack may have been unset for this device."""
+        owed_ms: _builtins.int
+        """Level 8. The device left the group while silence would have made it bad, and has not been heard since. Its
+        deadline is measured from this time.
+        """
+        had_confirmed: _builtins.bool
+        """Level 8. The device had confirmed the defaults when it last lost some, to own values or by leaving the group."""
         @_builtins.property
         def trial(self) -> Global___DeviceRecord.Trial:
             """The trial of the rollout's values or, after an undo, of the restored values. Absent if they were written below
@@ -183,19 +198,27 @@ class DeviceRecord(_message.Message):
             restored: _builtins.str = ...,
             restored_ms: _builtins.int = ...,
             trial: Global___DeviceRecord.Trial | None = ...,
+            covered: _builtins.str = ...,
+            knows_unsets: _builtins.bool = ...,
+            owed_ms: _builtins.int | None = ...,
+            had_confirmed: _builtins.bool = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "trial", b"trial"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "owed_ms", b"owed_ms", "trial", b"trial"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "answered", b"answered", "covered", b"covered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "had_confirmed", b"had_confirmed", "id", b"id", "knows_unsets", b"knows_unsets", "listen_ms", b"listen_ms", "name", b"name", "owed_ms", b"owed_ms", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
         _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015
         _WhichOneofReturnType__given_ms: _TypeAlias = _typing.Literal["given_ms"]  # noqa: Y015
         _WhichOneofArgType__given_ms: _TypeAlias = _typing.Literal["_given_ms", b"_given_ms"]  # noqa: Y015
+        _WhichOneofReturnType__owed_ms: _TypeAlias = _typing.Literal["owed_ms"]  # noqa: Y015
+        _WhichOneofArgType__owed_ms: _TypeAlias = _typing.Literal["_owed_ms", b"_owed_ms"]  # noqa: Y015
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__fetched_ms) -> _WhichOneofReturnType__fetched_ms | None: ...
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__given_ms) -> _WhichOneofReturnType__given_ms | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__owed_ms) -> _WhichOneofReturnType__owed_ms | None: ...
 
     @_typing.final
     class Trial(_message.Message):
@@ -369,6 +392,8 @@ class DeviceRecord(_message.Message):
     UNSENT_REVISIONS_FIELD_NUMBER: _builtins.int
     INTENTS_FIELD_NUMBER: _builtins.int
     STAYS_PLAIN_FIELD_NUMBER: _builtins.int
+    ROW_DELETED_FIELD_NUMBER: _builtins.int
+    ROW_HAS_LABELS_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
@@ -395,6 +420,10 @@ class DeviceRecord(_message.Message):
     """Level 7. `desired` began as unknown and has only been patched, so the device may have settings that it lacks."""
     stays_plain: _builtins.bool
     """Level 7. It is never deflated, because the nodes compress it better with their dictionaries."""
+    row_deleted: _builtins.bool
+    """Level 8. Present if the latest row had no settings: whether it stands for a deleted row. See rows.py."""
+    row_has_labels: _builtins.bool
+    """Level 8. The latest row brought labels, so they were equal to the row's at `row_revision`."""
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -443,19 +472,25 @@ class DeviceRecord(_message.Message):
         unsent_revisions: _abc.Iterable[_builtins.int] | None = ...,
         intents: Global___DeviceRecord.Intents | None = ...,
         stays_plain: _builtins.bool = ...,
+        row_deleted: _builtins.bool | None = ...,
+        row_has_labels: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "intents", b"intents", "labels", b"labels", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "intents", b"intents", "labels", b"labels", "reported", b"reported", "row_deleted", b"row_deleted", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "stays_plain", b"stays_plain", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_deleted", b"row_deleted", "row_has_labels", b"row_has_labels", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "stays_plain", b"stays_plain", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015
+    _WhichOneofReturnType__row_deleted: _TypeAlias = _typing.Literal["row_deleted"]  # noqa: Y015
+    _WhichOneofArgType__row_deleted: _TypeAlias = _typing.Literal["_row_deleted", b"_row_deleted"]  # noqa: Y015
     _WhichOneofReturnType__row_revision: _TypeAlias = _typing.Literal["row_revision"]  # noqa: Y015
     _WhichOneofArgType__row_revision: _TypeAlias = _typing.Literal["_row_revision", b"_row_revision"]  # noqa: Y015
     _WhichOneofReturnType__row_version: _TypeAlias = _typing.Literal["row_version"]  # noqa: Y015
     _WhichOneofArgType__row_version: _TypeAlias = _typing.Literal["_row_version", b"_row_version"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__heard_ms) -> _WhichOneofReturnType__heard_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__row_deleted) -> _WhichOneofReturnType__row_deleted | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__row_revision) -> _WhichOneofReturnType__row_revision | None: ...
     @_typing.overload

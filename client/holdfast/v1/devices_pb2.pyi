@@ -43,6 +43,7 @@ class DevicesUpdateRequest(_message.Message):
     CONNECTION_FIELD_NUMBER: _builtins.int
     WITH_TOKEN_FIELD_NUMBER: _builtins.int
     ROW_FIELD_NUMBER: _builtins.int
+    RESET_PATHS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     device: _builtins.str
@@ -119,8 +120,18 @@ class DevicesUpdateRequest(_message.Message):
 
     @_builtins.property
     def row(self) -> Global___DeviceRow:
-        """Replaces all of `desired` with a row of your database, unless the document has a newer version of that row. Send it
-        without any patch. A device may not set it. Needs feature level 7; earlier nodes refuse the update.
+        """Replaces the device's own values with a row of your database, unless the document has a newer version of that row.
+        A device may not set it. Needs feature level 7; earlier nodes refuse the update. From feature level 8, the defaults
+        of the device's groups apply to the fields that the row lacks, and `labels` may be given: they then belong to the
+        row, and replace all labels. Send no other patch.
+        """
+
+    @_builtins.property
+    def reset_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Removes the device's own values at these paths, such as "net/mtu", and forgets that they were unset. Each field then
+        has its group's default, or disappears. A path is a JSON Pointer into `desired`, whose first slash may be left out.
+        At most 1000 paths. Send them without any patch. A device may not set them. Needs feature level 8; earlier nodes
+        refuse the update.
         """
 
     def __init__(
@@ -146,10 +157,11 @@ class DevicesUpdateRequest(_message.Message):
         connection: Global___DeviceConnectionNote | None = ...,
         with_token: _builtins.bool = ...,
         row: Global___DeviceRow | None = ...,
+        reset_paths: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "if_revision", b"if_revision", "if_version", b"if_version", "row", b"row"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "row", b"row", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents", "with_token", b"with_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "reset_paths", b"reset_paths", "row", b"row", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -170,22 +182,40 @@ class DeviceRow(_message.Message):
 
     VERSION_FIELD_NUMBER: _builtins.int
     DESIRED_FIELD_NUMBER: _builtins.int
+    LIVE_FIELD_NUMBER: _builtins.int
+    REWINDS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """A number that rises with each change of the row, including its deletion and a later insert. Required."""
     desired: _builtins.str
-    """All settings, as a JSON object. For a deleted row, send "{}". Required."""
+    """All of the device's own values, as a JSON object. "{}" stands for a deleted row, which gets no default or rollout.
+    Required. From feature level 8 you can send patches in its place, which are then applied like those of any update,
+    but on the row's terms: they store its version, and a newer row supersedes them.
+    """
+    live: _builtins.bool
+    """Set this if the row exists although `desired` is "{}", so that the device gets the defaults of its groups."""
+    rewinds: _builtins.int
+    """For a database that was restored, so that its versions went back: the row also applies if the document has exactly
+    this newer version. Needs feature level 8; below it, the row is superseded.
+    """
     def __init__(
         self,
         *,
         version: _builtins.int | None = ...,
         desired: _builtins.str = ...,
+        live: _builtins.bool = ...,
+        rewinds: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "version", b"version"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_rewinds", b"_rewinds", "_version", b"_version", "rewinds", b"rewinds", "version", b"version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "desired", b"desired", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rewinds", b"_rewinds", "_version", b"_version", "desired", b"desired", "live", b"live", "rewinds", b"rewinds", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__rewinds: _TypeAlias = _typing.Literal["rewinds"]  # noqa: Y015
+    _WhichOneofArgType__rewinds: _TypeAlias = _typing.Literal["_rewinds", b"_rewinds"]  # noqa: Y015
     _WhichOneofReturnType__version: _TypeAlias = _typing.Literal["version"]  # noqa: Y015
     _WhichOneofArgType__version: _TypeAlias = _typing.Literal["_version", b"_version"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__rewinds) -> _WhichOneofReturnType__rewinds | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__version) -> _WhichOneofReturnType__version | None: ...
 
 Global___DeviceRow: _TypeAlias = DeviceRow  # noqa: Y015
@@ -574,7 +604,7 @@ class DevicesImportRequest(_message.Message):
         """The document to store. Only these parts are used: each section's `json`, the `path` and `time_ms` of its `fields`,
         and `version`. A time applies to all fields at or below its path, where "" is the whole section, and fields without
         a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1.
-        `row_version` is stored too, and needs feature level 7.
+        With `row_version`, which needs feature level 7, `desired` is a row as in DeviceRow, and `row_deleted` is used too.
         """
 
     def __init__(
@@ -615,7 +645,7 @@ class DevicesImportResponse(_message.Message):
         RESULT_UNCHANGED: DevicesImportResponse._Result.ValueType  # 3
         """The document already has the same values and, if you set `overwrite`, at least the same version."""
         RESULT_KEPT: DevicesImportResponse._Result.ValueType  # 4
-        """The document exists with different values, and was kept because `overwrite` is not set."""
+        """The document exists with different values, and was kept: `overwrite` is not set, or it has a newer row version."""
 
     class Result(_Result, metaclass=_ResultEnumTypeWrapper): ...
     RESULT_UNSPECIFIED: DevicesImportResponse.Result.ValueType  # 0
@@ -626,7 +656,7 @@ class DevicesImportResponse(_message.Message):
     RESULT_UNCHANGED: DevicesImportResponse.Result.ValueType  # 3
     """The document already has the same values and, if you set `overwrite`, at least the same version."""
     RESULT_KEPT: DevicesImportResponse.Result.ValueType  # 4
-    """The document exists with different values, and was kept because `overwrite` is not set."""
+    """The document exists with different values, and was kept: `overwrite` is not set, or it has a newer row version."""
 
     RESULT_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
@@ -683,7 +713,7 @@ class DevicesGetRequest(_message.Message):
         VIEW_DESIRED: DevicesGetRequest._View.ValueType  # 1
         """Only `device`, `desired` without its `fields`, `version`, `row_version` and `created_ms`. This is the fastest."""
         VIEW_VALUES: DevicesGetRequest._View.ValueType  # 2
-        """Everything but `fields`, `rollouts` and `connection`."""
+        """Everything but `fields`, `rollouts`, `defaults` and `connection`."""
 
     class View(_View, metaclass=_ViewEnumTypeWrapper):
         """Which parts of the document to return. Nodes of 0.5.0 and earlier always return all of them."""
@@ -693,7 +723,7 @@ class DevicesGetRequest(_message.Message):
     VIEW_DESIRED: DevicesGetRequest.View.ValueType  # 1
     """Only `device`, `desired` without its `fields`, `version`, `row_version` and `created_ms`. This is the fastest."""
     VIEW_VALUES: DevicesGetRequest.View.ValueType  # 2
-    """Everything but `fields`, `rollouts` and `connection`."""
+    """Everything but `fields`, `rollouts`, `defaults` and `connection`."""
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     DEVICE_FIELD_NUMBER: _builtins.int
@@ -811,10 +841,12 @@ class DeviceDocument(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     HIDDEN_VERSIONS_FIELD_NUMBER: _builtins.int
     ROW_VERSION_FIELD_NUMBER: _builtins.int
+    ROW_DELETED_FIELD_NUMBER: _builtins.int
     UNFETCHED_FIELD_NUMBER: _builtins.int
     ROLLOUTS_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
     UNCONFIRMED_FIELD_NUMBER: _builtins.int
+    DEFAULTS_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     """The device's name."""
     delta: _builtins.str
@@ -840,6 +872,8 @@ class DeviceDocument(_message.Message):
     """The number of versions that changed only labels. MQTT devices see `version` minus this number."""
     row_version: _builtins.int
     """The highest DeviceRow.version that the document has received. Absent if it has received none."""
+    row_deleted: _builtins.bool
+    """Present if the latest row had no settings: true if it was deleted, and false if it is live. Not in VIEW_DESIRED."""
     unfetched: _builtins.bool
     """True if a rollout is waiting for the device to fetch its settings."""
     @_builtins.property
@@ -873,6 +907,12 @@ class DeviceDocument(_message.Message):
         deleted a value that the device may still be using, or the device went down after it reported the value.
         """
 
+    @_builtins.property
+    def defaults(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDefault]:
+        """The defaults that the device has from its groups, including those that do not apply. A desired field that is neither
+        here nor in `rollouts` is the device's own. Returned whenever `rollouts` is.
+        """
+
     def __init__(
         self,
         *,
@@ -886,20 +926,61 @@ class DeviceDocument(_message.Message):
         version: _builtins.int = ...,
         hidden_versions: _builtins.int = ...,
         row_version: _builtins.int | None = ...,
+        row_deleted: _builtins.bool | None = ...,
         unfetched: _builtins.bool = ...,
         rollouts: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         connection: Global___DeviceConnection | None = ...,
         unconfirmed: _abc.Iterable[_builtins.str] | None = ...,
+        defaults: _abc.Iterable[Global___DeviceDefault] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "labels", b"labels", "reported", b"reported", "row_version", b"row_version"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_row_deleted", b"_row_deleted", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "labels", b"labels", "reported", b"reported", "row_deleted", b"row_deleted", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "row_version", b"row_version", "unconfirmed", b"unconfirmed", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_row_deleted", b"_row_deleted", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "defaults", b"defaults", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "row_deleted", b"row_deleted", "row_version", b"row_version", "unconfirmed", b"unconfirmed", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__row_deleted: _TypeAlias = _typing.Literal["row_deleted"]  # noqa: Y015
+    _WhichOneofArgType__row_deleted: _TypeAlias = _typing.Literal["_row_deleted", b"_row_deleted"]  # noqa: Y015
     _WhichOneofReturnType__row_version: _TypeAlias = _typing.Literal["row_version"]  # noqa: Y015
     _WhichOneofArgType__row_version: _TypeAlias = _typing.Literal["_row_version", b"_row_version"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__row_deleted) -> _WhichOneofReturnType__row_deleted | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__row_version) -> _WhichOneofReturnType__row_version | None: ...
 
 Global___DeviceDocument: _TypeAlias = DeviceDocument  # noqa: Y015
+
+@_typing.final
+class DeviceDefault(_message.Message):
+    """The value that a standing rollout gives a field of one device."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    ROLLOUT_FIELD_NUMBER: _builtins.int
+    APPLIES_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
+    """A JSON Pointer into `desired`."""
+    value: _builtins.str
+    """The value as JSON."""
+    rollout: _builtins.str
+    """The name of the standing rollout."""
+    applies: _builtins.bool
+    """False if the device has a value of its own, or the field was unset. A reset then makes the default apply."""
+    def __init__(
+        self,
+        *,
+        path: _builtins.str = ...,
+        value: _builtins.str = ...,
+        rollout: _builtins.str = ...,
+        applies: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applies", b"applies", "path", b"path", "rollout", b"rollout", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceDefault: _TypeAlias = DeviceDefault  # noqa: Y015
 
 @_typing.final
 class DeviceConnection(_message.Message):

@@ -166,8 +166,8 @@ class DevicesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def History(self, request, context):
-        """Lists who changed which field of a document, when, and from which value to which. The history covers the document's
-        last 1000 writes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
+        """Lists who changed which field of a document, when, and from which value to which. The history covers each section's
+        last 1000 changes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
         are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
         when the document has changed rather than in a polling loop.
         """

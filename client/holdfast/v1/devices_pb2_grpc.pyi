@@ -59,8 +59,8 @@ class DevicesStub:
     Get: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetRequest, _devices_pb2.DevicesGetResponse]
     """Reads a device's document. If it does not exist, the call succeeds and `document` is absent."""
     History: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesHistoryRequest, _devices_pb2.DevicesHistoryResponse]
-    """Lists who changed which field of a document, when, and from which value to which. The history covers the document's
-    last 1000 writes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
+    """Lists who changed which field of a document, when, and from which value to which. The history covers each section's
+    last 1000 changes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
     are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
     when the document has changed rather than in a polling loop.
     """
@@ -130,8 +130,8 @@ class DevicesAsyncStub(DevicesStub):
     Get: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetRequest, _devices_pb2.DevicesGetResponse]  # type: ignore[assignment]
     """Reads a device's document. If it does not exist, the call succeeds and `document` is absent."""
     History: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesHistoryRequest, _devices_pb2.DevicesHistoryResponse]  # type: ignore[assignment]
-    """Lists who changed which field of a document, when, and from which value to which. The history covers the document's
-    last 1000 writes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
+    """Lists who changed which field of a document, when, and from which value to which. The history covers each section's
+    last 1000 changes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
     are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
     when the document has changed rather than in a polling loop.
     """
@@ -216,8 +216,8 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
         request: _devices_pb2.DevicesHistoryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_devices_pb2.DevicesHistoryResponse, _abc.Awaitable[_devices_pb2.DevicesHistoryResponse]]:
-        """Lists who changed which field of a document, when, and from which value to which. The history covers the document's
-        last 1000 writes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
+        """Lists who changed which field of a document, when, and from which value to which. The history covers each section's
+        last 1000 changes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
         are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
         when the document has changed rather than in a polling loop.
         """

@@ -63,8 +63,8 @@ class RolloutPlan(_message.Message):
     heard_again: _builtins.bool
     """To be good, a device must also sync or report after the soak time, within the deadline."""
     standing: _builtins.bool
-    """Makes the values the defaults of a group: devices that match later get them too, and fields that someone has set are
-    left alone. The selection may use only `prefix` and `labels`, and `desired` must not contain null.
+    """Makes the values the defaults of a group: devices that match later get them too, and a device's own values
+    win. The selection may use only `prefix` and `labels`, and `desired` must not contain null.
     """
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
@@ -250,12 +250,15 @@ class RolloutDevice(_message.Message):
     succeeded   it is good with the new values
     failed      it is bad with the new values
     unchanged   it already reported the values before the rollout
-    overridden  its fields were set by hand, or by another rollout
+    overridden  it has values of its own, or those of another rollout, and its trial has not failed
     refused     the schema, a limit or a running rollout does not allow the write
     reverting   the change is taken back, and its deadline or soak time is running
     undone      it reports its earlier values again, or has never fetched the change
     kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
     left        it no longer matches a standing rollout, which is about to take its values back
+    Two more are only for workers that ask for them. Such a device holds a place in a stage, but not the change:
+    vacant      it has lost the change before it fetched it, or has returned to the group
+    spent       it has lost a group's defaults after it had confirmed them, and has shown no sign of harm
     """
     detail: _builtins.str
     """Human-readable: why the device is not good."""
@@ -621,6 +624,7 @@ class RolloutsSurveyResponse(_message.Message):
     KEPT_BAD_FIELD_NUMBER: _builtins.int
     UNMARKED_FIELD_NUMBER: _builtins.int
     DUE_MS_FIELD_NUMBER: _builtins.int
+    PLACES_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Empty on the last page. The values ascend in byte order."""
     now_ms: _builtins.int
@@ -631,6 +635,8 @@ class RolloutsSurveyResponse(_message.Message):
     """For workers: how many of the `kept` devices are bad. The others are unknown."""
     due_ms: _builtins.int
     """For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can."""
+    places: _builtins.int
+    """For workers, from feature level 8: how many of the examined devices hold a place in a stage."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
     @_builtins.property
@@ -652,10 +658,11 @@ class RolloutsSurveyResponse(_message.Message):
         kept_bad: _builtins.int = ...,
         unmarked: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         due_ms: _builtins.int = ...,
+        places: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "places", b"places", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -717,8 +724,11 @@ class RolloutsStepResponse(_message.Message):
 
     GIVEN_FIELD_NUMBER: _builtins.int
     COUNTS_FIELD_NUMBER: _builtins.int
+    FREED_FIELD_NUMBER: _builtins.int
     given: _builtins.int
     """How many of the step's devices were given the change, in this attempt or an earlier one. Deleted devices count too."""
+    freed: _builtins.int
+    """How many of them have given up their place in a stage, in this attempt or an earlier one."""
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """The step's devices by their outcome after the step."""
@@ -728,10 +738,11 @@ class RolloutsStepResponse(_message.Message):
         *,
         given: _builtins.int = ...,
         counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        freed: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "given", b"given"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "freed", b"freed", "given", b"given"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -157,6 +157,9 @@ export function duration(least: number, most: number): Check<number> {
 
 const int64 = integer(-(2n ** 63n), 64n);
 export const revision = integer(0n, 64n);
+/** Drivers return a BIGINT column as a string. */
+export const rowVersion: Check<bigint> = (value, name) =>
+  revision(typeof value === "string" && /^\d{1,20}$/.test(value) ? BigInt(value) : value, name);
 export const version = integer(0n, 32n);
 export const ttlMs = duration(10, 315_360_000_000);
 const level = oneOf("LINEARIZABLE", "SESSION", "BOUNDED", "ANY");

@@ -14,7 +14,8 @@ const UPDATE_OPTIONS = {
   reported: check.jsonObject,
   labels: check.jsonObject,
   replace: check.flag,
-  rowVersion: check.revision,
+  rowVersion: check.rowVersion,
+  live: check.flag,
 };
 const WATCH_OPTIONS = { ...check.CALL, section: check.oneOf("desired", "reported", "labels"), since: check.anyText };
 
@@ -27,15 +28,15 @@ function toSection(section: DeviceSection__Output | null): t.DeviceSection {
 }
 
 function patchesOf(desired: string | undefined, options: check.Checked<typeof UPDATE_OPTIONS>): Patches {
-  const { reported, labels, replace, rowVersion } = options;
+  const { reported, labels, replace, rowVersion, live } = options;
   if (rowVersion === undefined) {
+    if (live) check.invalid("live", "describes a row: give rowVersion too");
     if (!desired && !reported && !labels) check.invalid("desired", "is required, unless reported or labels is given");
     return { desired, reported, labels, replace };
   }
   if (!desired) check.invalid("desired", "is required with rowVersion: pass {} for a deleted row");
-  // A node that does not know rows would apply the patch and ignore the row.
-  if (reported || labels) check.invalid("rowVersion", "cannot be combined with reported or labels: make two updates");
-  return { row: { version: rowVersion.toString(), desired } };
+  if (reported) check.invalid("rowVersion", "cannot be combined with reported: make two updates");
+  return { row: { version: rowVersion.toString(), desired, live }, labels };
 }
 
 /** The documents of the devices in the client's namespace, which must not evict. Get it as `client.devices`. */
@@ -86,6 +87,19 @@ export class Devices {
     const { version, revision, created, superseded } = await this.#cluster.submit(operation, call);
     const updated = { version, revision: BigInt(revision), created };
     return patches.row ? { ...updated, superseded } : updated;
+  }
+
+  /**
+   * Removes the device's own values at these paths of `desired`, such as "net/mtu". Each field then has the default of
+   * the device's group, or disappears. Needs feature level 8.
+   */
+  async reset(device: string, paths: readonly string[], ...options: [t.DeviceDeleteOptions?]): Promise<t.DeviceUpdate> {
+    const call = check.last(options, DELETE_OPTIONS);
+    const resetPaths = check.list(paths, "paths").map((path) => check.text(path, "paths"));
+    if (!resetPaths.length) check.invalid("paths", "is empty: name a field, such as net/mtu");
+    const operation = new UpdateDevice(check.text(device, "device"), { resetPaths }, call);
+    const { version, revision, created } = await this.#cluster.submit(operation, call);
+    return { version, revision: BigInt(revision), created };
   }
 
   /** Returns whether the document existed. `ifRevision` is that of `desired`. */

@@ -129,10 +129,13 @@ export type DeviceUpdateOptions = DeviceDeleteOptions & {
   labels?: Readonly<Record<string, string | null>>;
   replace?: boolean;
   /**
-   * The version of the database row that `desired` comes from. The update then replaces all desired settings, unless
-   * the document has a newer version. It cannot have `reported` or `labels`. Needs feature level 7.
+   * The version of the database row that `desired` comes from. The update then replaces the device's own values, and
+   * `labels`, if given, all labels, unless the document has a newer version. {} stands for a deleted row. It cannot have
+   * `reported`. Needs feature level 7, and 8 with `labels`.
    */
-  rowVersion?: Integer;
+  rowVersion?: Integer | string;
+  /** The row exists although `desired` is empty, so the device gets the defaults of its groups. */
+  live?: boolean;
 };
 /** The document's version and the highest revision of the patched sections, afterwards. */
 export type DeviceUpdate = {

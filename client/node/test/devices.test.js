@@ -92,7 +92,7 @@ test("an update is refused if its row could be ignored, or its size could end th
   const { client } = await startWithDeviceFrames(context);
   for (const [desired, options] of [
     [{}, { rowVersion: undefined }],
-    [{}, { rowVersion: 1, labels: {} }],
+    [{}, { rowVersion: 1, reported: {} }],
     [undefined, { rowVersion: 1 }],
     [{ text: "é".repeat(2 ** 20) }, {}],
   ]) {

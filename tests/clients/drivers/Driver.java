@@ -101,6 +101,12 @@ public record Driver(JsonObject fields) {
             case "device_update_row" -> client.devices()
                     .update(text("device"), DeviceUpdate.row(number("row_version"), text("desired")))
                     .isSuperseded();
+            case "device_empty_row" -> client.devices()
+                    .update(text("device"), DeviceUpdate.emptyRow(number("row_version")).andLabels(text("value")))
+                    .isSuperseded();
+            case "device_reset" -> client.devices()
+                    .update(text("device"), DeviceUpdate.reset(text("value")))
+                    .version();
             case "device_delete" -> has("if_version")
                     ? client.devices().deleteIfVersion(text("device"), number("if_version"))
                     : client.devices().delete(text("device"));

@@ -247,6 +247,13 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		row := holdfast.DeviceUpdate{Desired: json.RawMessage(r.Desired), RowVersion: &r.Row_version}
 		updated, err := c.UpdateDevice(ctx, r.Device, row)
 		return updated.Superseded, err
+	case "device_empty_row":
+		row := holdfast.DeviceUpdate{Desired: struct{}{}, Labels: json.RawMessage(r.Value), RowVersion: &r.Row_version, Live: true}
+		updated, err := c.UpdateDevice(ctx, r.Device, row)
+		return updated.Superseded, err
+	case "device_reset":
+		updated, err := c.ResetDevice(ctx, r.Device, []string{string(r.Value)})
+		return updated.Version, err
 	case "device_update":
 		update := holdfast.DeviceUpdate{Desired: json.RawMessage(r.Desired)}
 		updated, err := c.UpdateDevice(ctx, r.Device, update, options[holdfast.DeviceCondition](r)...)

@@ -188,6 +188,9 @@ const operations = {
   },
   device_update_row: async (client, { device, desired, rowVersion }) =>
     (await client.devices.update(device, JSON.parse(desired), { rowVersion: BigInt(rowVersion) })).superseded,
+  device_empty_row: async (client, { device, value, rowVersion }) =>
+    (await client.devices.update(device, {}, { rowVersion, live: true, labels: JSON.parse(value) })).superseded,
+  device_reset: async (client, { device, value }) => (await client.devices.reset(device, [`${value}`])).version,
   device_report: async (client, { device, value }) =>
     (await client.devices.update(device, undefined, { reported: JSON.parse(value) })).version,
   device_delete: (client, { device, ...options }) => client.devices.delete(device, options),

@@ -32,7 +32,7 @@ def may_be_will(document: Document, report: Json) -> bool:
     """
     awaited_paths, is_listening, unfetched = [], False, marks.unfetched(document.record)
     for mark in document.record.marks[:]:
-        if mark.trial.away:
+        if mark.trial.away or mark.HasField("owed_ms"):
             is_listening = True
             awaited_paths += marks.sent_paths(mark)
         elif mark.withdrawn:
@@ -41,7 +41,7 @@ def may_be_will(document: Document, report: Json) -> bool:
             mark.HasField("fetched_ms") and (not mark.answered or _awaits_contact(document, mark))
         ):
             is_listening = True
-            awaited_paths += marks.paths_of(mark)
+            awaited_paths += marks.paths_of(mark) + marks.paths_of(mark, marks.Holder.UNCONFIRMED)
     return is_listening and not any(
         marks.overlap(at, path) for at in patches.fields(report) for path in awaited_paths
     )
@@ -57,7 +57,10 @@ def _awaits_contact(document: Document, mark: marks.Mark) -> bool:
         return False
     stamps, created_ms = document.section("reported").stamps(), document.record.created_ms
     reported_ms = [stamps[path].time_ms for path in marks.paths_of(mark) if path in stamps]
-    return document.heard_ms < max([created_ms + mark.fetched_ms, *reported_ms]) + mark.listen_ms
+    return (
+        document.heard_ms
+        < max([created_ms + max(mark.fetched_ms, mark.trial.calm_ms), *reported_ms]) + mark.listen_ms
+    )
 
 
 class Contacts:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 from google.protobuf import json_format
-from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
+from holdfast._shared.rollouts import BATCH_MAX, DELETED, GIVING, Action, Goal, Outcome
 from holdfast.errors import ConditionFailedError
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
@@ -47,6 +47,7 @@ _HAVE_IT: Final = (
 _WITHDRAW: Final = dict.fromkeys((Outcome.PENDING, Outcome.TRYING, Outcome.OVERRIDDEN), Action.WITHDRAW)
 _UNDO: Final = dict.fromkeys((*_HAVE_IT, Outcome.KEPT), Action.UNDO)
 _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
+_KEEP_STAGE: Final = {Outcome.VACANT: Action.REFILL, Outcome.LEFT: Action.UNDO}
 
 
 async def work(run: Run) -> None:
@@ -83,7 +84,7 @@ class Rollout:
     async def work(self) -> None:
         state, goal = self._state, self._settings.goal
         is_running = goal is Goal.RUN and not state.reason
-        if state.batch and state.action == Action.GIVE and not is_running:
+        if state.batch and state.action in GIVING and not is_running:
             await self._step(Action.WITHDRAW, state.batch)  # a frozen worker or node may still have that step
         elif state.batch:
             await self._finish_step()
@@ -115,12 +116,16 @@ class Rollout:
 
     async def _judge_stage(self, rest_factor: int) -> None:
         """Counts the devices that were written, and all others only if the decision depends on them."""
-        state, tally = self._state, await self._count(rest_factor, {}, only_marked=True)
+        state, actions = self._state, dict[Outcome, Action]()
+        if state.limit < self._settings.total and await self._cluster.has_current_nodes():
+            # A group must get its defaults in the end, but others try them only once this stage is judged.
+            actions = _KEEP_STAGE | ({Outcome.SPENT: Action.REFILL} if state.problem else {})
+        tally = await self._count(rest_factor, actions, only_marked=True)
         decide(tried := copy.copy(state), self._plan, self._settings, tally)
         # Perhaps nobody is waiting any more.
         is_stuck = tried.problem and self._clock() >= self._pace.check_at
         if tried.ended or is_stuck or self._must_count_refusals:
-            tally = await self._count(rest_factor, {})
+            tally = await self._count(rest_factor, actions)
             self._must_count_refusals = False
         decide(state, self._plan, self._settings, tally)
         await self._save()
@@ -204,9 +209,14 @@ class Rollout:
         """Counts the devices by outcome, and applies `actions` to those with a matching outcome."""
         is_current = await self._cluster.has_current_nodes()
         is_whole = not (only_marked and is_current)
-        totals, state = await self._visit(actions, only_marked=not is_whole), self._state
+        state, freed = self._state, self._state.freed
+        totals = await self._visit(actions, only_marked=not is_whole)
         unmarked = totals.unmarked if is_whole else None
-        state.complete(totals.counts, unmarked, self._settings, is_standing=self._plan.standing)
+        if not self._plan.standing:
+            totals.counts[DELETED] = state.deleted(totals.counts, unmarked)
+        elif Outcome.VACANT in actions:  # at other times, a device takes a new place whenever it joins
+            totals.counts[DELETED] = max(0, state.given - freed - totals.places)
+        state.complete(totals.counts, unmarked, self._settings)
         state.counts = {str(outcome): count for outcome, count in totals.counts.items() if count > 0}
         state.kept_bad = totals.kept_bad
         self._pace.rest_after(totals.busy_s, rest_factor, is_whole=is_whole)
@@ -271,6 +281,8 @@ class Rollout:
             state.given += done.given
             counts = Counter(state.counts) + Counter({Outcome.PENDING.value: done.given})
             state.counts = dict(counts - Counter({Outcome.WAITING.value: done.given}))
+        elif state.action == Action.REFILL and done.freed:
+            state.free(done.freed)
         self._run.count(len(state.batch))
         state.batch = []
         self._report()

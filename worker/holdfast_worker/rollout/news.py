@@ -15,7 +15,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import patches, rows
+from holdfast._shared.documents.marks import is_new
 from holdfast._shared.documents.selection import DAMAGE, reader_of
 from holdfast._shared.documents.store import BRIDGE_KEY, SCHEMA_KEY
 from holdfast._shared.documents.stored import record_in
@@ -91,7 +92,7 @@ class News:
             self.add_mover(device)
         if is_member and not had_mark:
             has_joined = not was_member and mark is None
-            was_served = was_member and mark is not None and _is_pending(mark)
+            was_served = was_member and mark is not None and is_new(mark)
             if has_joined or was_served:  # the step that serves a new member accounts for both writes
                 return
         if was_member or is_member or had_mark or mark is not None:
@@ -191,17 +192,15 @@ class Feed:
                     news.tell()
             return
         old, new = (
-            None if it is _NOTHING else patches.loads(it.labels.json or "{}") for it in (before, after)
+            None if it is _NOTHING or rows.is_deleted(it) else patches.loads(it.labels.json or "{}")
+            for it in (before, after)
         )
         earlier = {mark.id for mark in before.marks[:]}
         for news in self._news:
             news.follow(device, old, new, had_mark=news.mark in earlier, mark=marks.get(news.mark))
 
 
-def _is_pending(mark: DeviceRecord.Mark) -> bool:
-    return not (mark.withdrawn or mark.unchanged or mark.HasField("fetched_ms"))
-
-
 def _essence(record: DeviceRecord) -> tuple[object, ...]:
     """Returns what a verdict reads, except for the report and the last contact."""
-    return record.created_ms, record.labels.json, record.desired.json, record.marks[:], record.connection
+    sections = record.labels.json, record.desired.json
+    return record.created_ms, sections, record.row_deleted, record.marks[:], record.connection

@@ -81,7 +81,7 @@ class Totals:
 
     def __init__(self) -> None:
         self.counts, self.unmarked = Counter[str](), Counter[str]()
-        self.kept_bad = self.began_ms = self.ended_ms = self.due_ms = 0
+        self.kept_bad = self.began_ms = self.ended_ms = self.due_ms = self.places = 0
         self.busy_s = 0.0
 
     def add(self, pages: Sequence[RolloutsSurveyResponse], busy_s: float) -> None:
@@ -90,6 +90,7 @@ class Totals:
             self.counts.update(dict(page.counts))
             self.unmarked.update(dict(page.unmarked))
             self.kept_bad += page.kept_bad
+            self.places += page.places
             self.began_ms, self.ended_ms = self.began_ms or page.now_ms, max(self.ended_ms, page.now_ms)
             self._add_due(page.due_ms)
 

@@ -1,9 +1,11 @@
 """The saved state of a rollout, and the decision after each count of its devices.
 
 Invariants:
-- `given` never falls and never exceeds `limit`: a device that had the change counts towards it for good.
+- `places` never exceeds `limit`. A device that has fetched the change keeps its place, unless it has
+  shown that a group's defaults do it no harm.
 - `limit` is the canary's size, or at most 2 * growth * the number of devices that have answered.
 - No stage grows, and the last does not end, while a device that has fetched the change is not judged.
+- Only a device that has kept the change counts as an answer in its favour.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from collections import Counter
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.rollouts import DELETED, RANK_MAX, Goal, Outcome
+from holdfast._shared.text import count_text
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from msgspec import Struct
 
@@ -54,7 +57,9 @@ class State(Struct, kw_only=True):
         reason: Why the rollout is aborting by itself.
         problem: Why the rollout can neither grow nor end.
         kept_bad: The total of `RolloutsSurveyResponse.kept_bad` in the last count.
-        given: How many devices have ever received the change, not counting `batch`.
+        given: How many devices have ever been given the change, not counting `batch`.
+        freed: How many of them have lost it, and have given up their place.
+        deleted_before: How many of them had been deleted at the start of the stage.
         search: How many searches of this stage are finished.
         page: Where the current search continues.
         has_searched_again: Whether the searches were repeated, for devices that appeared behind them.
@@ -78,6 +83,8 @@ class State(Struct, kw_only=True):
     counts: dict[str, int]
     kept_bad: int = 0
     given: int = 0
+    freed: int = 0
+    deleted_before: int = 0
     search: int = 0
     page: bytes = b""
     has_searched_again: bool = False
@@ -89,9 +96,13 @@ class State(Struct, kw_only=True):
     passed_over: dict[str, int] = {}
 
     @property
+    def places(self) -> int:
+        return self.given - self.freed
+
+    @property
     def capacity(self) -> int:
         """How many more devices may receive the change in the rollout's current stage."""
-        return max(0, self.limit - self.given) if self.search < SEARCHES else 0
+        return max(0, self.limit - self.places) if self.search < SEARCHES else 0
 
     def next_search(self, settings: Settings) -> int:
         """Returns the highest device rank to select in the stage's next search for devices.
@@ -103,19 +114,25 @@ class State(Struct, kw_only=True):
         cuts = (cut for at, cut in enumerate(settings.cuts) if settings.canary << at >= self.limit)
         return (next(cuts, RANK_MAX), RANK_MAX, RANK_MAX + 1)[self.search]
 
-    def complete(
-        self, counts: Counter[str], unmarked: Counter[str] | None, settings: Settings, *, is_standing: bool
-    ) -> None:
-        """Adds the deleted devices to a count, and those that it has left out.
+    def free(self, count: int) -> None:
+        """Makes places available for other devices."""
+        self.freed += count
+        if self.search >= SEARCHES:
+            self.search, self.page, self.has_searched_again = 0, b"", False
+
+    def deleted(self, counts: Counter[str], unmarked: Counter[str] | None) -> int:
+        """Returns how many devices that an ordinary rollout has written are missing from a count."""
+        left_out = sum(self.passed_over.values()) if unmarked is None else 0
+        return max(0, self.given - counts.total() - left_out + counts[Outcome.WAITING])
+
+    def complete(self, counts: Counter[str], unmarked: Counter[str] | None, settings: Settings) -> None:
+        """Adds to a count the devices that it has left out.
 
         `unmarked` has the part of a count of all devices that was never written. If it is None, only the
         written ones were counted, and the others are taken to be as they were.
         """
         if unmarked is None:
             counts.update(self.passed_over)
-        if not is_standing:  # a standing rollout gives a device the change each time that it joins
-            counts[DELETED] = max(0, self.given - counts.total() + counts[Outcome.WAITING])
-        if unmarked is None:
             counts[Outcome.WAITING] += max(0, (self.devices or settings.total) - counts.total())
         else:
             self.devices = counts.total()
@@ -167,9 +184,10 @@ def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) ->
     """Decides whether the rollout aborts, grows, ends or waits, and updates `state` accordingly."""
     if plan.standing:  # it deletes nothing, so kept devices have left its group
         del tally.counts[Outcome.KEPT]
-    state.given, state.problem = max(state.given, tally.have_it), ""  # a restore may have set it back
+    state.given = max(state.given, tally.have_it + state.freed)  # a restore may have set it back
+    state.problem = ""
     # The first few answers must not decide alone, so they count as a share of the whole canary.
-    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.given))):
+    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.places))):
         return
     if state.ended:  # it is standing
         _has_passed(state, plan, tally, is_last=True)
@@ -191,14 +209,23 @@ def _trial_ms(plan: RolloutPlan) -> int:
 
 
 def _judge_stage(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
-    has_places = state.given < state.limit
+    has_places = state.places < state.limit
     is_last = not tally.counts[Outcome.WAITING] or (has_places and state.has_searched_again)
-    if plan.standing and (is_last or state.limit >= settings.total):
+    overridden = settings.counts.get(Outcome.OVERRIDDEN, 0)
+    # Devices that were overwritten, or have left, may soon want the defaults after all.
+    is_complete = is_last and tally.have_it >= settings.total - overridden
+    if plan.standing and (is_complete or state.limit >= settings.total):
         state.ended = "standing"
     elif has_places and not is_last:
         state.search, state.has_searched_again = 0, True
     elif _has_passed(state, plan, tally, is_last=is_last) and not tally.counts[Outcome.TRYING]:
-        _after_stage(state, plan, tally, is_last=is_last)
+        if not is_last:
+            needed = state.limit + 1
+        elif plan.standing:
+            needed = min(1, state.places) if tally.counts[Outcome.OVERRIDDEN] > overridden else 0
+        else:
+            needed = tally.have_it + tally.counts[DELETED]
+        _after_stage(state, plan, tally, needed, is_last=is_last)
 
 
 def _has_passed(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool) -> bool:
@@ -207,22 +234,31 @@ def _has_passed(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool)
     return is_settled and not _has_failed(state, plan, tally, tally.judged)
 
 
-def _after_stage(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool) -> None:
-    allowed, needed = (
-        math.ceil(2 * plan.growth * tally.answered),
-        tally.have_it + tally.counts[DELETED] if is_last else state.limit + 1,
-    )
-    if allowed < needed:
+def _after_stage(state: State, plan: RolloutPlan, tally: Tally, needed: int, *, is_last: bool) -> None:
+    """Continues after a stage without failures, if its answers justify giving `needed` devices the change."""
+    allowed = math.ceil(2 * plan.growth * tally.answered)
+    deleted = max(0, tally.counts[DELETED] - state.deleted_before)
+    doubtful = tally.counts[Outcome.FAILED] + deleted
+    advice = "abort it and start a new one, which tries the devices that were heard last"
+    if not (plan.standing or tally.have_it or tally.counts[DELETED]):
+        state.reason = "no device has kept the change: they were overwritten, or have left the selection"
+    elif allowed < needed:
         state.problem = (
-            f"only {tally.answered} of the {state.given} devices that were given the change have answered."
+            f"only {tally.answered} of the {state.places} devices that were given the change have answered."
             f" It continues when {math.floor((needed - 1) / (2 * plan.growth)) + 1} have. If the others stay"
-            " unknown, abort it and start a new one, which tries the devices that were heard last"
+            f" unknown or overridden, {advice}"
         )
     elif is_last:
-        state.ended = "done"
+        state.ended = "standing" if plan.standing else "done"
+    elif 100 * doubtful > plan.max_failures_percent * (tally.judged + deleted):
+        state.problem = (
+            f"{count_text(deleted, 'device')} may have failed in this stage, but their documents were"
+            f" deleted. If the change is harmless, {advice}"
+        )
     else:
         state.stage, state.limit = state.stage + 1, min(allowed, math.ceil(state.limit * plan.growth))
         state.search, state.page, state.lead_before = 0, b"", tally.lead
+        state.deleted_before = tally.counts[DELETED]
 
 
 def _has_failed(state: State, plan: RolloutPlan, tally: Tally, judged: int) -> bool:

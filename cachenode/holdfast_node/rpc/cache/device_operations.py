@@ -39,3 +39,9 @@ class DeviceOperations(Protocol):
 
         The reader is valid only until other work of the node runs.
         """
+
+    def changes_of(self, section: str) -> Callable[[bytes, bytes], bool]:
+        """Returns a test of whether a key's previous and new values differ in this section of a document.
+
+        Raises INVALID if there is no such section.
+        """

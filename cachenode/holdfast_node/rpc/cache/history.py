@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
@@ -22,11 +23,12 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import CUT_OFF, NodeContext
 from holdfast_node.requests.gateway import POLICY
+from holdfast_node.rpc.cache.device_operations import DeviceOperations
 from holdfast_node.rpc.callbacks import caught_up
 from holdfast_node.shard.shard import Shard
 
 CHANGES_DEFAULT, CHANGES_MAX = 20, 1000
-EVENTS_A_STEP = 10_000
+EVENTS_A_STEP, DOCUMENTS_A_STEP = 10_000, 100
 TIMEOUT_S = 5.0
 
 
@@ -36,6 +38,7 @@ class HistoryCalls:
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context = context
         self._forwarder = forwarder
+        self.devices: DeviceOperations | None = None
         self._one_at_a_time = asyncio.Lock()  # each search holds a list of all events
 
     async def history(self, request: pb.HistoryRequest, call: Call) -> Any:
@@ -60,6 +63,8 @@ class HistoryCalls:
             raise messages.invalid("key", f"must have 1..{limits.KEY_BYTES_MAX} bytes, has {len(key)}")
         if request.limit > CHANGES_MAX:
             raise messages.invalid("limit", f"may be {CHANGES_MAX}, is {request.limit}")
+        section = request.device_section
+        is_wanted = self.devices.changes_of(section) if section and self.devices else None
         units = context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
         if (map_entry := context.routing.map.at(namespace, place)) and (
@@ -69,7 +74,7 @@ class HistoryCalls:
         shard = context.routing.locate(namespace, place)
         if not isinstance(shard, HoldfastError):
             async with self._one_at_a_time:
-                response = await _search(shard, key, place, request.limit or CHANGES_DEFAULT)
+                response = await _search(shard, key, place, request.limit or CHANGES_DEFAULT, is_wanted)
             if not call.caller.is_local:
                 await context.authorizer.settled()
             call.caller.check(namespace, Op(0, GET, key), 0)  # it may have waited through a revocation
@@ -83,13 +88,20 @@ class HistoryCalls:
         raise shard
 
 
-async def _search(shard: Shard, key: bytes, place: bytes, limit: int) -> pb.HistoryResponse:
+async def _search(
+    shard: Shard, key: bytes, place: bytes, limit: int, is_wanted: Callable[[bytes, bytes], bool] | None
+) -> pb.HistoryResponse:
     await caught_up(shard)
     response, size = pb.HistoryResponse(oldest_revision=shard.state.oldest_revision), 0
     for events, _ in reversed(shard.state.history()):
         newest_first = reversed(events)
         while some := list(islice(newest_first, EVENTS_A_STEP)):
-            for change in [change for change in some if change[1] == place]:
+            for count, change in enumerate([change for change in some if change[1] == place], 1):
+                if is_wanted is not None:
+                    if count % DOCUMENTS_A_STEP == 0:
+                        await asyncio.sleep(0)
+                    if not is_wanted((event := event_of(change)).previous_value or b"", event.value or b""):
+                        continue
                 if len(response.changes) >= limit or size >= limits.MIB:
                     response.more = True
                     return response

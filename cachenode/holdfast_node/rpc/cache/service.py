@@ -48,7 +48,8 @@ class CacheService:
     def __init__(self, context: NodeContext, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context = context
         self._gateway = gateway
-        self.history = HistoryCalls(context, forwarder).history
+        self._history = HistoryCalls(context, forwarder)
+        self.history = self._history.history
         self._streams: dict[CacheStream, None] = {}
         self._announced: object = None  # what the streams were last told about
         self._many = many.Runner(context, gateway)
@@ -74,6 +75,7 @@ class CacheService:
     def attach_devices(self, devices: DeviceOperations) -> None:
         """Sets the service that carries out the device operations of streams."""
         self._relays.devices = devices
+        self._history.devices = devices
 
     async def stream(self, _: None, call: Call, *, is_direct: bool = False) -> None:
         """Serves a Cache.Stream call until the stream ends."""

@@ -42,6 +42,7 @@ class Entry:
         times: For each section, a map from JSON Pointers to milliseconds since 1970. A time applies to all
             fields at or below its path.
         is_message: Whether it is one of a series of changes, of which the highest version wins.
+        is_live: Whether its row exists although it has no settings.
     """
 
     form: str
@@ -53,6 +54,7 @@ class Entry:
     times: dict[str, dict[str, int]] = field(default_factory=dict)
     is_message: bool = field(default=False, compare=False)
     row_version: Any = None
+    is_live: bool = False
 
 
 def shown(value: object) -> str:

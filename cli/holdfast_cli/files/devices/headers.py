@@ -13,18 +13,10 @@ from typing import Final, NamedTuple
 from holdfast._shared.documents import patches
 
 from holdfast_cli.files.columns import plain
-from holdfast_cli.files.devices import cells, names
+from holdfast_cli.files.devices import cells, fields, names
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, WarningCallback, shown
 from holdfast_cli.files.errors import FileError
 
-_SECTIONS: Final = {
-    "desired": "desired", "reported": "reported",
-    "labels": "labels", "label": "labels", "tags": "labels", "attributes": "labels",
-}  # fmt: skip
-_FIELD: Final = re.compile(
-    rf"/?(?:(?:state|properties)[./])?({'|'.join(_SECTIONS)})(?:([./])(.*))?", re.IGNORECASE | re.DOTALL
-)
-_KIND: Final = re.compile(r"(.*):(text|number)", re.IGNORECASE | re.DOTALL)
 TARGET: Final = re.compile(r"skip|version|(desired|reported|labels)(/.+)?", re.DOTALL)
 """Matches the second argument of --column."""
 _SECRET: Final = re.compile(
@@ -106,7 +98,7 @@ class Header:
         self._titles, self._options, self._warn = titles, options, warn
         self._targets = {title: to for name, to in options.columns for title in matching(name, titles)}
         self._free = [title for title in titles if title not in self._targets]
-        self._has_sections = any(map(_FIELD.fullmatch, self._free))
+        self._has_sections = any(map(fields.field_of, self._free))
         self._is_export = {"device", "version", MORE} <= {*titles}
 
     def columns(self) -> list[Column]:
@@ -145,11 +137,10 @@ class Header:
         target = self._targets.get(title)
         if target in ("skip", "version"):
             return Column(title, target)
-        typed = _KIND.fullmatch(target or title)
-        name, kind = (typed[1], typed[2].lower()) if typed else (target or cells.text_of(title), "auto")
-        if field := _FIELD.fullmatch(name):
-            role, path = _SECTIONS[field[1].lower()], _path(field[3], field[2]) if field[2] else ()
-            if field[2] == "." and path[0] in AZURE_NAMES:
+        name, kind = fields.split_kind(target or title) or (target or cells.text_of(title), "auto")
+        if field := fields.field_of(name):
+            role, path, sign = field
+            if sign == "." and path[0] in AZURE_NAMES:
                 return self._left_out(title)
             if not target and _is_secret(name):  # a title with a section is taken as deliberate
                 self._warn(f"imported, though it looks like a secret: the column {shown(title)}")
@@ -165,7 +156,7 @@ class Header:
         """Decides the role of a column whose title names no section."""
         others = self._options.others
         if _is_secret(name):
-            to = others if others in _SECTIONS else "desired"
+            to = others if others in fields.SECTIONS else "desired"
             advice = option(title, f"{to}{patches.pointer([name])}:text")
             self._warn(f"left out: the column {shown(title)}, which looks like a secret; {advice} imports it")
             return Column(title, "skip")
@@ -176,7 +167,7 @@ class Header:
                 f"the column {shown(title)} names no section: use {option(title)}, or for all such columns"
                 " --other-columns desired, reported, labels or skip"
             )
-        path = _path(name, "/" if "/" in name else ".")
+        path = fields.path_of(name, "/" if "/" in name else ".")
         if len(path) > 1 and (others != "labels" or "/" not in name):
             advice = option(title, others + patches.pointer([name]))
             self._warn(
@@ -192,7 +183,3 @@ class Header:
 
 def _is_secret(name: str) -> bool:
     return bool(_SECRET.search(plain(name)) or _SECRET_WORD.search(name))
-
-
-def _path(text: str, sign: str) -> patches.Path:
-    return tuple(name.replace("~1", "/").replace("~0", "~") for name in text.split(sign))

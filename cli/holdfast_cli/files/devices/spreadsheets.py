@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import SECTIONS
 
 from holdfast_cli.files import layout, tables
-from holdfast_cli.files.devices import cells, headers, names
+from holdfast_cli.files.devices import cells, fields, headers, names
 from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, Entry, WarningCallback, labels_of, shown
 from holdfast_cli.files.devices.headers import Column, TableOptions, option
 from holdfast_cli.files.errors import FileError, RowError
@@ -196,8 +195,7 @@ class Spreadsheet:
             raise RowError(f"a whole section must be a JSON object, not {shown(value)}")
         if cell == "null" and column.role == "labels":
             self._warn(f"null in the column {shown(column.title)} is text, as all labels are")
-        for name, inner in ({column.path[-1]: value} if column.path else value).items():
-            _put(getattr(entry, column.role), column.path[:-1], name, inner)
+        fields.put(getattr(entry, column.role), column.path, value)
 
 
 def _advice(column: Column, error: RowError) -> str:
@@ -211,11 +209,3 @@ def _advice(column: Column, error: RowError) -> str:
     if isinstance(error, cells.TextError) or column.kind == "number":
         return f". For text, use {column.as_kind('text')}"
     return f". To leave the column out, use {option(column.title, 'skip')}"
-
-
-def _put(values: Any, above: patches.Path, name: str, value: Any) -> None:
-    for step in above:
-        values = values.setdefault(step, {}) if type(values) is dict else None
-    if type(values) is not dict or name in values:
-        raise RowError("another column of this row sets the same field, or one above it")
-    values[name] = value

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
-from holdfast._shared.documents import checks, patches, schema
+from holdfast._shared.documents import checks, patches, rows, schema
 from holdfast._shared.documents.document import SECTIONS
 from holdfast._shared.documents.edits import IMPORTED_VERSION_MAX
 from holdfast.errors import HoldfastError
@@ -135,13 +135,10 @@ class Staging:
 
 
 def _add_row_version(document: pb.DeviceDocument, entry: Entry) -> None:
-    if (version := entry.row_version) is None or entry.desired is None:
-        return
-    if type(version) is not int or not 0 <= version < 2**64:
-        raise RowError(
-            f"device {shown(entry.name)}", f"row_version must be from 0 to 2^64 - 1, not {shown(version)}"
-        )
-    document.row_version = version
+    if entry.row_version is not None and entry.desired is not None:
+        document.row_version = rows.version_of(entry.row_version)
+        if entry.is_live:
+            document.row_deleted = False
 
 
 def _has_null(values: patches.Json) -> bool:

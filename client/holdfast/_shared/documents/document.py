@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
-from holdfast._shared.documents import confirmation, intents, marks, patches
+from holdfast._shared.documents import confirmation, intents, layers, marks, patches
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.preface import preface_of
 from holdfast._shared.documents.section import TRAIL_MIN, Section
@@ -313,11 +313,26 @@ class Document(StoredDocument):
         elif intents.record(self.record.intents, list(erased), has_changed=self._has_changed):
             self.must_be_stored = True
 
-    def set_row_version(self, version: int) -> None:
-        """Records that `desired` now equals this version of the device's database row."""
+    def set_row_version(self, version: int, *, is_in_table: bool, has_labels: bool = False) -> None:
+        """Records the version of the device's database row.
+
+        With `is_in_table`, write-behind takes the present settings to be that row's, and with `has_labels`
+        the labels too.
+        """
         record = self.record
         if self._has_changed or version != record.row_version or not record.HasField("row_version"):
-            record.row_version, record.row_revision, self.must_be_stored = version, 0, True
+            record.row_version, self.must_be_stored = version, True
+            if is_in_table:
+                record.row_revision, record.row_has_labels = 0, has_labels
+
+    def set_row_deleted(self, is_deleted: bool | None) -> None:
+        """Records what a row without settings stands for. None is for a row that has some."""
+        record = self.record
+        self.must_be_stored |= is_deleted != (record.row_deleted if record.HasField("row_deleted") else None)
+        if is_deleted is None:
+            record.ClearField("row_deleted")
+        else:
+            record.row_deleted = is_deleted
 
     # ---- messages ----
 
@@ -340,6 +355,7 @@ class Document(StoredDocument):
         to.unconfirmed.extend(map(patches.pointer, self.unconfirmed()))
         if with_fields:
             to.rollouts.update({patches.pointer(path): mark.name for path, mark in self.holders().items()})
+            to.defaults.extend(layers.defaults(self, self.values("desired")))
 
     # ---- points ----
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from holdfast._shared.documents import confirmation, marks, patches
+from holdfast._shared.documents import confirmation, intents, layers, marks, patches, rows
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.protocol.argument_types import invalid
@@ -20,31 +20,36 @@ class Edit:
     """The patches of an update, by section, together with the request's options."""
 
     def __init__(
-        self, given: dict[str, Json], replace: bool, replace_paths: Sequence[str], resend: bool,
-        *, from_device: bool = False,
-    ) -> None:  # fmt: skip
-        self._given, self._replace, self._resend, self._from_device = given, replace, resend, from_device
-        if len(replace_paths) > patches.FIELDS_MAX:
-            raise invalid(
-                "replace_paths", f"has {len(replace_paths)} paths, at most {patches.FIELDS_MAX} are allowed"
-            )
-        self._replaced = (
-            [patches.path_of(f"/{text}") for text in dict.fromkeys(replace_paths)] if replace_paths else []
-        )
+        self, given: dict[str, Json], request: pb.DevicesUpdateRequest, *, has_defaults: bool
+    ) -> None:
+        """`has_defaults` is that of the store. Without it, a row is like any replacement."""
+        self._given, self._has_defaults = given, has_defaults
+        self._is_row, self._is_live = bool(request.row.desired), request.row.live
+        self._replace = request.replace or self._is_row
+        self._resend, self._from_device = request.resend, request.from_device
+        self._replaced = _paths_of(request.replace_paths, "replace_paths")
         for path in self._replaced:
             if patches.at(given, path) is None:
                 message = (
                     f"{patches.where(path)} is not set by this update: name an object such as desired/wifi"
                 )
                 raise invalid("replace_paths", message)
-        if resend and not given.get("desired"):
+        self._reset = _paths_of([text.removeprefix("/") for text in request.reset_paths], "reset_paths")
+        if ("",) in self._reset:
+            raise invalid("reset_paths", "has an empty path: name a field, such as net/mtu")
+        if self._resend and not given.get("desired"):
             raise invalid("resend", "needs the desired fields that are to be sent again")
+
+    def erased(self) -> Iterator[str]:
+        """Yields the JSON Pointers that it deletes or replaces, for write-behind."""
+        paths = [*self._replaced, *(("desired", *path) for path in self._reset)]
+        return intents.erased(self._given, self._replace, [patches.pointer(path)[1:] for path in paths])
 
     def apply(self, document: Document, changes: pb.DeviceChanges) -> bool:
         """Applies the patches, describes the effect in `changes`, and returns whether there was any."""
         changes.SetInParent()
-        is_marked, has_changed = bool(document.record.marks), False
-        untried = confirmation.untried(document.record) if is_marked else []
+        has_changed = False
+        untried = confirmation.untried(document.record) if document.record.marks else []
         for name in reversed(self._given):  # a report comes first, as it shows whether the device has drifted
             section = document.section(name)
             patch, before, again = self._given[name], section.values, {}
@@ -56,25 +61,51 @@ class Edit:
                 for path, value in again.items():
                     patches.put(resent, path, value)
                 changes.resent, has_changed = patches.encoded(resent), True
-            document.patch(name, patch, replace=self._replace, again=again, section=section)
+            replace = self._replace
+            if name == "desired" and (settings := self._decide(document, before, patch, untried)) is not None:
+                patch, replace = settings, True
+            document.patch(name, patch, replace=replace, again=again, section=section)
             if name == "desired" and not self._from_device and (self._replace or (name,) in self._replaced):
                 document.make_known()
-            if name == "desired" and is_marked:
-                self._take_over(document, before, untried)
             if changed := patches.difference(before, section.values):
                 setattr(changes, name, patches.encoded(changed))
                 has_changed = True
         return has_changed
 
-    def _take_over(self, document: Document, before: Json, untried: list[Path]) -> None:
-        paths = self._set_by_hand(before)
+    def _decide(self, document: Document, before: Json, patch: Json, untried: list[Path]) -> Json | None:
+        """Records who holds the fields now. Returns all settings, unless they just follow from the patch."""
+        if self._is_row and self._has_defaults:
+            return settings_with_row(document, before, patches.merged({}, patch), is_live=self._is_live)
+        if self._reset:
+            return self._settings_after_reset(document, before)
+        is_revived = document.record.row_deleted and patch and not self._from_device
+        if is_revived:
+            document.set_row_deleted(False)
+        if not document.record.marks:
+            return None
+        stack, paths = layers.Stack(document, before), self._set_by_hand(before)
         if self._from_device:  # some firmware acknowledges a value by deleting it
-            marks.take_over_unfetched(document, paths)
+            stack.cleared_by_device(paths, covers=self._has_defaults)
             given = patches.fields(self._given["desired"]).items()
             paths = [
                 at for at, it in given if it is not None and not patches.agrees(patches.at(before, at), it)
             ]
-        marks.take_over(document, paths, untried, from_device=self._from_device)
+        stack.set_by_hand(paths, untried, covers=self._has_defaults, from_device=self._from_device)
+        stack.save()
+        if not is_revived:
+            return None
+        after = patches.merged({} if self._replace else before, patch)
+        stack = layers.Stack(document, after)  # the deleted row has covered all defaults
+        return _saved(stack, stack.settings())
+
+    def _settings_after_reset(self, document: Document, before: Json) -> Json:
+        if "desired" not in before and (path := next((at for at in self._reset if at[0] == "desired"), None)):
+            advice = "a path names a field within desired, such as net/mtu"
+            raise invalid("reset_paths", f"there is no setting {patches.where(path)}: {advice}")
+        if rows.is_deleted(document.record):
+            return before
+        stack = layers.Stack(document, before)
+        return _saved(stack, stack.reset(self._reset))
 
     def _set_by_hand(self, before: Json) -> list[Path]:
         """Returns the desired paths that this update sets explicitly, which takes them over from rollouts.
@@ -114,6 +145,29 @@ class Edit:
         }
 
 
+def _paths_of(texts: Sequence[str], field: str) -> list[Path]:
+    if len(texts) > patches.FIELDS_MAX:
+        raise invalid(field, f"has {len(texts)} paths, at most {patches.FIELDS_MAX} are allowed")
+    if any(len(text.encode()) > 2 * patches.PATH_BYTES_MAX for text in texts):
+        raise invalid(field, f"has a path of more than {patches.PATH_BYTES_MAX} bytes, which no field has")
+    return [patches.path_of(f"/{text}") for text in dict.fromkeys(texts)]
+
+
+def _saved(stack: layers.Stack, settings: Json) -> Json:
+    stack.save()
+    return settings
+
+
+def settings_with_row(document: Document, before: Json, row: Json, *, is_live: bool) -> Json:
+    """Makes a row without nulls the device's own values, and returns the settings to store."""
+    is_deleted = not (row or is_live)
+    document.set_row_deleted(None if row else is_deleted)
+    if not document.record.marks:
+        return row
+    stack = layers.Stack(document, before)
+    return _saved(stack, stack.replace_own(row, is_deleted=is_deleted))
+
+
 def _may_restate(before: Json, patch: Json) -> bool:
     """Returns False if a patch gives no field the value that it has."""
     for name, value in patch.items():
@@ -142,10 +196,10 @@ class Imported:
         values: The values of each section that the import includes.
     """
 
-    def __init__(self, given: pb.DeviceDocument, *, is_partial: bool = False) -> None:
+    def __init__(self, given: pb.DeviceDocument, *, is_partial: bool, has_defaults: bool) -> None:
         if given.version > IMPORTED_VERSION_MAX:
             raise invalid("version", f"may be {IMPORTED_VERSION_MAX}, is {given.version}")
-        self._given, self._is_partial = given, is_partial
+        self._given, self._is_partial, self._has_defaults = given, is_partial, has_defaults
         self.values: dict[str, Json] = {}
         self._times_ms: dict[str, dict[Path, int]] = {}
         for name in SECTIONS:
@@ -155,11 +209,18 @@ class Imported:
                 self.values[name] = patches.merged({}, values) if "null" in text else values
             if fields := section.fields:
                 self._times_ms[name] = _times_of(name, fields)
+        self._is_row = given.HasField("row_version") and "desired" in self.values
+        self._is_live = given.HasField("row_deleted") and not given.row_deleted
+
+    def is_superseded(self, document: Document) -> bool:
+        return self._is_row and rows.is_superseded(document.record.row_version, self._given.row_version)
 
     def has_values_of(self, document: Document) -> bool:
-        return self._given.row_version <= document.record.row_version and not any(
-            patches.difference(document.values(name), given) for name, given in self.values.items()
-        )
+        """Returns whether the document has these sections, and this version of its row or a newer one."""
+        record, version = document.record, self._given.row_version
+        if self._is_row and not (record.HasField("row_version") and version <= record.row_version):
+            return False
+        return not any(patches.difference(document.values(name), it) for name, it in self.values.items())
 
     def completes(self, document: Document) -> bool:
         """Returns whether the import supplies all the settings of a partial document.
@@ -169,25 +230,38 @@ class Imported:
         is_whole = "desired" in self.values and not self._is_partial
         return is_whole and document.record.is_partial and not document.is_unknown("desired")
 
-    def apply(self, document: Document) -> None:
-        """Replaces the document's sections with the imported ones.
+    def apply(self, document: Document) -> bool:
+        """Replaces the document's sections with the imported ones, and returns whether a value has changed.
 
         A field time in the future counts as now.
         """
-        is_marked = bool(document.record.marks)
-        untried = confirmation.untried(document.record) if is_marked else []
-        for name, values in self.values.items():
+        sections, has_changed = self.values, False
+        if "desired" in sections:
+            sections = sections | {"desired": self._settings(document)}
+        for name, values in sections.items():
             if times_ms := self._times_ms.get(name):
                 times_ms = {path: min(time_ms, document.now_ms) for path, time_ms in times_ms.items()}
-            document.patch(name, values, replace=True, times_ms=times_ms)
-        if is_marked and "desired" in self.values:
-            marks.take_over(document, [marks.EVERYTHING], untried)
+            has_changed |= document.patch(name, values, replace=True, times_ms=times_ms)
         if self.completes(document):
             document.make_known()
-        if self._given.HasField("row_version") and "desired" in self.values:
-            document.record.row_version = self._given.row_version
-            document.make_known()  # even {} is intended, and stands for a deleted row
+        if self._is_row:
+            document.set_row_version(self._given.row_version, is_in_table=False)
+            document.make_known()  # even {} is intended
         document.count_from(self._given.version)
+        return has_changed
+
+    def _settings(self, document: Document) -> Json:
+        given, record = self.values["desired"], document.record
+        before = document.values("desired") if record.marks else {}
+        if self._is_row and self._has_defaults:
+            return settings_with_row(document, before, given, is_live=self._is_live)
+        if record.row_deleted:
+            document.set_row_deleted(False)
+        if record.marks:
+            stack = layers.Stack(document, before)
+            stack.set_by_hand([marks.EVERYTHING], confirmation.untried(record), covers=self._has_defaults)
+            stack.save()
+        return given
 
 
 def _times_of(section: str, fields: Sequence[pb.DeviceField]) -> dict[Path, int]:

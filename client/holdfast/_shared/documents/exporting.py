@@ -44,6 +44,8 @@ def _line(device: str, version: int, source: Any, times: Mapping[str, Mapping[st
     line: Json = {"device": device, "version": version}
     if source.HasField("row_version"):
         line["row_version"] = source.row_version
+    if source.HasField("row_deleted"):
+        line["row_deleted"] = source.row_deleted
     for name in SECTIONS:
         line[name] = msgspec.Raw(getattr(source, name).json or "{}")
     line["times"] = times

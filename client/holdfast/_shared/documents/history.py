@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import patches
-from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.section import Stamp
+from holdfast._shared.documents.stored import record_in
 from holdfast.errors import HoldfastError
+from holdfast.v1.device_record_pb2 import DeviceRecord
 
 WRITES_MAX: Final = 1000
-"""The `limit` for Cache.History."""
+"""The `limit` for Cache.History. Ask it for each section, so that reports do not crowd out the others."""
 _UNKNOWN_REVISION: Final = 1 << 63
 
 Row = dict[str, Any]
@@ -35,27 +38,43 @@ class Write(NamedTuple):
     is_touch: bool
 
 
-def rows(device: str, writes: Sequence[Write], current: Mapping[str, Stamped]) -> Iterator[list[Row]]:
-    """Yields the changed fields of each write, newest first, and then the remaining older fields.
+def has_changed(section: str, previous: bytes, value: bytes) -> bool:
+    """Returns whether a write of a device's key has changed this section."""
+    before, after = (getattr(record_in(each) or DeviceRecord(), section) for each in (previous, value))
+    return bool(before.json != after.json)
 
-    `current` holds the document's current sections, and is empty if the document was deleted.
+
+def rows(
+    device: str, writes: Mapping[str, Sequence[Write]], current: Mapping[str, Stamped]
+) -> Iterator[list[Row]]:
+    """Yields the changed fields of each write, newest first, and those that are older than all writes.
+
+    `writes` has those of each wanted section. `current` holds the document's current sections, and is empty
+    if the document was deleted.
     """
-    yield from (list(_of_write(device, write)) for write in writes if not write.is_touch)
-    yield _of_stamps(current, min((write.revision for write in writes), default=_UNKNOWN_REVISION))
+    sections = (_of_section(device, name, each, current.get(name)) for name, each in writes.items())
+    return (changes for _, changes in heapq.merge(*sections, key=lambda each: -each[0]))
 
 
-def _of_write(device: str, write: Write) -> Iterator[Row]:
+def _of_section(
+    device: str, name: str, writes: Sequence[Write], current: Stamped | None
+) -> Iterator[tuple[int, list[Row]]]:
+    yield from ((it.revision, [*_of_write(device, name, it)]) for it in writes if not it.is_touch)
+    oldest = min((write.revision for write in writes), default=_UNKNOWN_REVISION)
+    yield from ((row["revision"], [row]) for row in (_of_stamps(name, current, oldest) if current else ()))
+
+
+def _of_write(device: str, name: str, write: Write) -> Iterator[Row]:
     before, after = _document(device, write.previous), _document(device, write.value)
-    for name in SECTIONS:
-        old, new = patches.fields(before.values(name)), patches.fields(after.values(name))
-        rollouts = _rollouts(before, after) if name == "desired" else {}
-        times = getattr(after.record, name).times_ms
-        time_ms = after.record.created_ms + times[-1] if times else write.stamp_ms or None
-        for path in old | new:
-            if not patches.is_identical(old.get(path), new.get(path)):
-                row = _row(write.revision, time_ms, name, patches.pointer(path), new.get(path))
-                row |= {"author": write.author, "previous": old.get(path)}
-                yield row | rollouts.get(path, {})
+    old, new = patches.fields(before.values(name)), patches.fields(after.values(name))
+    rollouts = _rollouts(before, after) if name == "desired" else {}
+    times = getattr(after.record, name).times_ms
+    time_ms = after.record.created_ms + times[-1] if times else write.stamp_ms or None
+    for path in old | new:
+        if not patches.is_identical(old.get(path), new.get(path)):
+            row = _row(write.revision, time_ms, name, patches.pointer(path), new.get(path))
+            row |= {"author": write.author, "previous": old.get(path)}
+            yield row | rollouts.get(path, {})
 
 
 def _rollouts(before: Document, after: Document) -> dict[patches.Path, Row]:
@@ -64,20 +83,21 @@ def _rollouts(before: Document, after: Document) -> dict[patches.Path, Row]:
         return {}
     withdrawn = {mark.id for mark in after.record.marks if mark.withdrawn}
     taken_back = {path: mark for path, mark in before.holders().items() if mark.id in withdrawn}
+    earlier = {mark.id for mark in before.record.marks if not mark.withdrawn}
+    joined = {path: mark for path, mark in after.holders().items() if mark.id not in earlier}
     return {
         path: {"rollout": mark.name, "taken_back": mark.id in withdrawn}
-        for path, mark in (after.holders() | taken_back).items()
+        for path, mark in (after.holders() | taken_back | joined).items()
     }
 
 
-def _of_stamps(current: Mapping[str, Stamped], before: int) -> list[Row]:
+def _of_stamps(name: str, current: Stamped, before: int) -> list[Row]:
     """Returns history rows, without authors or previous values, for the fields last set before a revision."""
-    fields = []
-    for name, (values, stamps) in current.items():
-        for path, value in patches.fields(values).items():
-            revision, time_ms = stamps[pointer := patches.pointer(path)]
-            if revision < before:
-                fields.append(_row(revision, time_ms, name, pointer, value))
+    (values, stamps), fields = current, []
+    for path, value in patches.fields(values).items():
+        revision, time_ms = stamps[pointer := patches.pointer(path)]
+        if revision < before:
+            fields.append(_row(revision, time_ms, name, pointer, value))
     return sorted(fields, key=lambda row: -row["revision"])
 
 

@@ -22,7 +22,9 @@ class Import(Write):
         if request.document.HasField("row_version") and not store.has_rows:
             raise unfinished_upgrade("row_version", 7)
         self.request, self.counts_once = request, not request.dry_run
-        self._imported = Imported(request.document, is_partial=request.partial)
+        self._imported = Imported(
+            request.document, is_partial=request.partial, has_defaults=store.has_defaults
+        )
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         request, receipt = self.request, None
@@ -36,9 +38,11 @@ class Import(Write):
                 result=result, version=version_after(earlier, document)
             )
             return Effect.NONE
-        if (desired := self._imported.values.get("desired")) and (rules := attempt.inputs.schema()):
-            schema.check(rules, desired)
+        rules = attempt.inputs.schema() if (desired := self._imported.values.get("desired", {})) else ""
         result, has_answers = self._change(document, attempt), attempt.inputs.store.has_answers
+        if rules and not self._imported.is_superseded(document):
+            # A row need not have the fields that its groups give.
+            schema.check(rules, desired if result == Response.RESULT_KEPT else document.values("desired"))
         self._response = Response(result=result, version=document.version)
         # A retry must be recorded even if it changes nothing, because the first attempt may still arrive.
         is_retry = has_answers and request.waited_ms and (receipt is not None or attempt.in_session)
@@ -53,19 +57,22 @@ class Import(Write):
         )
 
     def _change(self, document: Document, attempt: Attempt) -> Response.Result.ValueType:
-        request, imported = self.request, self._imported
-        if document.key_revision:
+        request, imported, is_new = self.request, self._imported, not document.key_revision
+        if not is_new:
             is_same = imported.has_values_of(document)
-            if not request.overwrite or (is_same and request.document.version <= document.version):
+            may_change = request.overwrite and not imported.is_superseded(document)
+            if not may_change or (is_same and request.document.version <= document.version):
                 if is_same and imported.completes(document):
                     document.make_known()
                     document.record_intents(["/desired"] if request.overwrite else [])
                 return Response.RESULT_UNCHANGED if is_same else Response.RESULT_KEPT
         elif (last := self.deleted_version(attempt)) != request.document.version:
             document.count_from(last + 1)  # with the same version, the deleted document comes back
-        imported.apply(document)
+        version = document.version
+        if not (imported.apply(document) or document.must_be_stored or version != document.version or is_new):
+            return Response.RESULT_UNCHANGED  # it differs from the row only by its defaults
         document.record_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)
-        return Response.RESULT_REPLACED if document.key_revision else Response.RESULT_CREATED
+        return Response.RESULT_CREATED if is_new else Response.RESULT_REPLACED
 
     def response(self, _: Draft) -> Response:
         return self._response

@@ -5,10 +5,10 @@ contact.
 
 Invariants:
 - A value and its predecessor are stored in the same write.
-- A rollout holds a field until it is set by hand, and except while a later rollout holds it.
 - A step of a rollout changes a document only if its number is above that of the mark.
 
-What the marks mean for a rollout is in holdfast_node/rollouts. See docs/internals/rollouts.md.
+`layers.py` decides who holds a field, and holdfast_node/rollouts what the marks mean for a rollout. See
+docs/internals/rollouts.md.
 """
 
 from __future__ import annotations
@@ -39,8 +39,11 @@ class Marked(Protocol):
 class Holder(enum.IntEnum):
     """Who last decided the value of a field. The numbers are stored.
 
-    UNCONFIRMED is a doubt rather than a decision: the device may be running a value other than the one it
-    last reported. DEVICE means that the device answered the rollout's value with one of its own.
+    DEVICE means that the device answered the rollout's value with one of its own. OWN means that a row or a
+    reset has left the field to the device's own values. Unlike after HAND, a default applies if it has none.
+
+    The other two are notes beside a decision. UNCONFIRMED is a doubt: the device may be running a value other
+    than the one it last reported. UNSENT is a default that was uncovered, and whose trial has not begun.
     """
 
     ROLLOUT = 0
@@ -48,6 +51,8 @@ class Holder(enum.IntEnum):
     LATER_ROLLOUT = 2
     UNCONFIRMED = 3
     DEVICE = 4
+    OWN = 5
+    UNSENT = 6
 
 
 class Field(NamedTuple):
@@ -108,6 +113,10 @@ def fallbacks_of(mark: Mark) -> dict[Path, Any]:
     return {tuple(path): value for path, value in patches.loads(mark.fallbacks or "[]")}
 
 
+def covered_of(mark: Mark) -> dict[Path, Any]:
+    return {tuple(path): value for path, value in patches.loads(mark.covered)} if mark.covered else {}
+
+
 def restored_of(mark: Mark) -> list[Restored]:
     return [Restored(tuple(path), *rest) for path, *rest in patches.loads(mark.restored or "[]")]
 
@@ -124,6 +133,15 @@ def paths_of(mark: Mark, holder: Holder = Holder.ROLLOUT) -> list[Path]:
     return [each.path for each in fields_of(mark) if each.holder == holder]
 
 
+def unsent_paths(mark: Mark) -> list[Path]:
+    return paths_of(mark, Holder.UNSENT) if _may_have(mark, Holder.UNSENT) else []
+
+
+def _may_have(mark: Mark, holder: Holder) -> bool:
+    """Returns False if no field has this holder, which most contacts can tell without parsing."""
+    return f",{holder:d}]" in mark.fields
+
+
 def holders(record: DeviceRecord) -> dict[Path, Mark]:
     """Maps each field that a rollout controls to the mark of the latest such rollout."""
     return {path: mark for mark in record.marks[:] for path in paths_of(mark)}
@@ -131,101 +149,6 @@ def holders(record: DeviceRecord) -> dict[Path, Mark]:
 
 def find(document: Marked, rollout_id: int) -> Mark | None:
     return next((mark for mark in document.record.marks[:] if mark.id == rollout_id), None)
-
-
-def add(document: Marked, new: Mark) -> None:
-    """Adds a rollout's mark to a document, replacing its earlier mark and evicting old ones if necessary."""
-    marks = document.record.marks
-    if (earlier := find(document, new.id)) is not None:
-        marks.remove(earlier)
-    while marks and (
-        len(marks) >= MARKS_MAX or sum(each.ByteSize() for each in (*marks, new)) > MARKS_BYTES_MAX
-    ):
-        at = min(range(len(marks)), key=lambda at: (not marks[at].withdrawn, marks[at].standing))
-        hand_up(marks[at], marks[at + 1 :])
-        _lose(marks[:at], paths_of(marks[at]))  # its values stay, so no earlier rollout holds them again
-        del marks[at]
-    marks.append(new)
-
-
-def hand_up(mark: Mark, later: list[Mark]) -> list[Mark]:
-    """Passes a rollout's undo values to the later rollouts that have replaced its group defaults.
-
-    An undo then never restores a replaced default. Returns the later marks that received values.
-    """
-    fields, fallbacks, heirs = fields_of(mark), fallbacks_of(mark), []
-    uncovered = {each.path: each for each in fields if mark.standing and each.holder == Holder.ROLLOUT}
-    for heir in later:
-        paths = paths_of(heir)
-        if heir.standing and (handed := {path: uncovered.pop(path) for path in paths if path in uncovered}):
-            own = fields_of(heir)
-            store_fields(heir, [handed.get(it.path, it) if it.holder == Holder.ROLLOUT else it for it in own])
-            inherited = fallbacks_of(heir) | {path: fallbacks.get(path) for path in handed}
-            heir.fallbacks = patches.dumps([(path, it) for path, it in inherited.items() if it is not None])
-            fields = [each for each in fields if each is not handed.get(each.path)]
-            heirs.append(heir)
-        uncovered = {at: it for at, it in uncovered.items() if not any(overlap(at, path) for path in paths)}
-    store_fields(mark, fields)
-    return heirs
-
-
-def take_over(
-    document: Marked, by_hand: Collection[Path], untried: Collection[Path] = (), *, from_device: bool = False
-) -> None:
-    """Records that these desired fields are set by hand, whether or not their values change.
-
-    `untried` is the result of `confirmation.untried` before the change.
-    """
-    for mark in document.record.marks[:]:
-        fields = fields_of(mark)
-        for at, each in enumerate(fields[:]):
-            if not any(overlap(each.path, path) for path in by_hand):
-                continue
-            is_open = each.holder == Holder.ROLLOUT and each.path in untried and mark.HasField("fetched_ms")
-            if is_open and from_device:
-                fields[at] = each._replace(predecessor=None, holder=Holder.DEVICE)
-            elif is_open:
-                add_doubt(document.record, fields, each.path)
-            elif each.holder == Holder.DEVICE and not from_device:
-                fields[at] = each._replace(holder=Holder.HAND)
-            else:
-                continue
-            store_fields(mark, fields)
-            document.must_be_stored = True
-    document.must_be_stored |= _lose(document.record.marks[:], by_hand)
-    for mark in document.record.marks[:]:
-        before = restored_of(mark)
-        after = [
-            each._replace(is_fallback=False) if any(overlap(each.path, path) for path in by_hand) else each
-            for each in before
-        ]
-        if after != before:
-            mark.restored, document.must_be_stored = patches.dumps(after), True
-
-
-def take_over_unfetched(document: Marked, paths: Collection[Path]) -> None:
-    """Marks these fields as set by hand in the rollouts that the device has not fetched.
-
-    The device cannot be acknowledging a value that it has not fetched.
-    """
-    document.must_be_stored |= _lose(unfetched(document.record), paths)
-
-
-def _lose(marks: list[Mark], paths: Collection[Path]) -> bool:
-    """Marks these fields as set by hand in the given rollouts, and in the earlier ones that those overrode.
-
-    Returns whether any mark changed.
-    """
-    lost, has_changed = list(paths), False
-    for mark in reversed(marks):
-        fields = fields_of(mark)
-        for at, each in enumerate(fields):
-            may_lose = each.holder in (Holder.ROLLOUT, Holder.LATER_ROLLOUT)
-            if may_lose and any(overlap(each.path, path) for path in lost):
-                fields[at], has_changed = each._replace(predecessor=None, holder=Holder.HAND), True
-                lost += [each.path] if each.holder == Holder.ROLLOUT else []
-        store_fields(mark, fields)
-    return has_changed
 
 
 def assign(values: Json, path: Path, value: Any) -> None:
@@ -284,18 +207,35 @@ def trusted_report(record: DeviceRecord, more: Collection[Path] = ()) -> Json:
     return reported
 
 
+def is_new(mark: Mark) -> bool:
+    """Returns whether a rollout has given the device something to try, and it has never fetched that."""
+    return not (mark.withdrawn or mark.unchanged or mark.HasField("fetched_ms"))
+
+
+def awaited_paths(record: DeviceRecord, mark: Mark) -> list[Path]:
+    """Returns the fields that a rollout holds, and that the device has yet to fetch.
+
+    A default that was uncovered later is among them only while the device reports something else.
+    """
+    if not (unsent := unsent_paths(mark)):
+        return paths_of(mark) if is_new(mark) else []
+    desired, reported = values_of(record.desired), trusted_report(record)
+    differing = [at for at in unsent if not patches.agrees(patches.at(desired, at), patches.at(reported, at))]
+    return [path for path in paths_of(mark) if (path in differing if path in unsent else is_new(mark))]
+
+
 def unfetched(record: DeviceRecord) -> list[Mark]:
     """Returns the marks of the rollouts that are waiting for the device to fetch its settings."""
-    marks = record.marks[:]
-    return [each for each in marks if not (each.withdrawn or each.unchanged or each.HasField("fetched_ms"))]
+    return [each for each in record.marks[:] if awaited_paths(record, each)]
 
 
 def fetched_values(record: DeviceRecord) -> Json:
     """Returns `desired` without the values of rollouts that the device has not fetched yet."""
     desired = values_of(record.desired)
-    for mark in reversed(unfetched(record)):
+    for mark in reversed(record.marks[:]):
+        awaited = awaited_paths(record, mark)
         for field in fields_of(mark):
-            if field.holder == Holder.ROLLOUT:
+            if field.holder == Holder.ROLLOUT and field.path in awaited:
                 restore(desired, field)
     return desired
 
@@ -306,7 +246,10 @@ def sent_ms(mark: Mark) -> int:
 
 
 def sent_paths(mark: Mark) -> list[Path]:
-    return [each.path for each in restored_of(mark)] if mark.withdrawn else paths_of(mark)
+    if mark.withdrawn:
+        return [each.path for each in restored_of(mark)]
+    unsent = unsent_paths(mark)
+    return [path for path in paths_of(mark) if path not in unsent]
 
 
 def may_have_missed(mark: Mark) -> bool:
@@ -338,10 +281,24 @@ def record_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
     age_ms = document.now_ms - record.created_ms
     has_received = unasked_by is None and _record_receipt(record, age_ms)
     for mark in waiting:
-        mark.fetched_ms = age_ms
-        if unasked_by is not None and mark.HasField("trial"):
-            mark.trial.unasked, mark.trial.run = True, unasked_by
+        awaited = awaited_paths(record, mark)
+        store_fields(
+            mark, [it for it in fields_of(mark) if it.holder != Holder.UNSENT or it.path not in awaited]
+        )
+        if mark.answered or not mark.HasField("fetched_ms"):  # a silent device gets no new deadline
+            _begin_trial(mark, age_ms, unasked_by)
     return bool(waiting) or has_received
+
+
+def _begin_trial(mark: Mark, age_ms: int, unasked_by: int | None) -> None:
+    """Starts the deadline. The signs of an earlier trial stay, unless the device has recovered from them."""
+    mark.fetched_ms, mark.answered, mark.unchanged, trial = age_ms, False, False, mark.trial
+    if not mark.HasField("trial"):
+        return
+    if not trial.away and age_ms >= trial.calm_ms + trial.soak_ms:
+        trial.CopyFrom(DeviceRecord.Trial(soak_ms=trial.soak_ms))
+    if unasked_by is not None:
+        trial.unasked, trial.run = True, unasked_by
 
 
 def _record_receipt(record: DeviceRecord, age_ms: int) -> bool:
@@ -365,8 +322,11 @@ def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_cu
     age_ms = document.now_ms - record.created_ms
     must_write = _record_receipt(record, age_ms)
     for mark in record.marks[:]:
-        if f",{Holder.UNCONFIRMED:d}]" in mark.fields:  # most contacts can skip the parsing
+        if _may_have(mark, Holder.UNCONFIRMED):
             must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"), age_ms)
+        if mark.HasField("owed_ms"):
+            mark.ClearField("owed_ms")
+            must_write = True
     for mark in () if is_sync else unfetched(record):
         if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
             mark.fetched_ms = age_ms

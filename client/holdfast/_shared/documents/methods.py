@@ -20,7 +20,9 @@ from holdfast.v1 import devices_pb2 as pb
 
 def _update_or_note(request: pb.DevicesUpdateRequest, store: Store) -> Write:
     has_patch = request.desired or request.reported or request.labels
-    is_update = (has_patch and not request.HasField("connection")) or request.HasField("row")
+    is_update = (
+        request.HasField("row") or request.reset_paths or (has_patch and not request.HasField("connection"))
+    )
     return (Update if is_update else Note)(request, store)
 
 

@@ -175,6 +175,8 @@ def _copy(value: Any, path: tuple[object, ...], seen: Iterator[int]) -> Any:
         raise invalid(where(path[:1]), f"has more than {BYTES_MAX} bytes")
     if value is None or isinstance(value, (str, int, float)):
         return _scalar(value, path)
+    if isinstance(value, Decimal):
+        return _scalar(number_of(value), path)
     if value is _Twice:
         raise invalid(where(path), "is given twice")
     if len(path) > LEVELS_MAX:
@@ -191,6 +193,13 @@ def _copy(value: Any, path: tuple[object, ...], seen: Iterator[int]) -> Any:
         is_plain = item.isascii() if kind is str else kind is bool or (kind is int and -_WORD < item < _WORD)
         copied[name] = item if is_plain and next(seen) <= BYTES_MAX else _copy(item, (*path, name), seen)
     return copied
+
+
+def number_of(value: Decimal) -> int | float:
+    """Converts a database's NUMERIC as JSON would. Whole numbers stay exact."""
+    if value.is_nan():
+        return math.nan
+    return int(value) if math.isfinite(value) and value == value.to_integral_value() else float(value)
 
 
 def _check_name(name: object, path: tuple[object, ...]) -> None:

@@ -85,6 +85,10 @@ class Store(Protocol):
         """Whether receipts may hold the version and the outcome of their write."""
 
     @property
+    def has_defaults(self) -> bool:
+        """Whether all nodes keep the defaults that own values cover, and know deleted rows and resets."""
+
+    @property
     def elapsed_ms(self) -> int:
         """The time from the start of the call to the last answer."""
 

@@ -102,6 +102,8 @@ class StoredDocument:
         reported = self._copy_section("reported", record.reported, to.reported)
         self._copy_section("labels", record.labels, to.labels)
         to.heard_ms, to.hidden_versions = self.heard_ms, record.hidden_versions
+        if record.HasField("row_deleted"):
+            to.row_deleted = record.row_deleted
         try:
             to.delta = patches.delta_text(desired, reported)
         except (ValueError, TypeError, AttributeError, RecursionError):

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
-from holdfast._shared.documents import intents, marks, patches, schema
+from holdfast._shared.documents import marks, patches, rows, schema
 from holdfast._shared.documents.checks import (
     check_revision,
     check_version,
@@ -24,11 +25,12 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 
 ANSWER_BYTES_MAX: Final = 512
 """The size above which a session does not keep what an update has changed."""
-_NOT_WITH_ROW: Final = (*SECTIONS, "connection", "from_device", "replace_paths")
+_NOT_WITH_ROW: Final = ("connection", "from_device", "replace_paths", "reset_paths")
+_NOT_WITH_RESET: Final = (*SECTIONS, "connection", "from_device", "replace_paths", "replace")
 
 
 class Update(Patching):
-    """A Devices.Update request, which applies patches or a database row to a device's document."""
+    """A Devices.Update request, which applies patches, a database row or a reset to a device's document."""
 
     counts_once = True
 
@@ -38,15 +40,17 @@ class Update(Patching):
         if not store.home.seals and (field := new_field(request)):
             raise unfinished_upgrade(field)
         self.request, self._home = request, store.home
-        self._row = row = _checked_row(request) if has_row else None
-        self.texts, self._patches = {}, {}
-        for name in SECTIONS:
-            if text := row.desired if row and name == "desired" else getattr(request, name):
-                self.texts[name], self._patches[name] = text, patches.patch_of(text, name)
-        self._replace, self._paths = request.replace or row is not None, request.replace_paths[:]
-        self._edit = Edit(
-            self._patches, self._replace, self._paths, request.resend, from_device=request.from_device
-        )
+        self._row = row = _checked_row(request, store) if has_row else None
+        self._rewinds = row.rewinds if row and row.HasField("rewinds") and store.has_defaults else None
+        texts = {name: getattr(request, name) for name in SECTIONS}
+        if request.reset_paths:
+            _check_reset(request, store)
+            texts["desired"] = "{}"
+        elif row and row.desired:
+            texts["desired"] = row.desired
+        self.texts = {name: text for name, text in texts.items() if text}
+        given = {name: patches.patch_of(text, name) for name, text in self.texts.items()}
+        self._edit = Edit(given, request, has_defaults=store.has_defaults)
         self._is_conditional = request.HasField("if_revision") or request.HasField("if_version")
         self.content = self._content() if request.request_id else ""
 
@@ -54,8 +58,10 @@ class Update(Patching):
         """Stored receipts have the checksum of this text, so its form must not change."""
         request = self.request
         text = f"{self.texts} {request.replace} {expected_revision(request)}"
-        if request.resend or self._paths:
-            text += f" {request.resend} {self._paths}"
+        if request.resend or request.replace_paths:
+            text += f" {request.resend} {request.replace_paths[:]}"
+        if request.reset_paths or request.row.live:
+            text += f" {request.reset_paths[:]} {request.row.live}"
         return text if self._row is None else f"{text} {self._row.version}"
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
@@ -74,19 +80,19 @@ class Update(Patching):
             response.created = True
         elif request.with_documents:
             response.previous.CopyFrom(document.message(with_fields=True))
-        if row is not None and row.version < document.record.row_version:
+        if row is not None and rows.is_superseded(document.record.row_version, row.version, self._rewinds):
             response.superseded = True
             return False
         self._has_changed = self._edit.apply(document, response.changes)
         if "desired" not in self.texts:
             response.desired_revision = document.revision("desired")
+        is_whole_row = bool(request.row.desired)
         if row is not None:
-            document.set_row_version(row.version)
-        else:
-            erased = intents.erased(self._patches, self._replace, self._paths)
-            document.record_intents(erased, is_initial=is_initial)
+            document.set_row_version(row.version, is_in_table=is_whole_row, has_labels="labels" in self.texts)
+        if not is_whole_row:
+            document.record_intents(self._edit.erased(), is_initial=is_initial)
         # A deleted row has none of the required settings.
-        if rules and (row is None or document.values("desired")):
+        if rules and (not is_whole_row or document.values("desired")):
             schema.check(rules, document.values("desired"))
         return self._has_changed
 
@@ -121,7 +127,7 @@ class Update(Patching):
         response.revision, response.created = earlier.answer - 1, earlier.created
         response.version, response.superseded = version_after(earlier, document), bool(earlier.outcome)
         if self._row is not None and response.version and not earlier.version:  # nothing has changed since
-            response.superseded = self._row.version < document.record.row_version
+            response.superseded = rows.is_superseded(document.record.row_version, self._row.version)
         return response
 
     def response(self, draft: Draft) -> pb.DevicesUpdateResponse:
@@ -140,12 +146,25 @@ class Update(Patching):
         return response
 
 
-def _checked_row(request: pb.DevicesUpdateRequest) -> pb.DeviceRow:
+def _refuse_others(request: pb.DevicesUpdateRequest, names: Collection[str], what: str) -> None:
     for field, _ in request.ListFields():
-        if field.name in _NOT_WITH_ROW:
-            raise invalid(field.name, "cannot be given together with a row: send two updates")
-    if not request.row.HasField("version"):
+        if field.name in names:
+            raise invalid(field.name, f"cannot be given together with {what}: send two updates")
+
+
+def _checked_row(request: pb.DevicesUpdateRequest, store: Store) -> pb.DeviceRow:
+    row = request.row
+    _refuse_others(request, _NOT_WITH_ROW + ("desired", "reported") * bool(row.desired), "a row")
+    if not row.HasField("version"):
         raise invalid("row.version", "is required")
-    if not request.row.desired:
+    if not (row.desired or (request.desired and store.has_defaults)):
         raise invalid("row.desired", "is required: for a deleted row, send {}")
-    return request.row
+    if request.labels and not store.has_defaults:
+        raise unfinished_upgrade("labels", 8)
+    return row
+
+
+def _check_reset(request: pb.DevicesUpdateRequest, store: Store) -> None:
+    if not store.has_defaults:
+        raise unfinished_upgrade("reset_paths", 8)
+    _refuse_others(request, _NOT_WITH_RESET, "a reset")

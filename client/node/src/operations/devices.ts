@@ -34,7 +34,8 @@ export interface Patches {
   readonly reported?: string;
   readonly labels?: string;
   readonly replace?: boolean;
-  readonly row?: { readonly version: string; readonly desired: string };
+  readonly row?: { readonly version: string; readonly desired: string; readonly live?: boolean };
+  readonly resetPaths?: readonly string[];
 }
 
 /** Nodes up to release 0.4.0 send none. */
@@ -154,8 +155,8 @@ export class UpdateDevice extends DeviceOperation<Updated> implements Operation<
     private readonly conditions: Conditions,
   ) {
     super(device);
-    const { row, desired = row?.desired, reported, labels } = patches;
-    for (const [name, json = ""] of Object.entries({ desired, reported, labels })) {
+    const { row, desired = row?.desired, reported, labels, resetPaths } = patches;
+    for (const [name, json = ""] of Object.entries({ desired, reported, labels, paths: resetPaths?.join() })) {
       this.sizeBytes += Buffer.byteLength(json);
       if (this.sizeBytes > UPDATE_BYTES_MAX) check.invalid(name, "is too large: a section may have only 64 KiB");
     }

@@ -1,5 +1,6 @@
 """`client.devices` on the fake, which runs the code of the nodes."""
 
+from decimal import Decimal
 from functools import reduce
 
 import holdfast
@@ -212,7 +213,7 @@ def test_a_row_replaces_desired_unless_it_is_older(client):
 
 
 @pytest.mark.parametrize(
-    "given", [{"row_version": -1}, {"row_version": "1"}, {"desired": None}, {"labels": {"a": "b"}}]
+    "given", [{"row_version": -1}, {"row_version": "1x"}, {"desired": None}, {"reported": {"a": "b"}}]
 )
 def test_a_bad_row_is_not_sent(client, given):
     with pytest.raises(holdfast.InvalidError, match="row_version"):
@@ -226,3 +227,34 @@ def test_a_missing_document_clears_settings_only_if_it_was_deleted(client):
         with client.devices.watch(name) as watch:
             changes = watch.next(10)
         assert (changes.missing, changes.applied_to({"a": 1})) == (True, left)
+
+
+@pytest.mark.parametrize("version", ["1200", "1200.0", 1200.0, Decimal("1200.00")])
+def test_a_row_is_taken_as_a_driver_returns_it(client, version):
+    client.devices.update("d", {"a": Decimal("1.50"), "b": [Decimal(2**70)]}, row_version=version)
+
+    assert repr(dict(found := client.devices.get_desired("d"))) == repr({"a": 1.5, "b": [2**70]})
+    assert found.row_version == 1200
+
+
+@pytest.mark.parametrize(
+    "version", [True, 1.5, 2.0**53, "-1", "", Decimal("NaN"), Decimal("1e999999"), 2**64]
+)
+def test_a_row_version_that_is_not_surely_that_integer_is_refused(client, version):
+    with pytest.raises(holdfast.InvalidError, match="row_version"):
+        client.devices.update("d", {}, row_version=version)
+
+
+def test_the_labels_of_a_row_have_its_version(client):
+    client.devices.update("d", {"a": 1}, labels={"site": "oslo", "ring": "1"}, row_version=1)
+    client.devices.update("d", {"a": 3}, labels={"site": "rome"}, row_version=3)
+    client.devices.update("d", {"a": 2}, labels={"site": "late"}, row_version=2)
+    client.devices.update("d", {"a": 4}, row_version=4)
+
+    assert client.devices.get("d").labels == {"site": "rome"}
+
+
+@pytest.mark.parametrize("paths", [[], [""], "/", "desired/a", [1], ["x" * 2000]])
+def test_a_reset_of_no_field_is_refused(client, paths):
+    with pytest.raises(holdfast.InvalidError, match="paths"):
+        client.devices.reset("d", paths)

@@ -19,6 +19,8 @@ def look(state, outcome, truth, stage=1, **counts):
 
 def rules(*looks, purpose="good", canary=1, harm="", is_away=False, shows_log=True, **more):
     plan = Plan(1, purpose, (Device("a", EARLIER, harm=harm, is_away=is_away),), canary)
+    if more.pop("is_group", False):
+        plan = plan._replace(has_writes=True, is_standing=True)
     return {finding.rule for finding in judge(Observed(plan, shows_log, list(looks), **more)).findings}
 
 
@@ -53,6 +55,14 @@ ABORTED_UNSEEN, KEPT = look("aborted", "failed", UNTOUCHED), look("undone", "kep
         ([look("running", "succeeded", HAS_IT)], {"harm": "reboots", "faults": [(14, 30)]}, "succeeded"),
         ([UNDONE], {"purpose": "obedient"}, "progress"),
         ([DONE, KEPT], {"purpose": "obedient"}, "progress"),
+        ([FIRST], {"purpose": "obedient", "is_group": True}, "progress"),
+        ([look("standing", "overridden", IS_BACK)], {"purpose": "obedient", "is_group": True}, "progress"),
+        ([look("standing", "overridden", IS_BACK)], {"purpose": "bad", "is_group": True}, "stage"),
+        (
+            [FIRST, look("running", "overridden", HAS_IT, stage=2)],
+            {"harm": "hangs", "is_group": True},
+            "growth",
+        ),
     ],
 )
 def test_each_rule_can_fail(looks, facts, rule):

@@ -241,6 +241,36 @@ def test_an_export_keeps_the_version_of_a_row(console):
     assert "has no row versions" in device(console, "export --format aws").stderr
 
 
+@pytest.mark.parametrize("flag", ["--merge", "--overwrite"])
+def test_an_import_stores_a_row_version_and_keeps_a_newer_row(console, flag):
+    def imported(version):
+        line = {"device": "lamp-1", "desired": {"a": version}, "row_version": str(version)}
+        notes = device(console, f"import - {flag}", json.dumps(line)).stderr
+        found = console.json("device", "show", "lamp-1")
+        return found["desired"]["a"], found["row_version"], "newer row version" in notes
+
+    assert [imported(5), imported(4), imported(6)] == [(5, 5, False), (5, 5, True), (6, 6, False)]
+
+
+def test_an_export_tells_a_live_row_from_a_deleted_one(console):
+    device(console, "set live {} --row-version 1 --live --label site=oslo")
+    device(console, "set gone {} --row-version 1")
+
+    device(other := Console(), "import -", device(console, "export").stdout)
+
+    assert ["(deleted)" in device(other, f"show {name}").stdout for name in ("live", "gone")] == [False, True]
+
+
+def test_a_reset_removes_own_values_and_names_what_it_cannot_find(console):
+    done = device(console, "reset lamp-1 net/mtu wifi other")
+
+    assert (desired(console), "other has neither" in done.stderr) == ({"leds": [1, 2]}, True)
+    assert [device(console, line).exit_code for line in ("reset lamp-2 a", "reset lamp-1 desired/leds")] == [
+        1,
+        2,
+    ]
+
+
 @pytest.mark.parametrize(("flag", "is_full"), [("--merge", False), ("", True)])
 def test_a_merge_into_an_emptied_namespace_leaves_a_device_its_other_settings(console, flag, is_full):
     point = console.json("device", "sync", "lamp-1")["point"]

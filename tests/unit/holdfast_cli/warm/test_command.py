@@ -14,6 +14,7 @@ from holdfast_cli.bulk import pipeline
 from holdfast_cli.bulk.pipeline import Pipeline
 from holdfast_cli.files.redis import keys
 from holdfast_cli.warm import warming
+from holdfast_cli.warm.device_warming import DeviceWarming
 
 from tests.unit.holdfast_cli.console import Console
 
@@ -190,9 +191,9 @@ def test_keys_that_expire_during_an_interruption_do_not_shift_the_position(conso
     assert console.json(*words) == {"added": 100, "present": 0, "bad": 0}
 
 
-def warm_devices(console: Warm, columns: str, rows: str):
+def warm_devices(console: Warm, columns: str, rows: str, *words: str):
     query = f"WITH t (id, {columns}) AS (VALUES {rows}) SELECT * FROM t"
-    return console.run("warm", "--devices", "--database", console.url, "--query", query, "-o", "json")
+    return console.run("warm", "--devices", "--database", console.url, "--query", query, "-o", "json", *words)
 
 
 def test_a_device_gets_its_newest_row(console):
@@ -203,12 +204,67 @@ def test_a_device_gets_its_newest_row(console):
 
     result = warm_devices(console, "a, row_version, b", rows)
 
-    assert json.loads(result.stdout) == {"added": 1, "present": 1, "bad": 0}
+    assert (result.exit_code, json.loads(result.stdout)) == (1, {"added": 1, "present": 0, "bad": 1})
     assert "b'new' has a newer row_version than 8" in result.stderr
     assert [console.json("device", "show", name)["desired"] for name in ("old", "new")] == [
         {"a": 4},
         {"c": 0},
     ]
+
+
+def test_rewind_stores_a_row_whose_version_has_gone_back(console):
+    console.run("device", "set", "lamp", "a=9", "--row-version", "9")
+
+    result = warm_devices(
+        console, "row_version, a", "('lamp', 2, 2)", "--rewind", "--state", str(console.state)
+    )
+
+    found = console.json("device", "show", "lamp")
+    assert (result.exit_code, found["desired"], found["row_version"]) == (0, {"a": 2}, 2)
+    assert not console.state.exists()
+
+
+@pytest.mark.parametrize("words", [(), ("--rewind",)])
+def test_a_row_that_has_changed_since_the_query_is_no_failure_and_is_not_rewound(console, monkeypatch, words):
+    console.sql("INSERT INTO t VALUES (1, 1)")
+    console.run("device", "set", "1", "a=2", "--row-version", "2")
+    send = DeviceWarming._send
+
+    def send_after_a_commit(*arguments):
+        console.sql("DELETE FROM t")
+        console.sql("INSERT INTO t VALUES (1, 2)")
+        return send(*arguments)
+
+    monkeypatch.setattr(DeviceWarming, "_send", send_after_a_commit)
+    query = "WITH r (id, a) AS (SELECT * FROM t) SELECT id, a AS row_version, a FROM r"
+
+    result = console.run("warm", "--devices", "--database", console.url, "--query", query, *words)
+
+    assert (result.exit_code, console.json("device", "show", "1")["desired"]) == (0, {"a": 2})
+
+
+def test_columns_name_the_same_fields_as_in_an_import(console):
+    """Other titles stay the names of settings, although an import reads them as sections."""
+    titles = ["desired/net/mtu", "Labels/site", "labels/a/b", "desired/a~1b:text", "desired/n:number"]
+    console.run("device", "import", "-", stdin=f"device,{','.join(titles)}\nfile,1400,oslo,7,5,2.5\n")
+    columns = ", ".join(f'"{title}"' for title in [*titles, "reported/fw", "labels"])
+
+    warm_devices(console, f"row_version, {columns}", "('row', 1, 1400, 'oslo', 7, 5, '2.5', 'x', 'y')")
+
+    imported, warmed = (console.json("device", "show", name) for name in ("file", "row"))
+    assert warmed["desired"] == imported["desired"] | {"reported/fw": "x", "labels": "y"}
+    assert warmed["labels"] == imported["labels"] == {"site": "oslo", "a/b": "7"}
+
+
+def test_a_row_without_settings_is_deleted_unless_it_has_a_label(console):
+    rows = "('live', '1200', NULL, 'oslo'), ('deleted', 1200.0, NULL, NULL)"
+
+    warm_devices(console, 'row_version, "desired/net/mtu", "labels/site"', rows)
+
+    found = [console.json("device", "show", name) for name in ("live", "deleted")]
+    assert [(each["desired"], each["row_version"], each["row_deleted"]) for each in found] == [
+        ({}, 1200, False), ({}, 1200, True),
+    ]  # fmt: skip
 
 
 def test_bad_rows_of_devices_do_not_stop_the_others(console):

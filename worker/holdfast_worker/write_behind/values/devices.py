@@ -125,7 +125,7 @@ def _values(document: Document, with_delta: bool) -> Json:
 def _revisions(document: Document) -> tuple[dict[Path, int], list[tuple[Path, int]]]:
     """Returns the revision of each field in a device document, and of each deleted or replaced path.
 
-    Settings that came from the table are left out.
+    Settings and labels that came from the table are left out.
     """
     record, fields = document.record, list[tuple[Path, int]]()
     erased = [(patches.path_of(each.path), each.revision) for each in record.intents.erasures]
@@ -136,7 +136,8 @@ def _revisions(document: Document) -> tuple[dict[Path, int], list[tuple[Path, in
 
     def is_written(entry: tuple[Path, int]) -> bool:
         path, revision = entry
-        return path[0] != "desired" or revision > record.row_revision
+        is_of_row = path[0] == "desired" or (path[0] == "labels" and record.row_has_labels)
+        return not is_of_row or revision > record.row_revision
 
     return dict(filter(is_written, fields)), list(filter(is_written, erased))
 

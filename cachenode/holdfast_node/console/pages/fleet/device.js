@@ -24,7 +24,7 @@ import { CommandsBelow, HistoryCard } from "./history.js";
 import { fieldsOf } from "./json.js";
 import { MirrorNotice, useMirror } from "./mirror.js";
 import { mayWrite } from "./rights.js";
-import { SettingDialog } from "./setting.js";
+import { ResetDialog, SettingDialog } from "./setting.js";
 import { useChanges, useStored } from "./stored.js";
 
 const SECTIONS = [
@@ -134,7 +134,7 @@ export function Device({ namespace, device }) {
     <${Loaded} query=${query}>${content}<//>
     ${
       editing &&
-      html`<${SettingDialog} namespace=${namespace} device=${device} found=${found} ...${editing}
+      html`<${editing.groupDefault ? ResetDialog : SettingDialog} namespace=${namespace} device=${device} found=${found} ...${editing}
         onChanged=${changed} onClose=${() => setEditing(null)} />`
     }
   <//>`;

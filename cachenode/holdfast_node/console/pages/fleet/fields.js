@@ -29,17 +29,21 @@ function stampedFields(section) {
   );
 }
 
-/** The settings, and then what is only reported. */
+/** The settings and the defaults that were unset, and then what is only reported. */
 function rowsOf(found) {
   const [desired, reported] = [found.desired, found.reported].map(stampedFields);
   const delta = fieldsOf(found.delta);
-  const pointers = new Set([desired, reported].flatMap((fields) => [...fields.keys()].sort()));
+  const defaults = new Map(found.defaults?.map((each) => [each.path, each]));
+  const pointers = new Set(
+    [new Map([...desired, ...defaults]), reported].flatMap((fields) => [...fields.keys()].sort()),
+  );
   return [...pointers].map((pointer) => ({
     pointer,
     desired: desired.get(pointer),
     reported: reported.get(pointer),
     differs: delta.has(pointer),
     rollout: found.rollouts?.[pointer],
+    groupDefault: defaults.get(pointer),
   }));
 }
 
@@ -60,6 +64,12 @@ function Stamped({ field, absent, children }) {
     ${field?.timeMs > 0 && html` <span class="since muted small"><${Time} ms=${field.timeMs} />${children}</span>`}`;
 }
 
+function Covered({ namespace, groupDefault: { value, rollout } }) {
+  return html`<div class="muted small">
+    in place of the default <${Value} json=${value} /> of <${RolloutName} namespace=${namespace} name=${rollout} />
+  </div>`;
+}
+
 function Document({ found, onClose }) {
   const section = (title, json = "{}") => html`<h3>${title}</h3><${Text} block value=${indented(json)} />`;
   return html`<${Dialog} title="The document" onClose=${onClose}>
@@ -70,22 +80,26 @@ function Document({ found, onClose }) {
   <//>`;
 }
 
-/** `edit({pointer?})` opens the dialog. It is false if the user may not write. */
+/** `edit({pointer?, groupDefault?})` opens a dialog. It is false if the user may not write. */
 export function Fields({ namespace, found, edit }) {
   const [isRaw, setRaw] = useState(false);
-  const setting = ({ desired, rollout }) =>
+  const setting = ({ desired, rollout, groupDefault }) =>
     html`<${Stamped} field=${desired} absent="not set">
-      ${rollout && html`, by <${RolloutName} namespace=${namespace} name=${rollout} />`}
-    <//>`;
+      ${rollout && html`, ${groupDefault?.applies ? "default of" : "by"} <${RolloutName} namespace=${namespace} name=${rollout} />`}
+    <//>
+    ${groupDefault && !groupDefault.applies && html`<${Covered} namespace=${namespace} groupDefault=${groupDefault} />`}`;
   const agreement = (row) =>
     row.differs
       ? html`<${Badge} tone="warn">differs<//> <span class="why muted small">${whyItDiffers(row, found.heardMs)}</span>`
       : found.unconfirmed?.includes(row.pointer)
         ? html`<${Badge} tone="warn">unconfirmed<//>`
         : row.desired && html`<${Badge} tone="ok">in sync<//>`;
-  const button = ({ pointer, desired }) => {
+  const button = ({ pointer, desired, groupDefault }) => {
     const verb = desired ? "Change" : "Set";
+    const reset = html`<${ChangeButton} kind="quiet" label="Reset ${plain(pointer.slice(1))}"
+      onClick=${() => edit({ pointer, groupDefault })}>Reset<//>`;
     return html`<div class="row-action">
+      ${groupDefault && !groupDefault.applies && reset}
       <${ChangeButton} kind="quiet" icon="edit" label="${verb} ${plain(pointer.slice(1))}"
         onClick=${() => edit({ pointer })}>${verb}<//>
     </div>`;

@@ -1,4 +1,4 @@
-// The dialog that changes, adds or unsets one setting. It writes only if `desired` is still what the user has seen.
+// The dialogs that change, add, unset or reset one setting. They write only if `desired` is what the user has seen.
 import {
   ApiError,
   Choice,
@@ -13,7 +13,7 @@ import {
   useRef,
   useState,
 } from "../../kit.js";
-import { Path } from "./cells.js";
+import { Path, Value } from "./cells.js";
 import { fieldsOf, patchOf, pointerOf } from "./json.js";
 import { Preview } from "./preview.js";
 import { peek } from "./stored.js";
@@ -146,5 +146,30 @@ export function SettingDialog({ namespace, device, found, pointer: given, onChan
       html`<${Meanwhile} found=${found} seen=${seen} pointer=${pointer} json=${json}
       onCompare=${() => setSeen(desired)} />`
     }
+  <//>`;
+}
+
+/** Gives a field back to the group whose default is `groupDefault`. */
+export function ResetDialog({ namespace, device, found, pointer, groupDefault, onChanged, onClose }) {
+  const [seen] = useState(found?.desired);
+  const update = useUpdate();
+  const reset = async () => {
+    try {
+      await update({ namespace, device, resetPaths: [pointer], ifRevision: seen?.revision ?? "0" });
+    } catch (error) {
+      if (error.isOutcomeUnknown || error.reason !== "CONDITION_FAILED") throw error;
+      throw new ApiError(error.code, "The settings were changed after you had opened this dialog.", error.detail);
+    } finally {
+      onChanged();
+    }
+  };
+  return html`<${Confirm} title="Reset a setting" action="Reset" kind="primary" disabled=${!found}
+    onConfirm=${reset} onClose=${onClose}>
+    <p class="muted"><${Path} pointer=${pointer} /> of <${Text} value=${device} /></p>
+    <div class="preview">
+      <p><span class="preview-label muted">Now</span> <${Value} json=${fieldsOf(seen?.json).get(pointer)} /></p>
+      <p><span class="preview-label muted">New</span> <${Value} json=${groupDefault.value} /></p>
+    </div>
+    <p>The device follows the default of the rollout <${Text} value=${groupDefault.rollout} /> again.</p>
   <//>`;
 }

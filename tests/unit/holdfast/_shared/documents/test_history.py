@@ -3,13 +3,14 @@
 from holdfast._shared.documents import history
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Edit
-from holdfast.v1.devices_pb2 import DeviceChanges
+from holdfast.v1.devices_pb2 import DeviceChanges, DevicesUpdateRequest
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from holdfast_node.rollouts.change import Change
 
 
 def by_hand(**desired):
-    return lambda document: Edit({"desired": desired}, False, (), False).apply(document, DeviceChanges())
+    edit = Edit({"desired": desired}, DevicesUpdateRequest(), has_defaults=True)
+    return lambda document: edit.apply(document, DeviceChanges())
 
 
 def test_a_change_names_its_rollout_until_the_field_is_set_by_hand():
@@ -27,7 +28,7 @@ def test_a_change_names_its_rollout_until_the_field_is_set_by_hand():
     for revision, step in enumerate(steps):
         step(document := Document("d", value, revision, 1000 + revision))
         writes.insert(0, history.Write(revision + 1, "", 0, value, value := document.encoded(), False))
-    rows = [row for each in history.rows("d", writes, {}) for row in each]
+    rows = [row for each in history.rows("d", {"desired": writes}, {}) for row in each]
     assert [(row["path"], row["value"], row.get("rollout"), row.get("taken_back")) for row in rows] == [
         ("/a", 2, "second", True),
         ("/b", 4, None, None),

@@ -30,7 +30,7 @@ def test_it_equals_the_parsed_response_after_any_writes(seed):
         patch = {rng.choice("aé"): rng.choice([None, step, "x" * rng.choice([100, 20_000])])}
         document.patch(rng.choice(["desired", "reported"]), patch, replace=rng.random() < 0.2)
         if rng.random() < 0.1:
-            document.set_row_version(rng.choice([0, 2**64 - 1]))
+            document.set_row_version(rng.choice([0, 2**64 - 1]), is_in_table=True)
         if rng.random() < 0.1:
             document.record_contact()
         revision += rng.choice([1, 2**33])

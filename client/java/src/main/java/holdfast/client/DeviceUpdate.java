@@ -4,6 +4,7 @@ import static holdfast.client.Options.require;
 
 import holdfast.v1.DevicesOuterClass.DeviceRow;
 import holdfast.v1.DevicesOuterClass.DevicesUpdateRequest;
+import java.util.List;
 
 /**
  * The patches and conditions of {@link Devices#update}. It is immutable: each method returns another one.
@@ -20,10 +21,10 @@ public final class DeviceUpdate {
     final DevicesUpdateRequest request;
 
     private DeviceUpdate(DevicesUpdateRequest.Builder request) {
-        // A node that does not know rows would apply the patch and ignore the row.
-        boolean hasPatch =
-                !request.getReported().isEmpty() || !request.getLabels().isEmpty();
-        require(!request.hasRow() || !hasPatch, "a row cannot be combined with a patch: make two updates");
+        boolean hasReport = !request.getReported().isEmpty();
+        require(!request.hasRow() || !hasReport, "a row cannot be combined with a report: make two updates");
+        boolean hasPatch = hasReport || !request.getLabels().isEmpty();
+        require(request.getResetPathsCount() == 0 || !hasPatch, "a reset cannot have a patch: make two updates");
         this.request = request.build();
     }
 
@@ -33,8 +34,8 @@ public final class DeviceUpdate {
     }
 
     /**
-     * Replaces all desired settings with a row of your database, unless the document has a newer version of that row.
-     * Needs feature level 7.
+     * Replaces the device's own values with a row of your database, unless the document has a newer version of that
+     * row. Needs feature level 7. From level 8, {@link #andLabels} adds the row's labels, which replace all labels.
      *
      * @param rowVersion rises with each change of the row, including its deletion
      * @param desired a JSON object, which is empty for a deleted row
@@ -43,6 +44,24 @@ public final class DeviceUpdate {
         require(rowVersion >= 0, "a row version must be at least 0, not %s", rowVersion);
         var row = DeviceRow.newBuilder().setVersion(rowVersion).setDesired(checked(desired));
         return new DeviceUpdate(DevicesUpdateRequest.newBuilder().setRow(row));
+    }
+
+    /** A row that exists but has no settings, so that the device gets only the defaults of its groups. */
+    public static DeviceUpdate emptyRow(long rowVersion) {
+        var request = row(rowVersion, "{}").request.toBuilder();
+        request.getRowBuilder().setLive(true);
+        return new DeviceUpdate(request);
+    }
+
+    /**
+     * Removes the device's own values. Each field then has the default of the device's group, or disappears. Needs
+     * feature level 8.
+     *
+     * @param paths fields or objects of the desired settings, such as "net/mtu"
+     */
+    public static DeviceUpdate reset(String... paths) {
+        require(paths.length > 0, "there is no path: name a field, such as net/mtu");
+        return new DeviceUpdate(DevicesUpdateRequest.newBuilder().addAllResetPaths(List.of(paths)));
     }
 
     /** Patches the reported state. */

@@ -137,7 +137,7 @@ class PipelineTest {
     void aRowWithAPatchAndAnOversizedDeviceCallAreNotSent() {
         connect();
         assertThrows(
-                IllegalArgumentException.class, () -> DeviceUpdate.row(1, "{}").andLabels("{}"));
+                IllegalArgumentException.class, () -> DeviceUpdate.row(1, "{}").andReported("{}"));
         var failure =
                 assertThrows(HoldfastException.class, () -> cache.devices().get("d".repeat(5 << 20)));
         assertEquals(Reason.REASON_INVALID, failure.reason());

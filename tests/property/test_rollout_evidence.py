@@ -1,0 +1,247 @@
+"""No write to a document hides what a rollout has done to its device."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+
+import pytest
+from holdfast._shared.documents import methods
+from holdfast.v1 import devices_pb2
+
+from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
+from tests.property.rollout_steps import ALL, OSLO, answer, ended, in_world, reset, row
+
+IN_OSLO = {"site": "oslo"}
+GROUP = {"standing": True, "selection": OSLO["selection"]}
+
+
+@pytest.fixture
+def world():
+    return World()
+
+
+async def members(world, count=20):
+    for number in range(count):
+        await row(world, f"d{number:02}", 1, {"dim": 1}, IN_OSLO)
+
+
+async def there_and_back(world, name):
+    await world.update(name, labels={"site": "none"})
+    await world.work("it", 1)
+    await world.update(name, labels=IN_OSLO)
+
+
+async def covered_and_uncovered(world, name):
+    await world.update(name, desired={"fw": "own"})
+    await reset(world, name, "fw")
+
+
+WRITES = {
+    "same row": lambda world, name: row(world, name, 1, {"dim": 1}),
+    "row": lambda world, name: row(world, name, 2, {"fw": "own"}),
+    "deleted row": lambda world, name: row(world, name, 2, {}),
+    "patch": lambda world, name: world.update(name, desired={"fw": "own"}),
+    "unset": lambda world, name: world.update(name, desired={"fw": None}),
+    "replacement": lambda world, name: world.update(name, replace=True, desired={}),
+    "reset": lambda world, name: reset(world, name, "fw"),
+    "move": lambda world, name: world.update(name, labels={"site": "rome"}),
+    "move and return": there_and_back,
+    "patch and reset": covered_and_uncovered,
+}
+
+
+async def half_hangs(world, plan):
+    """Of a canary of 4, two devices are good. Returns the others, which have fetched the change."""
+    await members(world)
+    await world.start("rome", {"fw": "rome"}, **OSLO | {"selection": {"labels": {"site": "rome"}}})
+    await world.start("it", {"fw": "bad"}, canary_devices=4, **plan)
+    await world.work("it", 1)
+    canary = sorted(world.ever(fw="bad"))
+    await answer(world, canary[:2], fw="bad")
+    for name in canary[2:]:
+        await world.sync(name)
+    return canary[2:]
+
+
+@pytest.mark.parametrize("plan", [{"selection": OSLO["selection"]}, GROUP], ids=["ordinary", "standing"])
+@pytest.mark.parametrize("write", WRITES)
+@in_world
+async def test_a_device_that_hangs_aborts_the_canary_whatever_is_written(world, plan, write):
+    for name in await half_hangs(world, plan):
+        await WRITES[write](world, name)
+    await world.work("rome", 1)
+
+    found = await world.work("it", 3 * DEADLINE_S)
+
+    assert (found.reason[1:], len(world.ever(fw="bad"))) == (" of 4 devices failed, more than 10 %", 4)
+
+
+@pytest.mark.parametrize("plan", [{"selection": OSLO["selection"]}, GROUP], ids=["ordinary", "standing"])
+@in_world
+async def test_deleted_documents_of_the_canary_hold_up_the_next_stage(world, plan):
+    for name in await half_hangs(world, plan):
+        await methods.write(world.keys, devices_pb2.DevicesDeleteRequest(device=name))
+
+    found = await world.work("it", 3 * DEADLINE_S)
+
+    assert "2 devices may have failed" in found.problem
+    assert len(world.ever(fw="bad")) == 4
+
+
+@in_world
+async def test_a_heartbeat_is_no_answer_for_an_overwritten_field(world):
+    for name in await half_hangs(world, {"selection": OSLO["selection"]}):
+        await WRITES["row"](world, name)
+        await world.update(name, reported={"battery": 80})
+
+    assert (await world.work("it", 3 * DEADLINE_S)).state == "aborted"
+
+
+@in_world
+async def test_a_device_that_is_overwritten_while_it_soaks_must_still_be_heard_again(world):
+    await members(world, 1)
+    await world.start("it", {"fw": "bad"}, heard_again=True)
+    await world.work("it", 1)
+    await answer(world, ["d00"], fw="bad")
+
+    await WRITES["row"](world, "d00")
+
+    assert dict((await world.work("it")).counts) == {"failed": 1}
+
+
+@in_world
+async def test_writes_do_not_postpone_the_deadline_of_a_device_that_hangs(world):
+    """A bridge pushes each uncovered default to it."""
+    hung = await half_hangs(world, GROUP)
+    worker = asyncio.create_task(world.work("it"))
+    for name in itertools.islice(itertools.cycle(hung), DEADLINE_S + 5):
+        await covered_and_uncovered(world, name)
+        await methods.get(world.keys, devices_pb2.DevicesGetRequest(device=name, fetch=True, unasked=True))
+        await asyncio.sleep(1)
+
+    assert (await world.get("it")).state == "aborted"
+    worker.cancel()
+
+
+@pytest.mark.parametrize(
+    ("plan", "write", "state"),
+    [
+        ({}, "same row", "done"),
+        ({}, "patch", "done"),
+        (GROUP, "row", "standing"),
+        (GROUP, "move", "standing"),
+    ],
+)
+@in_world
+async def test_a_device_that_is_overwritten_before_it_fetches_is_replaced(world, plan, write, state):
+    """Also its replacement, and by one device each time."""
+    await members(world, 6)
+    await world.start("it", {"fw": "new"}, canary_devices=1, **plan)
+    lost = set()
+    for _ in range(2):
+        await world.work("it", 3)
+        (name,) = world.ever(fw="new") - lost
+        await WRITES[write](world, name)
+        lost.add(name)
+    await world.work("it", 3)
+    world.devices = [asyncio.create_task(world.live(name)) for name in world.history]
+
+    found = await world.work("it", 10 * SOAK_S)
+
+    assert (found.state, found.counts["succeeded"]) == (state, 4)
+    assert not any(world.desired()[name].get("fw") == "new" for name in lost)
+
+
+@pytest.mark.parametrize(
+    ("plan", "write", "report", "reached"),
+    [({}, "row", "new", 2), (GROUP, "row", "new", 4), (GROUP, "move", "new", 4), (GROUP, "row", "old", 2)],
+)
+@in_world
+async def test_a_device_that_is_overwritten_after_its_fetch_advances_no_stage(
+    world, plan, write, report, reached
+):
+    """Only a group replaces it, and only if it has run the value."""
+    await members(world)
+    await world.start("it", {"fw": "new"}, canary_devices=2, **plan)
+    await world.work("it", 1)
+    await answer(world, canary := world.ever(fw="new"), fw=report)
+    for name in canary:
+        await WRITES[write](world, name)
+    await world.work("it", 1)
+    await answer(world, canary, fw="own")
+
+    found = await world.work("it", 5 * DEADLINE_S)
+
+    assert (found.stage, len(world.ever(fw="new"))) == (1, reached)
+
+
+@in_world
+async def test_good_devices_that_are_overwritten_are_not_replaced_while_others_hang(world):
+    hung = await half_hangs(world, GROUP)
+    for name in world.ever(fw="bad") - {*hung}:
+        await WRITES["row"](world, name)
+
+    found = await world.work("it", 3 * DEADLINE_S)
+
+    assert (found.state, len(world.ever(fw="bad"))) == ("aborted", 4)
+
+
+@pytest.mark.parametrize("has_answered", [False, True])
+@in_world
+async def test_a_group_whose_members_all_get_own_values_still_stands(world, has_answered):
+    await members(world, 4)
+    await world.start("it", {"fw": "new"}, canary_devices=1, **GROUP)
+    await world.work("it", 1)
+    await answer(world, list(world.ever(fw="new")) * has_answered, fw="new")
+
+    for name in list(world.history):
+        await WRITES["row"](world, name)
+
+    assert (await world.work("it", 5 * DEADLINE_S)).state == "standing"
+
+
+@in_world
+async def test_a_device_that_returns_to_its_group_keeps_its_place_in_the_canary(world):
+    await members(world, 6)
+    await world.start("it", {"fw": "new"}, canary_devices=1, **GROUP)
+    await world.work("it", 1)
+    (name,) = world.ever(fw="new")
+    await answer(world, [name], fw="new")
+    await there_and_back(world, name)
+    await world.work("it", 1)
+    assert world.ever(fw="new") == {name}
+
+    world.devices = [asyncio.create_task(world.live(name)) for name in world.history]
+
+    assert (await world.work("it", 10 * SOAK_S)).state == "standing"
+
+
+@in_world
+async def test_a_group_whose_other_members_are_overwritten_still_waits_for_its_canary(world):
+    """Their next rows may want the default after all."""
+    await members(world, 6)
+    await world.start("it", {"fw": "bad"}, canary_devices=1, **GROUP)
+    await world.work("it", 1)
+    others = world.history.keys() - world.ever(fw="bad")
+    for version, values in ((2, {"fw": "own"}), (3, {"dim": 1})):
+        for name in others:
+            await row(world, name, version, values)
+        await world.work("it", 3 * DEADLINE_S)
+
+    assert len(world.ever(fw="bad")) == 1
+
+
+@pytest.mark.parametrize("has_answered", [False, True])
+@in_world
+async def test_a_rollout_whose_change_no_device_has_kept_is_not_done(world, has_answered):
+    await members(world, 10)
+    await world.start("it", {"fw": "new"}, **ALL)
+    await world.work("it", 1)
+    await answer(world, list(world.history) * has_answered, fw="new")
+
+    await members(world, 10)
+
+    found = await world.work("it")
+    assert (found.state, found.reason[:29]) == ("aborted", "no device has kept the change")
+    assert dict((await ended(world, "it", "undo")).counts) == {"overridden": 10}

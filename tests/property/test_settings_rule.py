@@ -1,0 +1,243 @@
+"""Who decides a setting: a device's own value, or else its group's default."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+
+import pytest
+from holdfast import InvalidError
+from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.documents import methods
+from holdfast.v1 import devices_pb2
+
+from tests.property import settings_runs
+from tests.property.rollout_runs import Keys, World
+from tests.property.rollout_steps import OSLO, ended, in_world, reset, row, set_schema
+
+ROME = OSLO | {"selection": {"labels": {"site": "rome"}}}
+IN_OSLO = {"site": "oslo"}
+
+
+@pytest.fixture
+def world():
+    return World()
+
+
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 20), marks=pytest.mark.slow)], ids=str)
+def test_firmware_runs_what_the_model_predicts(seeds):
+    steps = sum(map(settings_runs.run, seeds), Counter())
+
+    assert min(steps[kind] for kind in ("new_row", "reset", "move", "group")) > 0
+
+
+async def group(world, name="oslo", plan=OSLO, **defaults):
+    await world.start(name, defaults, **plan)
+    await world.work(name, 2)
+
+
+@in_world
+async def test_the_write_that_removes_an_own_value_gives_the_default(world):
+    """No worker runs meanwhile, and the device had its own value before the group had a default."""
+    await row(world, "d", 1, {"tz": "own", "dim": 1}, IN_OSLO)
+    await group(world, tz="oslo")
+
+    await row(world, "d", 2, {"dim": 1})
+    await row(world, "d", 2, {"dim": 1})
+    await world.update("d", desired={"tz": None})
+    await reset(world, "d", "tz")
+
+    own, default = {"tz": "own", "dim": 1}, {"tz": "oslo", "dim": 1}
+    assert (world.history["d"], world.writes["d"]) == ([own, default, {"dim": 1}, default], 4)
+
+
+@pytest.mark.parametrize("order", [("oslo", "rome"), ("rome", "oslo")])
+@pytest.mark.parametrize("required", [[], ["tz"]])
+@in_world
+async def test_a_move_between_groups_is_one_write(world, order, required):
+    """Whichever worker sees it first, and also if the schema would refuse the state between the two."""
+    await world.update("d", labels=IN_OSLO)
+    await group(world, tz="oslo", hz=50, cold=True)
+    await group(world, "rome", ROME, tz="rome", hz=50)
+    await set_schema(world, {"required": required})
+    point = (await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="d"))).point
+
+    await world.update("d", labels={"site": "rome"})
+    for name in (*order, *order):
+        await world.work(name, 2)
+
+    missed = await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="d", since=point))
+    assert json.loads(missed.patch) == {"tz": "rome", "cold": None}
+    assert world.history["d"][1:] == [{"tz": "oslo", "hz": 50, "cold": True}, {"tz": "rome", "hz": 50}]
+
+
+@in_world
+async def test_a_device_that_changes_two_groups_at_once_loses_no_setting_in_between(world):
+    plans = {
+        f"{label}-{value}": (label, OSLO | {"selection": {"labels": {label: value}}})
+        for label in ("site", "kind")
+        for value in "ab"
+    }
+    await world.update("d", labels={"site": "a", "kind": "a"})
+    for name, (field, plan) in plans.items():
+        await group(world, name, plan, **{field: name})
+    moved = len(world.history["d"])
+
+    await world.update("d", labels={"site": "b", "kind": "b"})
+    for name in plans:
+        await world.work(name, 2)
+
+    assert {len(settings) for settings in world.history["d"][moved:]} == {2}
+    assert world.desired()["d"] == {"site": "site-b", "kind": "kind-b"}
+
+
+@in_world
+async def test_a_device_does_not_wait_for_a_group_that_would_refuse_it(world):
+    await world.update("d", labels=IN_OSLO)
+    await group(world, tz="oslo")
+    await group(world, "rome", ROME, tz="rome")
+    await set_schema(world, {"properties": {"tz": {"const": "oslo"}}})
+
+    await world.update("d", labels={"site": "rome"})
+    await world.work("oslo", 2)
+
+    assert world.desired() == {"d": {}}
+
+
+@in_world
+async def test_a_deleted_row_gets_no_default_or_rollout_but_a_live_one_does(world):
+    await row(world, "deleted", 1, {}, IN_OSLO)
+    await row(world, "live", 1, {}, IN_OSLO, live=True)
+    await group(world, tz="oslo")
+
+    assert (await world.start("dim", {"dim": 1})).total == 1
+    await world.work("dim", 2)
+
+    assert world.desired() == {"deleted": {}, "live": {"tz": "oslo", "dim": 1}}
+
+
+@in_world
+async def test_an_abort_keeps_a_covered_default_from_the_device(world):
+    """The rollout may have aborted because that value is bad."""
+    await world.update("d", desired={"tz": "own"}, labels=IN_OSLO)
+    await world.update("uncovered", desired={"tz": "own"}, labels=IN_OSLO)
+    await group(world, tz="bad", hz=50)
+    for name in ("d", "uncovered"):
+        await world.sync(name, await world.sync(name))
+    await reset(world, "uncovered", "tz")
+
+    await ended(world, "oslo", "abort")
+    await reset(world, "d", "tz")
+
+    assert world.desired() == {"d": {"hz": 50}, "uncovered": {"hz": 50}}
+
+
+@in_world
+async def test_a_default_in_its_canary_stage_does_not_lie_in_wait(world):
+    """Or dropping a column would give it to all devices at once."""
+    for number in range(6):
+        await row(world, f"d{number}", 1, {"tz": "own"} if number > 1 else {"dim": 1}, IN_OSLO)
+    await world.start("oslo", {"tz": "bad"}, standing=True, selection=OSLO["selection"], canary_devices=1)
+    await world.work("oslo", 2)
+
+    for number in range(6):
+        await row(world, f"d{number}", 2, {"dim": 1})
+    await world.work("oslo", 2)
+
+    assert len(world.ever(tz="bad")) == 1
+
+
+@in_world
+async def test_of_two_groups_the_older_gives_the_default_after_a_reset(world):
+    lamps = OSLO | {"selection": {"labels": {"is": "lamp"}}}
+    await group(world, tz="oslo")
+    await group(world, "lamps", lamps, tz="utc", dim=1)
+    await world.update("d", desired={"tz": "own"}, labels=IN_OSLO | {"is": "lamp"})
+    for name in ("oslo", "lamps"):
+        await world.work(name, 2)
+
+    await reset(world, "d", "tz")
+
+    assert world.desired() == {"d": {"tz": "oslo", "dim": 1}}
+
+
+@in_world
+async def test_a_device_that_acknowledges_its_own_value_by_clearing_it_gets_no_default(world):
+    await world.update("d", desired={"tz": "own"}, labels=IN_OSLO)
+    await group(world, tz="oslo")
+
+    acknowledgement = {"desired": '{"tz":null}', "reported": '{"tz":"own"}', "from_device": True}
+    await methods.write(world.keys, devices_pb2.DevicesUpdateRequest(device="d", **acknowledgement))
+    await reset(world, "d", "other")
+    await world.work("oslo", 2)
+
+    assert not world.ever(tz="oslo")
+
+
+@pytest.mark.parametrize(("has_bridge", "after"), [(False, {"dim": 1}), (True, {"dim": 1, "tz": "factory"})])
+@in_world
+async def test_a_row_decides_after_an_undo_unless_mqtt_needs_a_value(world, has_bridge, after, monkeypatch):
+    monkeypatch.setattr(Keys, "rules", DeviceRules(keeps_versions=has_bridge))
+    await row(world, "d", 1, {"dim": 1}, IN_OSLO)
+    await world.sync("d", {"tz": "factory"})
+    await group(world, tz="oslo")
+    await world.sync("d")
+
+    await ended(world, "oslo", "undo")
+
+    assert world.desired() == {"d": after}
+
+
+@in_world
+async def test_documents_from_below_level_8_keep_their_settings_and_learn_their_defaults(world, monkeypatch):
+    monkeypatch.setattr(Keys, "has_defaults", False)
+    for name in ("own", "unset", "unset before"):
+        await world.update(name, desired={"tz": "own"} if name != "unset" else {}, labels=IN_OSLO)
+    await group(world, tz="oslo", hz=50)
+    for name in ("unset", "unset before"):
+        await world.update(name, desired={"tz": None})
+    with pytest.raises(InvalidError, match="feature level 8"):
+        await reset(world, "own", "tz")
+    before = world.desired()
+
+    monkeypatch.setattr(Keys, "has_defaults", True)
+    await world.work("oslo", 2)
+    assert world.desired() == before
+
+    for name in before:
+        await reset(world, name, "tz")
+    assert world.desired() == {name: {"tz": "oslo", "hz": 50} for name in before}
+
+
+@in_world
+async def test_an_import_of_a_row_keeps_the_defaults_and_a_newer_row(world):
+    async def imported(version, **values):
+        document = {"row_version": version, "desired": {"json": json.dumps(values)}}
+        request = devices_pb2.DevicesImportRequest(device="d", document=document, overwrite=True)
+        response = await methods.write(world.keys, request)
+        return response.Result.Name(response.result)
+
+    await row(world, "d", 5, {"dim": 5}, IN_OSLO)
+    await group(world, tz="oslo")
+
+    results = [await imported(4, dim=4), await imported(5, dim=5), await imported(6, dim=6)]
+
+    assert results == ["RESULT_KEPT", "RESULT_UNCHANGED", "RESULT_REPLACED"]
+    assert (await row(world, "d", 5, {"dim": 5})).superseded
+    assert world.desired() == {"d": {"dim": 6, "tz": "oslo"}}
+
+
+@in_world
+async def test_a_default_that_is_uncovered_gets_a_deadline_only_when_it_is_fetched(world):
+    """The device has long been good, and is offline when its row changes."""
+    await row(world, "d", 1, {"tz": "own"}, IN_OSLO)
+    await group(world, tz="oslo", hz=50)
+    await world.sync("d", await world.sync("d"))
+    await asyncio.sleep(100)
+
+    await row(world, "d", 2, {}, live=True)
+    assert dict((await world.work("oslo", 100)).counts) == {"pending": 1}
+
+    await world.sync("d")
+    assert (await world.work("oslo", 100)).state == "aborted"
