@@ -17,7 +17,7 @@ from tests.planted.planting import Bug, Edit
 
 _JOB, _STAGES = "holdfast_worker.rollout.job", "holdfast_worker.rollout.stages"
 _VERDICTS, _FLEET = "holdfast_node.rollouts.verdicts", "holdfast_node.rollouts.fleet"
-_LAYERS, _MARKS = "holdfast_node.rollouts.layers", "holdfast._shared.documents.marks"
+_LAYERS, _MARKS = "holdfast._shared.documents.layers", "holdfast._shared.documents.marks"
 _STEPS = "holdfast_node.rollouts.steps"
 _DESIGN = "docs/internals/rollouts.md"
 
@@ -29,7 +29,7 @@ _IN_ANY_RUN = (
         "A worker is killed during the canary.",
         (
             Edit(_JOB, "await self._spread()", "state.given = 0; await self._spread()"),
-            Edit(_STAGES, "max(state.given, tally.have_it)", "max(state.given, 0)"),
+            Edit(_STAGES, "max(state.given, tally.have_it + state.freed)", "max(state.given, 0)"),
         ),
     ),
     Bug(
@@ -57,7 +57,7 @@ _IN_ANY_RUN = (
         "A field that is set by hand stays the rollout's.",
         _DESIGN,
         "A field is set by hand before an undo.",
-        (Edit(_MARKS, "_lose(document.record.marks[:], by_hand)", "_lose([], by_hand)"),),
+        (Edit(_LAYERS, "= list(paths), untried", "= list(paths)[:0], untried"),),
     ),
     Bug(
         "rollout-step-given-twice",
@@ -66,7 +66,11 @@ _IN_ANY_RUN = (
         "A worker or a node is killed during a step.",
         (
             Edit(_STEPS, "mark.step >= request.step", "mark.step > request.step"),
-            Edit(_FLEET, "if has_it or not change.selects", "if False or not change.selects"),
+            Edit(
+                _FLEET,
+                "if mark is not None and not mark.withdrawn:\n            if paths",
+                "if False:\n            if paths",
+            ),
         ),
     ),
 )

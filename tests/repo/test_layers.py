@@ -226,7 +226,7 @@ STOPS_AT = {
         "holdfast_cli.devices.importing",
         "holdfast_cli.devices.merging",
         "holdfast_cli.warm.device_rows",
-        "holdfast_cli.warm.warming",
+        "holdfast_cli.warm.device_warming",
         "holdfast._near.session",
         "holdfast_cli.mirror.*",
         "holdfast_worker.*",

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 
-from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents import marks
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Mark
 from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.selection import DAMAGE
-from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import ACTIVE, RANK_MAX, Action, Outcome
+from holdfast._shared.rollouts import ACTIVE, RANK_MAX, Action, Outcome, Vacancy
 from holdfast.errors import HoldfastError, InvalidError, Reason
 
 from holdfast_node.rollouts import moves
 from holdfast_node.rollouts.change import Change, Draft
+from holdfast_node.rollouts.claims import Claims
 from holdfast_node.rollouts.ranks import rank_of
 from holdfast_node.rollouts.surroundings import Surroundings
 from holdfast_node.rollouts.verdicts import Judge, Judgment
@@ -30,7 +29,7 @@ class Fleet:
     def __init__(self, change: Change, state: str, began_ms: int, around: Surroundings) -> None:
         """`state` is the rollout's `Record.phase`."""
         self.change, self.state, self.began_ms, self._around = change, state, began_ms, around
-        self._is_active = state in ACTIVE
+        self._is_active, self._claims = state in ACTIVE, Claims(change, around)
 
     def _is_outside_group(self, document: Document) -> bool:
         return self._is_active and self.change.plan.standing and not self.change.selects(document)
@@ -136,21 +135,21 @@ class Fleet:
             and mark.HasField("given_ms")
         )
 
-    def vacancy(self, document: Document) -> str:
-        """Returns VACANT or SPENT if a device holds a place in a stage but not the change, or else ""."""
+    def vacancy(self, document: Document) -> Vacancy | None:
+        """Returns why a device holds a place in a stage but not the change, if it does."""
         if (mark := marks.find(document, self.change.id)) is None or not mark.HasField("given_ms"):
-            return ""
+            return None
         if _has_missed(mark):
-            return Outcome.VACANT
+            return Vacancy.VACANT
         if not self._keeps_place(mark):
-            return ""
+            return None
         outcome = judgment.outcome if (judgment := self.judgment(document)) else None
         if outcome is Outcome.WAITING or (mark.withdrawn and self.change.selects(document)):
-            return Outcome.VACANT
+            return Vacancy.VACANT
         is_unharmed = mark.had_confirmed and not (
             mark.trial.grave or mark.trial.signs_ms or marks.paths_of(mark)
         )
-        return Outcome.SPENT if is_unharmed and outcome in (None, Outcome.OVERRIDDEN, Outcome.KEPT) else ""
+        return Vacancy.SPENT if is_unharmed and outcome in (None, Outcome.OVERRIDDEN, Outcome.KEPT) else None
 
     # ---- other rollouts ----
 
@@ -159,48 +158,22 @@ class Fleet:
 
         Raises INVALID if `Change.draft` does, or if an active rollout has a prior claim to a field.
         """
-        for mark in document.record.marks:
-            path = self.change.shared_path(marks.paths_of(mark))
-            if path and self._has_claim(document, mark):
-                raise overlap_error(mark.name, path, document.device)
+        self._claims.check_marks(document)
         self._around.before_schema()
         draft = self.change.draft(document)
         if self.change.plan.standing and draft.fields:
-            paths = [each.path for each in draft.fields]
-            if older := self._older_group(document, paths):
-                raise overlap_error(older.name, older.shared_path(paths) or (), document.device)
+            self._claims.check_older_groups(document, [each.path for each in draft.fields])
         return draft
-
-    def _has_claim(self, document: Document, mark: Mark) -> bool:
-        """Returns whether a mark is that of another active rollout, other than a group that it has left."""
-        if mark.id == self.change.id or (other := self._around.active(mark)) is None:
-            return False
-        return not (mark.standing and self.change.plan.standing and other.has_defaults) or other.selects(
-            document
-        )
-
-    def _older_group(self, document: Document, paths: Sequence[Path]) -> Change | None:
-        older = (each.change for each in self._around.groups_of(document, self.change))
-        return next((each for each in older if each.shared_path(paths)), None)
-
-    def _unclaimed(self, document: Document, paths: list[Path]) -> list[Path]:
-        """Leaves out the defaults that another group has, or is about to give."""
-        for mark in document.record.marks[:] if paths else ():
-            taken = [*marks.paths_of(mark), *marks.covered_of(mark)]
-            rest = [path for path in paths if not any(marks.overlap(path, each) for each in taken)]
-            if mark.standing and rest != paths and self._has_claim(document, mark):
-                paths = rest
-        return [path for path in paths if not self._older_group(document, [path])]
 
     def _covered(self, document: Document, draft: Draft) -> list[Path]:
         given = [each.path for each in draft.fields]
         is_group = self.change.plan.standing and self.change.has_defaults
-        return self._unclaimed(
+        return self._claims.unclaimed(
             document, [path for path in self.change.values if is_group and path not in given]
         )
 
     def _lacking(self, document: Document, mark: Mark) -> list[Path]:
-        return self._unclaimed(document, self.change.lacking(mark))
+        return self._claims.unclaimed(document, self.change.lacking(mark))
 
     def _awaits_other_group(self, document: Document) -> bool:
         """Returns whether another group is about to serve the device, and so to complete its move."""
@@ -240,7 +213,7 @@ class Fleet:
     def _refill(self, document: Document, mark: Mark, step: int) -> bool:
         if not (vacancy := self.vacancy(document)):
             return False
-        if vacancy == Outcome.VACANT and not _has_missed(mark):
+        if vacancy == Vacancy.VACANT and not _has_missed(mark):
             return self._give(document, mark, step, has_place=True)
         if mark.standing and not mark.withdrawn:  # it may get the defaults again, in another turn
             self.change.take_back(document, step)
@@ -282,11 +255,3 @@ def _has_missed(mark: Mark) -> bool:
 
 def _has_unsent(document: Document, mark: Mark) -> bool:
     return bool(mark.covered or marks.awaited_paths(document.record, mark))
-
-
-def overlap_error(other: str, path: patches.Path, device: str) -> HoldfastError:
-    return invalid(
-        "overlap",
-        f"rollout {other} has not ended, and also sets {patches.where(path)} of device {device!r}:"
-        f" wait for it, or run `holdfast rollout abort {other}`",
-    )

@@ -15,7 +15,7 @@ from holdfast.v1 import rollouts_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceSearch
 
 from holdfast_node.rollouts.change import Change
-from holdfast_node.rollouts.fleet import overlap_error
+from holdfast_node.rollouts.claims import overlap_error
 from holdfast_node.rollouts.records import Record
 from holdfast_node.rollouts.selecting import Selector
 from holdfast_node.rollouts.surroundings import LookedUp

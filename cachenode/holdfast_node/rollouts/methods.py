@@ -9,7 +9,7 @@ from typing import Final
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import BATCH_MAX, GIVING, VERDICTS, Action, Goal, Outcome, mark_id
+from holdfast._shared.rollouts import BATCH_MAX, GIVING, VERDICTS, Action, Goal, Outcome, Vacancy, mark_id
 from holdfast.errors import Reason, error
 from holdfast.keys import KEY_BYTES_MAX, KeyRange
 from holdfast.v1 import rollouts_pb2 as pb
@@ -205,7 +205,7 @@ def _wanted(record: Record, action: int) -> tuple[str, bool]:
 
 
 def _check_survey(request: pb.RolloutsSurveyRequest) -> None:
-    if unknown := set(request.outcomes) - {*VERDICTS, *Outcome}:
+    if unknown := set(request.outcomes) - {*VERDICTS, *Outcome, *Vacancy}:
         raise invalid("outcomes", f"{min(unknown)[:40]!r} is none of {', '.join(VERDICTS)}")
     if request.limit > PAGE_DEVICES:
         raise invalid("limit", f"must be at most {PAGE_DEVICES}, not {request.limit}")

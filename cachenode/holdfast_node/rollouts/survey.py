@@ -19,7 +19,7 @@ from holdfast._shared.documents.inputs import Lacking
 from holdfast._shared.documents.search import KEY_WORK, WORK_MAX, PageResult
 from holdfast._shared.documents.selection import DAMAGE
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import Outcome, verdict_of
+from holdfast._shared.rollouts import Outcome, Vacancy, verdict_of
 from holdfast.errors import HoldfastError, RefusedError
 from holdfast.v1.device_record_pb2 import DeviceSearch
 from holdfast.v1.rollouts_pb2 import RolloutDevice
@@ -88,8 +88,9 @@ class Survey:
                 return fleet.prospect(document)
             if search.HasField("rank_max"):
                 return fleet.candidate(document, search.rank_max)
-            if Outcome.VACANT in self._wanted and (vacancy := fleet.vacancy(document)) in self._wanted:
-                return Judgment(Outcome(vacancy))
+            vacancy = fleet.vacancy(document) if Vacancy.VACANT in self._wanted else None
+            if vacancy and vacancy in self._wanted:
+                return Judgment(vacancy)
             return fleet.judgment(document)
         except HoldfastError:
             raise

@@ -13,7 +13,7 @@ from holdfast._shared.documents.confirmation import SHOWN_CHARS_MAX, Confirmatio
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Field, Holder, Mark
 from holdfast._shared.documents.patches import Path
-from holdfast._shared.rollouts import Outcome
+from holdfast._shared.rollouts import Outcome, Vacancy
 from holdfast.v1 import rollouts_pb2 as pb
 
 
@@ -25,7 +25,7 @@ class Judgment(NamedTuple):
         due_ms: The earliest time at which it may change without a write, or 0 if it cannot.
     """
 
-    outcome: Outcome
+    outcome: Outcome | Vacancy
     detail: str = ""
     is_bad: bool = False
     due_ms: int = 0

@@ -161,7 +161,7 @@ class _Seed:
         self.seen, self._plan, self._name = seen, seen.plan, f"s{seen.plan.seed}"
         self.simulators = [SimulatedDevice(broker, seen.plan, device) for device in seen.plan.devices]
         self._versioned = [each for each in self.simulators if "versions" in each.device.kinds]
-        self._backend = Backend(self._devices, self._name)
+        self._service = Backend(self._devices, self._name)
         self._unchanged_at = 0.0  # the last time that the rollout still matched the latest snapshot
 
     async def provision(self) -> None:
@@ -176,7 +176,7 @@ class _Seed:
             desired = own if device.is_desired else None
             await self._devices.update(device.name, desired, reported=None if is_unheard else own)
             if self._plan.has_writes:
-                await self._backend.send_row(device)
+                await self._service.send_row(device)
 
     async def prepare(self) -> None:
         """Puts the absent devices to sleep, and records whether setting a label changes a version."""
@@ -212,7 +212,7 @@ class _Seed:
         await self._rollouts.start(
             self._name, {FIELD: plan.value}, prefix=f"{self._name}-", canary=plan.canary, growth=GROWTH,
             soak=plan.soak_s, deadline=deadline_s, max_failures="0%", heard_again=plan.heard_again,
-            labels=self._backend.labels if plan.has_writes else None, standing=plan.is_standing,
+            labels=self._service.labels if plan.has_writes else None, standing=plan.is_standing,
         )  # fmt: skip
         await self._spread(PATIENT_S if is_obedient else plan.patience_s)
         if not await self._follow(ENDS, 0, force_snapshot=True) and plan.aborts:
@@ -234,14 +234,14 @@ class _Seed:
         has_ended = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
             if self._plan.has_writes:
-                tasks.create_task(self._backend.run(self.simulators, has_ended))
+                tasks.create_task(self._service.run(self.simulators, has_ended))
             for _ in range(20):  # all canary devices may be offline
                 if all(each.truth.got_at is None for each in self.simulators):
                     await self._follow((), 0)
                     await asyncio.sleep(POLL_S)
             await self._follow((*ENDS, "standing"), limit_s)
             has_ended.set()
-        self.seen.overwritten = self._backend.count
+        self.seen.overwritten = self._service.count
         if self._plan.has_writes and self._plan.purpose == "obedient":
             await self._await_defaults()
 
@@ -254,7 +254,7 @@ class _Seed:
             await asyncio.sleep(4 * POLL_S)
             for simulator in others:
                 if "clears" in simulator.device.kinds:
-                    await self._backend.send_row(simulator.device)
+                    await self._service.send_row(simulator.device)
 
     async def _bring_back(self) -> None:
         for simulator in self.simulators:

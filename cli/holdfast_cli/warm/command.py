@@ -109,10 +109,7 @@ def warm(
     Bad rows are reported, and the others are stored. The exit code is 1 if there were bad rows, or no rows at
     all.
     """
-    if [url, file, cluster].count(None) != 2:
-        raise click.UsageError("give one of --database, --file and --cluster")
-    if (url is None) != (query is None) or (url and not ttl_ms and not devices):
-        raise click.UsageError("--database goes with --query" + " and --ttl" * (not devices))
+    _check_source([url, file, cluster], query, needs_ttl=not devices, has_ttl=bool(ttl_ms))
     file_settings, is_pipe = FileOptions(**how), str(file) == "-"
     for given, needed, message in (
         (file_settings != FileOptions(), file, "--format and the other options for files need --file"),
@@ -129,11 +126,9 @@ def warm(
     version = _version(file, file_settings) if file and state else None
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
     pipeline = bulk.Pipeline(state, repr(job) + " devices" * devices, rate=rate)
-    work = (
-        device_warming.DeviceWarming(pipeline, rewinds=rewind)
-        if devices
-        else warming.Warming(pipeline, ttl_ms or 0, stale_ms or 0)
-    )
+    work = warming.Warming(pipeline, ttl_ms or 0, stale_ms or 0)
+    if devices:
+        work = device_warming.DeviceWarming(pipeline, rewinds=rewind)
     start, size = parse_bytes(prefix), max(1, min(work.page_rows_max, rate // 20))
 
     def read(at: Any) -> sources.Pages:
@@ -158,6 +153,14 @@ def warm(
     finally:
         note(work.summary())
     _report(options, work)
+
+
+def _check_source(given: list[Any], query: str | None, *, needs_ttl: bool, has_ttl: bool) -> None:
+    """`given` has the values of --database, --file and --cluster."""
+    if given.count(None) != 2:
+        raise click.UsageError("give one of --database, --file and --cluster")
+    if (given[0] is None) != (query is None) or (given[0] and needs_ttl and not has_ttl):
+        raise click.UsageError("--database goes with --query" + " and --ttl" * needs_ttl)
 
 
 def _report(options: Options, work: warming.Warming) -> None:

@@ -66,6 +66,11 @@ class Outcome(StrEnum):
     UNDONE = "undone"
     KEPT = "kept"
     LEFT = "left"
+
+
+class Vacancy(StrEnum):
+    """The outcomes that only workers ask for: a device holds a place in a stage, but not the change."""
+
     VACANT = "vacant"
     SPENT = "spent"
 

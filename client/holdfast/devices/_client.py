@@ -38,7 +38,7 @@ from holdfast.devices._results import (
     device_of,
     updated_of,
 )
-from holdfast.errors import ClientUnusableError, InvalidError, MethodNotSupportedError
+from holdfast.errors import ClientUnusableError, MethodNotSupportedError
 from holdfast.keys import KeyRange
 from holdfast.types import Level
 from holdfast.v1 import devices_pb2 as pb
@@ -218,12 +218,7 @@ class Devices:
             if_version=_version(if_version),
             first_attempt=True,
         )
-        try:
-            return updated_of(await self._call(request, timeout_s))
-        except InvalidError as refusal:
-            if "unless reported or labels" in refusal.message:  # an older node sees an update without a patch
-                raise checks.unfinished_upgrade("reset", 8) from None
-            raise
+        return updated_of(await self._call(request, timeout_s))
 
     async def get(
         self,

@@ -36,7 +36,7 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.varints import varint
 from holdfast.devices._many import one_by_one
-from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError, error
+from holdfast.errors import ConditionFailedError, HoldfastError, InvalidError, Reason, SomeFailedError, error
 from holdfast.keys import KeyRange
 from holdfast.types import Outcome
 from holdfast.units import EVERYWHERE
@@ -191,6 +191,10 @@ class RemoteDevices:
             )
         except OlderNodeError as older:
             doubt_began = older.doubt_began
+        except InvalidError:
+            if getattr(request, "reset_paths", None) and session.feature_level < ANSWERS_LEVEL:
+                raise unfinished_upgrade("reset", 8) from None  # an older node only names an unknown field
+            raise
         else:
             return getattr(result, _FIELDS[type(request)])
         return await self._call_older_node(request, _left_s(deadline), doubt_began)

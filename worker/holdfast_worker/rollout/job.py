@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 from google.protobuf import json_format
-from holdfast._shared.rollouts import BATCH_MAX, DELETED, GIVING, Action, Goal, Outcome
+from holdfast._shared.rollouts import BATCH_MAX, DELETED, GIVING, Action, Goal, Outcome, Vacancy
 from holdfast.errors import ConditionFailedError
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
@@ -41,13 +41,16 @@ CALL_S: Final = 30.0
 BATCH_S: Final = 0.25
 """A step covers as many devices as the rate allows in this time."""
 
+Actions = Mapping[Any, Action]
+"""What to do with the devices that have each `Outcome` or `Vacancy`."""
+
 _HAVE_IT: Final = (
     Outcome.PENDING, Outcome.TRYING, Outcome.SUCCEEDED, Outcome.FAILED, Outcome.UNCHANGED, Outcome.OVERRIDDEN,
 )  # fmt: skip
 _WITHDRAW: Final = dict.fromkeys((Outcome.PENDING, Outcome.TRYING, Outcome.OVERRIDDEN), Action.WITHDRAW)
 _UNDO: Final = dict.fromkeys((*_HAVE_IT, Outcome.KEPT), Action.UNDO)
 _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
-_KEEP_STAGE: Final = {Outcome.VACANT: Action.REFILL, Outcome.LEFT: Action.UNDO}
+_KEEP_STAGE: Final = {Vacancy.VACANT: Action.REFILL, Outcome.LEFT: Action.UNDO}
 
 
 async def work(run: Run) -> None:
@@ -116,10 +119,10 @@ class Rollout:
 
     async def _judge_stage(self, rest_factor: int) -> None:
         """Counts the devices that were written, and all others only if the decision depends on them."""
-        state, actions = self._state, dict[Outcome, Action]()
+        state, actions = self._state, dict[Any, Action]()
         if state.limit < self._settings.total and await self._cluster.has_current_nodes():
             # A group must get its defaults in the end, but others try them only once this stage is judged.
-            actions = _KEEP_STAGE | ({Outcome.SPENT: Action.REFILL} if state.problem else {})
+            actions = _KEEP_STAGE | ({Vacancy.SPENT: Action.REFILL} if state.problem else {})
         tally = await self._count(rest_factor, actions, only_marked=True)
         decide(tried := copy.copy(state), self._plan, self._settings, tally)
         # Perhaps nobody is waiting any more.
@@ -190,7 +193,7 @@ class Rollout:
             [EVERYWHERE] if self._plan.devices else await self._cluster.ranges_of(self._plan.selection.prefix)
         )
 
-    async def _end(self, ended: str, actions: Mapping[Outcome, Action]) -> None:
+    async def _end(self, ended: str, actions: Actions) -> None:
         state = self._state
         await self._count(0, actions, only_marked=True)
         while ended == "undone":
@@ -203,9 +206,7 @@ class Rollout:
         state.ended, state.generation = ended, self._run.job.generation
         await self._save()
 
-    async def _count(
-        self, rest_factor: int, actions: Mapping[Outcome, Action], *, only_marked: bool = False
-    ) -> Tally:
+    async def _count(self, rest_factor: int, actions: Actions, *, only_marked: bool = False) -> Tally:
         """Counts the devices by outcome, and applies `actions` to those with a matching outcome."""
         is_current = await self._cluster.has_current_nodes()
         is_whole = not (only_marked and is_current)
@@ -214,7 +215,7 @@ class Rollout:
         unmarked = totals.unmarked if is_whole else None
         if not self._plan.standing:
             totals.counts[DELETED] = state.deleted(totals.counts, unmarked)
-        elif Outcome.VACANT in actions:  # at other times, a device takes a new place whenever it joins
+        elif Vacancy.VACANT in actions:  # at other times, a device takes a new place whenever it joins
             totals.counts[DELETED] = max(0, state.given - freed - totals.places)
         state.complete(totals.counts, unmarked, self._settings)
         state.counts = {str(outcome): count for outcome, count in totals.counts.items() if count > 0}
@@ -223,7 +224,7 @@ class Rollout:
         due_ms = totals.due_ms if is_current else totals.began_ms  # older nodes do not say when that is
         return Tally(totals.counts, totals.began_ms, totals.ended_ms, due_ms)
 
-    async def _visit(self, actions: Mapping[Outcome, Action], *, only_marked: bool) -> Totals:
+    async def _visit(self, actions: Actions, *, only_marked: bool) -> Totals:
         """Makes the pass of a count, and serves the movers of a group between its pages."""
         survey = partial(self._survey, actions, only_marked=only_marked)
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
@@ -244,16 +245,16 @@ class Rollout:
                 self._news.must_count = True  # this count may have passed them already
         return totals
 
-    async def _act(self, actions: Mapping[Outcome, Action], devices: Iterable[RolloutDevice]) -> Counter[str]:
+    async def _act(self, actions: Actions, devices: Iterable[RolloutDevice]) -> Counter[str]:
         """Applies to each device the action for its outcome, and returns the counts of their new outcomes."""
         counts = Counter[str]()
         for action in dict.fromkeys(actions.values()):
-            if names := [each.device for each in devices if actions[Outcome(each.outcome)] is action]:
+            if names := [each.device for each in devices if actions[each.outcome] is action]:
                 counts.update(await self._step(action, names))
         return counts
 
     async def _survey(
-        self, outcomes: Iterable[Outcome], limit: int, places: KeyRange, **fields: Any
+        self, outcomes: Iterable[str], limit: int, places: KeyRange, **fields: Any
     ) -> RolloutsSurveyResponse:
         job = self._run.job
         request = RolloutsSurveyRequest(namespace=job.namespace, name=job.name, outcomes=outcomes, **fields)
