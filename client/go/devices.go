@@ -50,10 +50,10 @@ type DeviceUpdate struct {
 	// Replace also deletes the fields of these sections that their patches do not have.
 	Replace bool
 	// RowVersion is the version of the database row from which Desired was read. Desired then replaces the device's own
-	// values, and Labels, if given, all labels, unless the document has a newer version. An empty Desired stands for a
-	// deleted row. It needs feature level 7, and 8 with Labels.
+	// values, and Labels, if given, all labels, unless the document has a newer version. A row with neither values
+	// nor labels is deleted. It needs feature level 7, and 8 with Labels.
 	RowVersion *uint64
-	// Live says that the row exists although Desired is empty, so that the device gets the defaults of its groups.
+	// Live says that the row exists although it is empty, so that the device gets the defaults of its groups.
 	Live bool
 }
 

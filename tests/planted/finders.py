@@ -84,6 +84,14 @@ FINDERS = {
             "rollout-pending-answers": "more devices than the canary had a bad value",
         },
     ),
+    **_finders(
+        "property/test_settings_rule.py::test_firmware_runs_what_the_model_predicts",
+        dict.fromkeys(("row-deletes-defaults", "deleted-row-is-selected"), "the devices run"),
+    ),
+    **_finders(
+        "property/test_rollout_evidence.py::test_a_heartbeat_is_no_answer_for_an_overwritten_field",
+        {"overwrite-ends-the-trial": "aborted"},
+    ),
     **_in_file(
         "virtual/test_device_writer.py",
         {

@@ -1,4 +1,4 @@
-"""Bugs of rollouts. tests/property/test_rollouts.py finds each of them in memory.
+"""Bugs of rollouts. The tests in tests/property find each of them in memory.
 
     python -m tests.planted.rollout_bugs [NAME ...]
 
@@ -112,7 +112,37 @@ _BY_SCHEDULE = (
     ),
 )
 """The harness has neither late writes nor a silent canary, and it undoes each abort."""
-ROLLOUT_BUGS = (*_IN_ANY_RUN, *_BY_SCHEDULE)
+_WITH_ROWS = (
+    Bug(
+        "row-deletes-defaults",
+        "A row counts as an unset of the fields that it lacks.",
+        _DESIGN,
+        "A member of a group gets its row again.",
+        (
+            Edit(_LAYERS, "paths) and not is_default", "paths) or is_default"),
+            Edit(
+                _LAYERS,
+                "Holder.OWN, covers=False)\n        _disown",
+                "Holder.HAND, covers=False)\n        _disown",
+            ),
+        ),
+    ),
+    Bug(
+        "deleted-row-is-selected",
+        "A device whose row is deleted gets defaults and rollouts.",
+        _DESIGN,
+        "A member of a group has its row deleted.",
+        (Edit("holdfast_node.rollouts.change", "not rows.is_deleted(document.record)", "bool(rows)"),),
+    ),
+    Bug(
+        "overwrite-ends-the-trial",
+        "A device that is overwritten is no longer judged.",
+        _DESIGN,
+        "A device of the canary hangs, and gets its row again.",
+        (Edit(_VERDICTS, "if not (held or is_on_trial):", "if not held:"),),
+    ),
+)
+ROLLOUT_BUGS = (*_IN_ANY_RUN, *_BY_SCHEDULE, *_WITH_ROWS)
 
 
 def broken_rules(name: str) -> set[str]:

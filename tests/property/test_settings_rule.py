@@ -107,14 +107,41 @@ async def test_a_device_does_not_wait_for_a_group_that_would_refuse_it(world):
 
 @in_world
 async def test_a_deleted_row_gets_no_default_or_rollout_but_a_live_one_does(world):
-    await row(world, "deleted", 1, {}, IN_OSLO)
-    await row(world, "live", 1, {}, IN_OSLO, live=True)
+    for name in ("deleted", "live"):
+        await world.update(name, labels=IN_OSLO)
+        await row(world, name, 1, {}, live=name == "live")
+    await row(world, "labelled", 1, {"dim": None}, IN_OSLO)
     await group(world, tz="oslo")
 
-    assert (await world.start("dim", {"dim": 1})).total == 1
+    assert (await world.start("dim", {"dim": 1})).total == 2
     await world.work("dim", 2)
 
-    assert world.desired() == {"deleted": {}, "live": {"tz": "oslo", "dim": 1}}
+    assert world.desired() == {"deleted": {}} | {it: {"tz": "oslo", "dim": 1} for it in ("live", "labelled")}
+
+
+@in_world
+async def test_a_row_that_is_inserted_again_has_no_default_of_an_ended_group(world):
+    await row(world, "d", 1, {"dim": 1}, IN_OSLO)
+    await group(world, tz="oslo")
+    await world.sync("d")
+    await ended(world, "oslo", "abort")
+
+    await row(world, "d", 2, {})
+    await row(world, "d", 3, {"dim": 3})
+
+    assert world.desired() == {"d": {"dim": 3}}
+
+
+@in_world
+async def test_a_device_that_the_schema_keeps_in_its_group_is_listed_with_the_reason(world):
+    await world.update("d", labels=IN_OSLO)
+    await group(world, tz="oslo")
+    await set_schema(world, {"required": ["tz"]})
+
+    await world.update("d", labels={"site": "none"})
+    await world.work("oslo", 2)
+
+    assert "is a required property" in (await world.outcomes("oslo", "left"))["d"]
 
 
 @in_world

@@ -64,7 +64,7 @@ class Fleet:
         if document.record.marks and self._is_outside_group(document):
             has_it = mark is not None and not mark.withdrawn
             if has_it or self._around.replaced(document, change):
-                return Judgment(Outcome.LEFT, "it has left the group, and is about to get its earlier values")
+                return self._of_leaver(document, mark if has_it else None)
         if mark is not None and not mark.withdrawn:
             return self._of_holder(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
@@ -76,6 +76,17 @@ class Fleet:
             if must_prove or judgment.outcome is Outcome.OVERRIDDEN:
                 return judgment
         return Judgment(Outcome.WAITING)
+
+    def _of_leaver(self, document: Document, mark: Mark | None) -> Judgment:
+        try:
+            if mark is not None and self._around.has_schema:
+                self._around.before_schema()
+                self.change.restored(document, mark, document.values("desired"))
+        except InvalidError as error:
+            return Judgment(
+                Outcome.LEFT, f"it has left the group, but cannot lose its defaults: {error.message}"
+            )
+        return Judgment(Outcome.LEFT, "it has left the group, and is about to get its earlier values")
 
     def _of_former_member(self, document: Document, mark: Mark) -> Judgment | None:
         """Judges a device that has left a group, as long as it has yet to answer."""

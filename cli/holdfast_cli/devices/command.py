@@ -220,7 +220,7 @@ def show(options: Options, device: str, namespace: str) -> None:
     help="Replace the device's own values, and any labels given, with this version of a database row, unless"
     " a newer one is stored.",
 )  # fmt: skip
-@click.option("--live", is_flag=True, help="With --row-version: the row is not deleted, although it is {}.")
+@click.option("--live", is_flag=True, help="With --row-version: the row exists, although it is empty.")
 @_if_revision
 @_if_version
 @wait_option
@@ -271,6 +271,8 @@ def set_fields(
     if wait:
         call_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, int(done)))
     _print_update(options, device, done, is_new=is_new)
+    if is_row and not (done.superseded or given["live"] or labels or patches.merged({}, typed or {})):
+        note("a row without settings or labels is deleted, and gets no default: if it exists, add --live")
     if typed and done.changed == {} and not (done.resent or done.superseded or given["resend"]):
         note("nothing is sent to the device; --resend sends the values again")
 
@@ -358,7 +360,8 @@ def reset(options: Options, device: str, paths: tuple[str, ...], namespace: str,
             for path in wanted:
                 if not any(each[: len(path)] == path for each in known):
                     syntax_hints.check_missing(path, document.desired)
-                    note(f"{patches.where(path)} has neither a value nor a default")
+                    why = ", because the device's row is deleted" * bool(document.row_deleted)
+                    note(f"{patches.where(path)} has neither a value nor a default{why}")
         return await devices.reset(device, [*map(patches.pointer, wanted)], **conditions)
 
     _print_update(options, device, _call_devices(options, namespace, work, writes=True))

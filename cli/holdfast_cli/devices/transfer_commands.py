@@ -49,8 +49,8 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tupl
     for name, target in pairs:
         if not headers.TARGET.fullmatch(target):
             raise click.BadParameter(
-                f"{target!r} is not desired/PATH, reported/PATH, labels/NAME, version or skip. Give two"
-                " words, such as --column MTU desired/net/mtu, or --device-column NAME for the devices"
+                f"{target!r} is not desired/PATH, reported/PATH, labels/NAME, version, row_version or skip."
+                " Give two words, such as --column MTU desired/net/mtu, or --device-column NAME for the devices"
             )
         if dict(pairs)[name] != target:
             raise click.BadParameter(f"the column {name!r} is given twice")
@@ -77,8 +77,9 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tupl
 )  # fmt: skip
 @click.option(
     "--column", "columns", metavar="NAME FIELD", nargs=2, multiple=True, callback=_columns,
-    help="Map a column to a field, such as desired/net/mtu, reported/fw:text or labels/site, or to version"
-    " or skip. A column that looks like a secret is imported only if you map it. May be repeated.",
+    help="Map a column to a field, such as desired/net/mtu, reported/fw:text or labels/site, or to version,"
+    " row_version or skip. A column that looks like a secret is imported only if you map it. May be"
+    " repeated.",
 )  # fmt: skip
 @click.option(
     "--other-columns", "others", type=click.Choice(["desired", "reported", "labels", "skip"]),

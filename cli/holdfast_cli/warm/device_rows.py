@@ -13,9 +13,9 @@ from holdfast._shared.documents import patches, rows
 from holdfast.errors import InvalidError
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 
-from holdfast_cli.commands import CommandError
+from holdfast_cli.commands import CommandError, note
 from holdfast_cli.files.devices import cells, fields
-from holdfast_cli.files.devices.entries import labels_of
+from holdfast_cli.files.devices.entries import labels_of, shown
 from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import Row
 
@@ -35,6 +35,10 @@ def _column_of(at: int, title: str) -> _Column:
     name, kind = fields.split_kind(title) or (title, "auto")
     if name.lower().startswith(("desired/", "labels/")) and (field := fields.field_of(name)):
         return _Column(at, field.section, field.path, kind)
+    if title.lower() != "desired" and fields.field_of(name):
+        note(
+            f"warning: the column {shown(title)} is a setting of that name, unlike desired/PATH or labels/NAME"
+        )
     return _Column(at, "desired", () if title.lower() == "desired" else (title,))
 
 
@@ -99,9 +103,9 @@ def check_name(key: bytes) -> None:
 
 
 def request_of(row: Row) -> DevicesUpdateRequest:
-    """Returns the update that stores an encoded row. One with a label is live, even without settings."""
+    """Returns the update that stores an encoded row."""
     desired, _, labels = row.value[_VERSION_BYTES:].decode().partition("\n")
     request = DevicesUpdateRequest(device=row.key.decode(), labels=labels, first_attempt=True)
     given = request.row
-    given.version, given.desired, given.live = version_of(row.value), desired, labels not in ("", "{}")
+    given.version, given.desired = version_of(row.value), desired
     return request

@@ -1,8 +1,8 @@
 """Stores the rows of a query in the documents of their devices, and makes sure that they match.
 
 A row is superseded if it has changed since the query. But so is one whose version has gone back, and its
-document would stay wrong. To tell them apart, the query runs again after the document's version was read: a
-row that is still older than that has gone back.
+document would stay wrong. To tell them apart, the query runs again: a row that is still older than its
+document was has gone back.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from holdfast._shared.documents.rows import is_superseded
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, InvalidError, Reason
 from holdfast.types import Outcome
-from holdfast.v1.devices_pb2 import DevicesGetRequest, DevicesUpdateRequest, DevicesUpdateResponse
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest, DevicesUpdateResponse
 
 from holdfast_cli.bulk.pipeline import Pipeline
 from holdfast_cli.commands import note
@@ -35,7 +35,7 @@ class DeviceWarming(Warming):
     def __init__(self, pipeline: Pipeline, *, rewinds: bool) -> None:
         super().__init__(pipeline, 0, 0)
         self._rewinds, self._behind = rewinds, 0
-        self._superseded: list[str] = []
+        self._superseded: dict[str, int] = {}  # the row versions of these devices' documents
 
     async def run(self, client: Client, read: Callable[[Any], Pages]) -> None:
         await super().run(client, read)
@@ -44,7 +44,7 @@ class DeviceWarming(Warming):
         note(
             f"{count_text(len(self._superseded), 'device')} had a newer row_version: running the query again"
         )
-        stored = await self._stored_versions(client)
+        stored = self._superseded
         async with aclosing(read(None)) as pages:
             async for page in pages:
                 rows = [row for row in page.items if isinstance(row, Row) and row.key.decode() in stored]
@@ -62,19 +62,9 @@ class DeviceWarming(Warming):
     async def _store_all(self, client: Client, rows: list[Row]) -> bool:
         """A run that resumes must meet the superseded rows again."""
         superseded = await self._send(client, [*map(device_rows.request_of, rows)])
-        self._superseded += [request.device for request in superseded]
+        for request, version in superseded:  # an older node does not say how much newer it is
+            self._superseded[request.device] = version or request.row.version + 1
         return not superseded
-
-    async def _stored_versions(self, client: Client) -> dict[str, int]:
-        versions, view = {}, DevicesGetRequest.VIEW_DESIRED
-        for first in range(0, len(self._superseded), self.page_rows_max):
-            names = self._superseded[first : first + self.page_rows_max]
-            gets = [DevicesGetRequest(device=name, view=view) for name in names]
-            for name, found in zip(names, await call_many_devices(client, gets), strict=True):
-                if isinstance(found, HoldfastError):
-                    raise found
-                versions[name] = found.document.row_version
-        return versions
 
     async def _store_again(
         self, client: Client, requests: list[DevicesUpdateRequest], stored: dict[str, int]
@@ -86,7 +76,7 @@ class DeviceWarming(Warming):
                 behind[request.device] = version
                 if self._rewinds:
                     request.row.rewinds = version
-        for request in await self._send(client, requests):
+        for request, _ in await self._send(client, requests):
             if request.device in behind:
                 self._behind += 1
                 self._skip(
@@ -98,14 +88,14 @@ class DeviceWarming(Warming):
 
     async def _send(
         self, client: Client, requests: Sequence[DevicesUpdateRequest]
-    ) -> list[DevicesUpdateRequest]:
-        """Stores rows, and counts them. Returns the superseded ones instead of counting them."""
+    ) -> list[tuple[DevicesUpdateRequest, int]]:
+        """Stores rows, and counts them. Returns the superseded ones instead, with their documents' versions."""
         failures, superseded = [], []
         outcomes = await call_many_devices(client, requests) if requests else []
         for request, outcome in zip(requests, outcomes, strict=True):
             if not isinstance(outcome, HoldfastError):
                 if outcome.superseded:
-                    superseded.append(request)
+                    superseded.append((request, outcome.row_version))
                 else:
                     self._count(outcome)
             elif _is_about_row(outcome):

@@ -375,8 +375,8 @@ type DevicesUpdateRequest struct {
 	Row *DeviceRow `protobuf:"bytes,20,opt,name=row,proto3" json:"row,omitempty"`
 	// Removes the device's own values at these paths, such as "net/mtu", and forgets that they were unset. Each field then
 	// has its group's default, or disappears. A path is a JSON Pointer into `desired`, whose first slash may be left out.
-	// At most 1000 paths. Send them without any patch. A device may not set them. Needs feature level 8; earlier nodes
-	// refuse the update.
+	// At most 1000 paths. Send them without any patch. A device may not set them. If it has no document, the call fails
+	// with CONDITION_FAILED. Needs feature level 8; earlier nodes refuse the update.
 	ResetPaths    []string `protobuf:"bytes,21,rep,name=reset_paths,json=resetPaths,proto3" json:"reset_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -564,11 +564,11 @@ type DeviceRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A number that rises with each change of the row, including its deletion and a later insert. Required.
 	Version *uint64 `protobuf:"varint,1,opt,name=version,proto3,oneof" json:"version,omitempty"`
-	// All of the device's own values, as a JSON object. "{}" stands for a deleted row, which gets no default or rollout.
-	// Required. From feature level 8 you can send patches in its place, which are then applied like those of any update,
-	// but on the row's terms: they store its version, and a newer row supersedes them.
+	// All of the device's own values, as a JSON object. A row with neither values nor labels is deleted, and gets no
+	// default or rollout. Required. From feature level 8 you can send patches in its place, which are then applied like
+	// those of any update, but on the row's terms: they store its version, and a newer row supersedes them.
 	Desired string `protobuf:"bytes,2,opt,name=desired,proto3" json:"desired,omitempty"`
-	// Set this if the row exists although `desired` is "{}", so that the device gets the defaults of its groups.
+	// Set this if the row exists although it has neither values nor labels, so that the device gets its defaults.
 	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
 	// For a database that was restored, so that its versions went back: the row also applies if the document has exactly
 	// this newer version. Needs feature level 8; below it, the row is superseded.
@@ -872,8 +872,10 @@ type DevicesUpdateResponse struct {
 	// If the update has no patch for `desired`: the revision of that section, by which a near cache can tell that its
 	// settings are still current. 0 if it is not known.
 	DesiredRevision uint64 `protobuf:"varint,10,opt,name=desired_revision,json=desiredRevision,proto3" json:"desired_revision,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// With `superseded`: the document's row version. 0 if it is not known.
+	RowVersion    uint64 `protobuf:"varint,11,opt,name=row_version,json=rowVersion,proto3" json:"row_version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DevicesUpdateResponse) Reset() {
@@ -972,6 +974,13 @@ func (x *DevicesUpdateResponse) GetSuperseded() bool {
 func (x *DevicesUpdateResponse) GetDesiredRevision() uint64 {
 	if x != nil {
 		return x.DesiredRevision
+	}
+	return 0
+}
+
+func (x *DevicesUpdateResponse) GetRowVersion() uint64 {
+	if x != nil {
+		return x.RowVersion
 	}
 	return 0
 }
@@ -4001,7 +4010,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\tKIND_CAME\x10\x01\x12\x10\n" +
 	"\fKIND_GOODBYE\x10\x02\x12\x0f\n" +
 	"\vKIND_CLOSED\x10\x03\x12\x0f\n" +
-	"\vKIND_SILENT\x10\x04\"\x8a\x03\n" +
+	"\vKIND_SILENT\x10\x04\"\xab\x03\n" +
 	"\x15DevicesUpdateResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x18\n" +
@@ -4015,7 +4024,9 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"superseded\x18\t \x01(\bR\n" +
 	"superseded\x12)\n" +
 	"\x10desired_revision\x18\n" +
-	" \x01(\x04R\x0fdesiredRevision\"u\n" +
+	" \x01(\x04R\x0fdesiredRevision\x12\x1f\n" +
+	"\vrow_version\x18\v \x01(\x04R\n" +
+	"rowVersion\"u\n" +
 	"\rDeviceChanges\x12\x18\n" +
 	"\adesired\x18\x01 \x01(\tR\adesired\x12\x1a\n" +
 	"\breported\x18\x02 \x01(\tR\breported\x12\x16\n" +

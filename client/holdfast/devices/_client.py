@@ -153,10 +153,10 @@ class Devices:
             if_version: Update only if the document has this version. Pass 0 if the document must not exist.
             row_version: Declares that `desired` is this version of a database row. It replaces the device's
                 own values, and `labels`, if given, replace all labels, unless the document has a newer row
-                version. For a deleted row, pass `{}` as `desired`. Requires feature level 7, and 8 with
+                version. For a deleted row, pass `{}` and no labels. Requires feature level 7, and 8 with
                 `labels`.
-            live: With `row_version`: the row exists although `desired` is empty, so the device gets the
-                defaults of its groups.
+            live: With `row_version`: the row exists although it has neither settings nor labels, so the
+                device gets the defaults of its groups.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -206,7 +206,7 @@ class Devices:
             timeout_s: Overrides the client's timeout.
 
         Raises:
-            ConditionFailedError: `if_revision` or `if_version` did not match.
+            ConditionFailedError: The device has no document, or `if_revision` or `if_version` did not match.
             InvalidError: The new settings would violate the namespace's schema.
         """
         if not (names := texts_of(paths, "paths")):

@@ -130,8 +130,8 @@ class DevicesUpdateRequest(_message.Message):
     def reset_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Removes the device's own values at these paths, such as "net/mtu", and forgets that they were unset. Each field then
         has its group's default, or disappears. A path is a JSON Pointer into `desired`, whose first slash may be left out.
-        At most 1000 paths. Send them without any patch. A device may not set them. Needs feature level 8; earlier nodes
-        refuse the update.
+        At most 1000 paths. Send them without any patch. A device may not set them. If it has no document, the call fails
+        with CONDITION_FAILED. Needs feature level 8; earlier nodes refuse the update.
         """
 
     def __init__(
@@ -187,12 +187,12 @@ class DeviceRow(_message.Message):
     version: _builtins.int
     """A number that rises with each change of the row, including its deletion and a later insert. Required."""
     desired: _builtins.str
-    """All of the device's own values, as a JSON object. "{}" stands for a deleted row, which gets no default or rollout.
-    Required. From feature level 8 you can send patches in its place, which are then applied like those of any update,
-    but on the row's terms: they store its version, and a newer row supersedes them.
+    """All of the device's own values, as a JSON object. A row with neither values nor labels is deleted, and gets no
+    default or rollout. Required. From feature level 8 you can send patches in its place, which are then applied like
+    those of any update, but on the row's terms: they store its version, and a newer row supersedes them.
     """
     live: _builtins.bool
-    """Set this if the row exists although `desired` is "{}", so that the device gets the defaults of its groups."""
+    """Set this if the row exists although it has neither values nor labels, so that the device gets its defaults."""
     rewinds: _builtins.int
     """For a database that was restored, so that its versions went back: the row also applies if the document has exactly
     this newer version. Needs feature level 8; below it, the row is superseded.
@@ -371,6 +371,7 @@ class DevicesUpdateResponse(_message.Message):
     TOKEN_FIELD_NUMBER: _builtins.int
     SUPERSEDED_FIELD_NUMBER: _builtins.int
     DESIRED_REVISION_FIELD_NUMBER: _builtins.int
+    ROW_VERSION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The highest revision among the patched sections after the update. It is unchanged if the patches changed nothing."""
     version: _builtins.int
@@ -391,6 +392,8 @@ class DevicesUpdateResponse(_message.Message):
     """If the update has no patch for `desired`: the revision of that section, by which a near cache can tell that its
     settings are still current. 0 if it is not known.
     """
+    row_version: _builtins.int
+    """With `superseded`: the document's row version. 0 if it is not known."""
     @_builtins.property
     def changes(self) -> Global___DeviceChanges:
         """What the update changed. Absent if `repeated` is true."""
@@ -418,10 +421,11 @@ class DevicesUpdateResponse(_message.Message):
         token: _builtins.bytes = ...,
         superseded: _builtins.bool = ...,
         desired_revision: _builtins.int = ...,
+        row_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "current", b"current", "previous", b"previous"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "desired_revision", b"desired_revision", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "superseded", b"superseded", "token", b"token", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "desired_revision", b"desired_revision", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "row_version", b"row_version", "superseded", b"superseded", "token", b"token", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -130,11 +130,11 @@ export type DeviceUpdateOptions = DeviceDeleteOptions & {
   replace?: boolean;
   /**
    * The version of the database row that `desired` comes from. The update then replaces the device's own values, and
-   * `labels`, if given, all labels, unless the document has a newer version. {} stands for a deleted row. It cannot have
-   * `reported`. Needs feature level 7, and 8 with `labels`.
+   * `labels`, if given, all labels, unless the document has a newer version. A row with neither values nor labels is
+   * deleted. It cannot have `reported`. Needs feature level 7, and 8 with `labels`.
    */
   rowVersion?: Integer | string;
-  /** The row exists although `desired` is empty, so the device gets the defaults of its groups. */
+  /** The row exists although it is empty, so the device gets the defaults of its groups. */
   live?: boolean;
 };
 /** The document's version and the highest revision of the patched sections, afterwards. */

@@ -17,7 +17,7 @@ from holdfast_cli.files.devices import cells, fields, names
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, WarningCallback, shown
 from holdfast_cli.files.errors import FileError
 
-TARGET: Final = re.compile(r"skip|version|(desired|reported|labels)(/.+)?", re.DOTALL)
+TARGET: Final = re.compile(r"skip|version|row_version|(desired|reported|labels)(/.+)?", re.DOTALL)
 """Matches the second argument of --column."""
 _SECRET: Final = re.compile(
     "authentication|(primary|secondary|symmetric|private|sharedaccess)key|connectionstring"
@@ -55,7 +55,8 @@ class TableOptions(NamedTuple):
 class Column(NamedTuple):
     """The meaning of one column.
 
-    `role` is a section name, "device", "version", "more" or "skip". `path` locates the field in the section.
+    `role` is a section name, "device", "version", "row_version", "more" or "skip". `path` locates the field in
+    the section.
     """
 
     title: str
@@ -135,7 +136,7 @@ class Header:
         if not title or self._options.is_list:
             return Column(title, MORE if title == MORE else "skip")
         target = self._targets.get(title)
-        if target in ("skip", "version"):
+        if target in ("skip", "version", "row_version"):
             return Column(title, target)
         name, kind = fields.split_kind(target or title) or (target or cells.text_of(title), "auto")
         if field := fields.field_of(name):
@@ -177,7 +178,8 @@ class Header:
         return Column(title, others, path, kind)
 
     def _left_out(self, title: str) -> Column:
-        self._warn(f"left out: the column {shown(title)}; {option(title)} imports it")
+        advice = option(title, title if title == "row_version" else "")
+        self._warn(f"left out: the column {shown(title)}; {advice} imports it")
         return Column(title, "skip")
 
 

@@ -177,6 +177,8 @@ class Spreadsheet:
                     f"for firmware, use {option(column.title, 'reported/version:text')}",
                 )
             entry.version = int(cell)
+        elif column.role == "row_version":
+            entry.row_version = cell
         elif column.role == MORE:
             self._lacks_last_row &= cells.WORDS.get(cell) is not False
         elif column.role != "skip":

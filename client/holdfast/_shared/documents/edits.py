@@ -24,7 +24,8 @@ class Edit:
     ) -> None:
         """`has_defaults` is that of the store. Without it, a row is like any replacement."""
         self._given, self._has_defaults = given, has_defaults
-        self._is_row, self._is_live = bool(request.row.desired), request.row.live
+        self._is_row = bool(request.row.desired)
+        self._is_live = request.row.live or any(each is not None for each in given.get("labels", {}).values())
         self._replace = request.replace or self._is_row
         self._resend, self._from_device = request.resend, request.from_device
         self._replaced = _paths_of(request.replace_paths, "replace_paths")
@@ -78,8 +79,7 @@ class Edit:
             return settings_with_row(document, before, patches.merged({}, patch), is_live=self._is_live)
         if self._reset:
             return self._settings_after_reset(document, before)
-        is_revived = document.record.row_deleted and patch and not self._from_device
-        if is_revived:
+        if document.record.row_deleted and patch and not self._from_device:
             document.set_row_deleted(False)
         if not document.record.marks:
             return None
@@ -92,18 +92,19 @@ class Edit:
             ]
         stack.set_by_hand(paths, untried, covers=self._has_defaults, from_device=self._from_device)
         stack.save()
-        if not is_revived:
-            return None
-        after = patches.merged({} if self._replace else before, patch)
-        stack = layers.Stack(document, after)  # the deleted row has covered all defaults
-        return _saved(stack, stack.settings())
+        return None
 
     def _settings_after_reset(self, document: Document, before: Json) -> Json:
-        if "desired" not in before and (path := next((at for at in self._reset if at[0] == "desired"), None)):
-            advice = "a path names a field within desired, such as net/mtu"
-            raise invalid("reset_paths", f"there is no setting {patches.where(path)}: {advice}")
-        if rows.is_deleted(document.record):
-            return before
+        for path in self._reset:
+            if path[0] == "desired" and "desired" not in before:
+                advice = "a path names a field within desired, such as net/mtu"
+                raise invalid("reset_paths", f"there is no setting {patches.where(path)}: {advice}")
+            if (field := layers.field_over(before, path)).depth < len(path) and type(
+                field.predecessor
+            ) is list:
+                raise invalid(
+                    "reset_paths", f"{patches.where(path)} is inside an array: name the whole array"
+                )
         stack = layers.Stack(document, before)
         return _saved(stack, stack.reset(self._reset))
 

@@ -181,15 +181,17 @@ class Stack:
                     self._lose(layer, field, Holder.HAND, covers=covers)
 
     def replace_own(self, row: Json, *, is_deleted: bool) -> Json:
-        """Makes a row the device's only own values, and returns its settings. A deleted row has none."""
+        """Makes a row the device's only own values, and returns its settings. A deleted row loses all."""
         self._base = row
         self._release([marks.EVERYTHING])
         for layer in self._layers:
             for field in layer.decisions():
-                is_covered = is_deleted or field_over(row, field.path).predecessor is not None
-                if field.holder == Holder.ROLLOUT and is_covered:
+                is_lost = is_deleted or field_over(row, field.path).predecessor is not None
+                if field.holder == Holder.ROLLOUT and is_lost:
                     self._lose(layer, field, Holder.OWN, covers=True)
-        return row if is_deleted else self.settings()
+            if is_deleted:
+                layer.covered = {}
+        return self.settings()
 
     def reset(self, paths: Collection[Path]) -> Json:
         """Removes the own values at and below these paths, and returns the device's settings."""

@@ -20,6 +20,7 @@ from holdfast._shared.documents.patching import Patching, version_after
 from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast.errors import Reason, error
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
@@ -75,13 +76,16 @@ class Update(Patching):
             check_revision(document, [*self.texts], expected_revision(request))
             check_version(document, request)
             is_initial = "desired" in self.texts and document.is_unknown("desired")
+        if request.reset_paths and not document.key_revision:
+            message = f"{document.device!r} has no document, so there is nothing to reset"
+            raise error(Reason.CONDITION_FAILED, message, field="device")
         response = self._response = pb.DevicesUpdateResponse()
         if not document.key_revision:
             response.created = True
         elif request.with_documents:
             response.previous.CopyFrom(document.message(with_fields=True))
         if row is not None and rows.is_superseded(document.record.row_version, row.version, self._rewinds):
-            response.superseded = True
+            response.superseded, response.row_version = True, document.record.row_version
             return False
         self._has_changed = self._edit.apply(document, response.changes)
         if "desired" not in self.texts:

@@ -254,7 +254,11 @@ def test_the_labels_of_a_row_have_its_version(client):
     assert client.devices.get("d").labels == {"site": "rome"}
 
 
-@pytest.mark.parametrize("paths", [[], [""], "/", "desired/a", [1], ["x" * 2000]])
+@pytest.mark.parametrize("paths", [[], [""], "/", "desired/a", "leds/0", [1], ["x" * 2000]])
 def test_a_reset_of_no_field_is_refused(client, paths):
+    with pytest.raises(holdfast.ConditionFailedError, match="no document"):
+        client.devices.reset("d", "leds")
+    client.devices.update("d", {"leds": [1]})
+
     with pytest.raises(holdfast.InvalidError, match="paths"):
         client.devices.reset("d", paths)

@@ -252,8 +252,17 @@ def test_an_import_stores_a_row_version_and_keeps_a_newer_row(console, flag):
     assert [imported(5), imported(4), imported(6)] == [(5, 5, False), (5, 5, True), (6, 6, False)]
 
 
+def test_a_table_s_column_can_be_its_row_version(console):
+    device(console, "set lamp-1 a=2 --row-version 2")
+    table, option = "device,row_version,desired/a\nlamp-1,1,1\n", "--column row_version row_version"
+    assert option in device(console, "import - --merge --dry-run", table).stderr
+
+    assert "newer row version" in device(console, f"import - --merge {option}", table).stderr
+    assert desired(console) == {"a": 2}
+
+
 def test_an_export_tells_a_live_row_from_a_deleted_one(console):
-    device(console, "set live {} --row-version 1 --live --label site=oslo")
+    device(console, "set live {} --row-version 1 --live")
     device(console, "set gone {} --row-version 1")
 
     device(other := Console(), "import -", device(console, "export").stdout)

@@ -249,7 +249,10 @@ def test_columns_name_the_same_fields_as_in_an_import(console):
     console.run("device", "import", "-", stdin=f"device,{','.join(titles)}\nfile,1400,oslo,7,5,2.5\n")
     columns = ", ".join(f'"{title}"' for title in [*titles, "reported/fw", "labels"])
 
-    warm_devices(console, f"row_version, {columns}", "('row', 1, 1400, 'oslo', 7, 5, '2.5', 'x', 'y')")
+    result = warm_devices(
+        console, f"row_version, {columns}", "('row', 1, 1400, 'oslo', 7, 5, '2.5', 'x', 'y')"
+    )
+    assert result.stderr.count("is a setting of that name") == 2
 
     imported, warmed = (console.json("device", "show", name) for name in ("file", "row"))
     assert warmed["desired"] == imported["desired"] | {"reported/fw": "x", "labels": "y"}

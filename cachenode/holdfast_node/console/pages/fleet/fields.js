@@ -96,7 +96,7 @@ export function Fields({ namespace, found, edit }) {
         : row.desired && html`<${Badge} tone="ok">in sync<//>`;
   const button = ({ pointer, desired, groupDefault }) => {
     const verb = desired ? "Change" : "Set";
-    const reset = html`<${ChangeButton} kind="quiet" label="Reset ${plain(pointer.slice(1))}"
+    const reset = html`<${ChangeButton} kind="quiet" icon="undo" label="Reset ${plain(pointer.slice(1))}"
       onClick=${() => edit({ pointer, groupDefault })}>Reset<//>`;
     return html`<div class="row-action">
       ${groupDefault && !groupDefault.applies && reset}
