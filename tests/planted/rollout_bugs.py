@@ -101,7 +101,7 @@ _BY_SCHEDULE = (
         "An abort leaves the change with the devices that have not fetched it.",
         _DESIGN,
         "A device of the canary is offline until after the abort.",
-        (Edit(_JOB, 'self._end("aborted", _WITHDRAW)', 'self._end("aborted", {})'),),
+        (Edit(_JOB, "{**_WITHDRAW, **await", "{**await"),),
     ),
     Bug(
         "rollout-pending-answers",

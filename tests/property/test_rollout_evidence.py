@@ -245,3 +245,114 @@ async def test_a_rollout_whose_change_no_device_has_kept_is_not_done(world, has_
     found = await world.work("it")
     assert (found.state, found.reason[:29]) == ("aborted", "no device has kept the change")
     assert dict((await ended(world, "it", "undo")).counts) == {"overridden": 10}
+
+
+def hangs(settings):
+    return None if settings.get("fw") == "bad" else settings
+
+
+async def heartbeat(world, name):
+    await world.update(name, reported={"battery": 3})
+
+
+async def refused_on_return(world, name):
+    await world.start(f"fix-{name}", {"fw": "good"}, devices=[name])
+    await world.work(f"fix-{name}", 1)
+    await world.update(name, labels=IN_OSLO)
+
+
+@pytest.mark.parametrize("then", [heartbeat, refused_on_return])
+@in_world
+async def test_a_device_that_has_left_its_group_still_owes_its_answer(world, then):
+    hung = await half_hangs(world, GROUP)
+    for name in hung:
+        await world.update(name, labels={"site": "none"})
+    await world.work("it", 1)
+
+    for name in hung:
+        await then(world, name)
+
+    assert ((await world.work("it", 3 * DEADLINE_S)).state, len(world.ever(fw="bad"))) == ("aborted", 4)
+
+
+@pytest.mark.parametrize("plan", [{"selection": OSLO["selection"]}, GROUP], ids=["ordinary", "standing"])
+@in_world
+async def test_a_row_does_not_hide_that_a_device_has_refused_the_value(world, plan):
+    for name in await half_hangs(world, plan):
+        own = {"desired": '{"fw":"own"}', "reported": '{"fw":"own"}', "from_device": True}
+        await methods.write(world.keys, devices_pb2.DevicesUpdateRequest(device=name, **own))
+        await WRITES["same row"](world, name)
+
+    assert ((await world.work("it", 3 * DEADLINE_S)).state, len(world.ever(fw="bad"))) == ("aborted", 4)
+
+
+@pytest.mark.parametrize("is_own_before", [False, True])
+@in_world
+async def test_a_canary_does_not_pass_on_the_harmless_part_of_the_defaults(world, is_own_before):
+    """Devices that take all of them go first, and one that loses a part is replaced."""
+    await members(world)
+    for name in list(world.history)[2:] * is_own_before:
+        await WRITES["row"](world, name)
+    for name in list(world.history):
+        await world.sync(name)
+    await world.start("it", {"fw": "bad", "hz": 50}, canary_devices=2, **GROUP)
+    await world.work("it", 1)
+    for name in () if is_own_before else world.ever(fw="bad"):
+        await WRITES["row"](world, name)
+    await world.work("it", 1)
+    world.devices = [asyncio.create_task(world.live(name, hangs)) for name in world.history]
+
+    found = await world.work("it", 3 * DEADLINE_S)
+
+    assert (found.state, found.stage, found.counts["failed"]) == ("aborted", 1, 2)
+
+
+@in_world
+async def test_a_group_of_devices_with_own_values_waits_for_its_only_canary(world):
+    await members(world, 6)
+    for name in list(world.history)[1:]:
+        await WRITES["row"](world, name)
+    await world.start("it", {"fw": "bad"}, canary_devices=2, **GROUP)
+    await world.work("it", 1)
+
+    assert (await world.work("it", 1)).state == "running"
+
+
+@pytest.mark.parametrize("write", ["patch", "move"])
+@in_world
+async def test_a_device_that_reports_the_value_after_it_has_lost_it_is_replaced(world, write):
+    await members(world, 6)
+    await world.start("it", {"fw": "new"}, canary_devices=1, **GROUP)
+    await world.work("it", 1)
+    (name,) = world.ever(fw="new")
+    await world.sync(name)
+    await WRITES[write](world, name)
+    await world.work("it", 1)
+
+    await world.sync(name, {"fw": "new"})
+    world.devices = [asyncio.create_task(world.live(name)) for name in world.history]
+
+    assert (await world.work("it", 5 * DEADLINE_S)).state == "standing"
+
+
+@in_world
+async def test_the_default_of_an_aborted_group_does_not_return_to_a_device_that_it_has_harmed(world):
+    name, _ = await half_hangs(world, GROUP)
+    await world.work("it", 3 * DEADLINE_S)
+
+    await WRITES["patch"](world, name)
+    await WRITES["same row"](world, name)
+
+    assert world.desired()[name] == {"dim": 1}
+
+
+@in_world
+async def test_a_rollout_is_not_done_if_most_documents_of_its_last_stage_were_deleted(world):
+    await members(world, 4)
+    await world.start("it", {"fw": "bad"}, **ALL)
+    await world.work("it", 1)
+    await answer(world, ["d00"], fw="bad")
+    for name in list(world.history)[1:]:
+        await methods.write(world.keys, devices_pb2.DevicesDeleteRequest(device=name))
+
+    assert "3 devices may have failed" in (await world.work("it", 3 * DEADLINE_S)).problem

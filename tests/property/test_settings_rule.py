@@ -10,11 +10,12 @@ import pytest
 from holdfast import InvalidError
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.marks import MARKS_MAX
 from holdfast.v1 import devices_pb2
 
 from tests.property import settings_runs
 from tests.property.rollout_runs import Keys, World
-from tests.property.rollout_steps import OSLO, ended, in_world, reset, row, set_schema
+from tests.property.rollout_steps import ALL, OSLO, ended, in_world, reset, row, set_schema
 
 ROME = OSLO | {"selection": {"labels": {"site": "rome"}}}
 IN_OSLO = {"site": "oslo"}
@@ -113,7 +114,7 @@ async def test_a_deleted_row_gets_no_default_or_rollout_but_a_live_one_does(worl
     await row(world, "labelled", 1, {"dim": None}, IN_OSLO)
     await group(world, tz="oslo")
 
-    assert (await world.start("dim", {"dim": 1})).total == 2
+    assert (await world.start("dim", {"dim": 1}, **ALL)).total == 2
     await world.work("dim", 2)
 
     assert world.desired() == {"deleted": {}} | {it: {"tz": "oslo", "dim": 1} for it in ("live", "labelled")}
@@ -268,3 +269,43 @@ async def test_a_default_that_is_uncovered_gets_a_deadline_only_when_it_is_fetch
 
     await world.sync("d")
     assert (await world.work("oslo", 100)).state == "aborted"
+
+
+@pytest.mark.parametrize("order", [("oslo", "rome"), ("rome", "oslo")])
+@in_world
+async def test_a_device_moves_although_the_schema_forbids_the_defaults_of_both_groups_together(world, order):
+    await world.update("d", labels=IN_OSLO)
+    await group(world, wifi=1)
+    await group(world, "rome", ROME, lte=1)
+    await set_schema(world, {"oneOf": [{"required": ["wifi"]}, {"required": ["lte"]}]})
+
+    await world.update("d", labels={"site": "rome"})
+    for name in order:
+        await world.work(name, 2)
+
+    assert world.history["d"][1:] == [{"wifi": 1}, {"lte": 1}]
+
+
+@in_world
+async def test_a_patch_that_replaces_a_value_with_an_object_uncovers_the_defaults_in_it(world):
+    await world.update("d", desired={"net": "off"}, labels=IN_OSLO)
+    await group(world, net={"mtu": 1})
+
+    await world.update("d", desired={"net": {"dns": 2}})
+
+    assert world.desired() == {"d": {"net": {"dns": 2, "mtu": 1}}}
+
+
+@pytest.mark.slow
+@in_world
+async def test_more_groups_than_a_document_has_marks_do_not_evict_each_other_for_ever(world):
+    await world.update("d", labels=IN_OSLO)
+    names = [f"g{number}" for number in range(MARKS_MAX + 1)]
+    for name in names:
+        await group(world, name, **{name: 1})
+    revision = world.keys.store.revision
+
+    for name in names:
+        await world.work(name, 1)
+
+    assert (world.keys.store.revision, world.desired()["d"]) == (revision, dict.fromkeys(names, 1))

@@ -32,7 +32,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.DeviceSearch rollout": 8,
     **{
         f"messages holdfast.v1.DeviceRecord.Mark {name}": 8
-        for name in ("covered", "had_confirmed", "knows_unsets", "owed_ms")
+        for name in ("covered", "has_refused", "is_suspect", "knows_unsets", "owed_ms", "unproven")
     },
     "messages holdfast.v1.DeviceRecord row_deleted": 8,
     "messages holdfast.v1.DeviceRecord row_has_labels": 8,

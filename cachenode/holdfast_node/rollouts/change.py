@@ -32,6 +32,7 @@ class Draft(NamedTuple):
         again: The paths that already have the rollout's value, although the device does not report it.
         is_unchanged: Whether the device has nothing to do, so that its answer would prove nothing.
         doubted: The paths for which the device's stored report proves nothing.
+        is_move: Whether the same write must take back the groups that the device has left.
     """
 
     desired: Json
@@ -39,6 +40,7 @@ class Draft(NamedTuple):
     again: list[Path]
     is_unchanged: bool
     doubted: list[Path]
+    is_move: bool
 
 
 class Rebuilt(NamedTuple):
@@ -88,6 +90,11 @@ class Change:
         self.values = patches.fields(patches.loads(plan.desired))
         self._selection, self._names = Selection(plan.selection), frozenset(plan.devices)
 
+    @property
+    def mark_bytes(self) -> int:
+        """An estimate from above for a mark that keeps all defaults."""
+        return 2 * len(patches.dumps([*self.values.items()]).encode()) + 16 * len(self.values) + 200
+
     def selects(self, document: Document) -> bool:
         is_named = not self._names or document.device in self._names
         return is_named and self._selection.matches(document) and not rows.is_deleted(document.record)
@@ -128,7 +135,7 @@ class Change:
         doubted = [path for path in lacking if self._is_reported(stated, path)]
         doubted += [path for path in deleted if patches.at(stated, path) is None]
         again = [path for path in lacking if path in same]
-        return Draft(desired, fields, again, not (lacking or deleted), doubted)
+        return Draft(desired, fields, again, not (lacking or deleted), doubted, remaining is not None)
 
     def give(self, document: Document, draft: Draft, step: int, covered: Collection[Path] = ()) -> None:
         """Applies a draft. The mark keeps the defaults at the paths in `covered`."""
@@ -147,8 +154,11 @@ class Change:
             fields += [Field(path, len(path), None, Holder.OWN) for path in self.values if path not in known]
             mark.covered = patches.dumps([(path, self.values[path]) for path in covered]) if covered else ""
             mark.knows_unsets = True
+        mark.has_refused = earlier is not None and earlier.has_refused
         if earlier is not None and earlier.HasField("owed_ms"):
             mark.owed_ms = earlier.owed_ms
+            doubts = marks.paths_of(earlier, Holder.UNCONFIRMED) if not earlier.trial.received_ms else ()
+            fields += [marks.doubt(path) for path in given.intersection(doubts)]
         for path in draft.doubted:
             marks.add_doubt(document.record, fields, path)
         marks.store_fields(mark, fields)

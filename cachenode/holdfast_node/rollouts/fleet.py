@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from holdfast._shared.documents import marks
+from holdfast._shared.documents import layers, marks
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Mark
 from holdfast._shared.documents.patches import Path
@@ -17,7 +17,7 @@ from holdfast_node.rollouts.change import Change, Draft
 from holdfast_node.rollouts.claims import Claims
 from holdfast_node.rollouts.ranks import rank_of
 from holdfast_node.rollouts.surroundings import Surroundings
-from holdfast_node.rollouts.verdicts import Judge, Judgment
+from holdfast_node.rollouts.verdicts import Judge, Judgment, has_lost
 
 
 class Fleet:
@@ -42,21 +42,25 @@ class Fleet:
         With `must_prove`, a device that already reports the values is UNCHANGED even before it is written.
         """
         try:
-            return self._judgment(document, must_prove=must_prove)
+            judgment = self._judgment(document, must_prove=must_prove)
         except InvalidError as error:
-            return Judgment(Outcome.REFUSED, error.message)
+            judgment = Judgment(Outcome.REFUSED, error.message)
         except HoldfastError as error:
             if error.reason is not Reason.WRONG_TYPE:
                 raise
             return None
+        is_unserved = judgment and judgment.outcome is Outcome.REFUSED and self._is_active
+        return self._trial_or(document, judgment) if is_unserved else judgment
 
     def judgment_after_step(self, document: Document) -> Judgment | None:
-        """A device that a step could not serve is still on trial, if it was before."""
-        judgment, mark = self.judgment(document), marks.find(document, self.change.id)
-        if judgment and mark and judgment.outcome in (Outcome.LEFT, Outcome.WAITING, Outcome.REFUSED):
-            trial = self._judge(document, mark)
-            return trial if trial and trial.outcome in (Outcome.TRYING, Outcome.FAILED) else judgment
-        return judgment
+        judgment = self.judgment(document)
+        is_unserved = judgment and judgment.outcome in (Outcome.LEFT, Outcome.WAITING)
+        return self._trial_or(document, judgment) if is_unserved else judgment
+
+    def _trial_or(self, document: Document, judgment: Judgment | None) -> Judgment | None:
+        """A device that cannot be served is still on trial, if it was before."""
+        trial = self._judge(document, mark) if (mark := marks.find(document, self.change.id)) else None
+        return trial if trial and trial.outcome in (Outcome.TRYING, Outcome.FAILED) else judgment
 
     def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
         change = self.change
@@ -90,7 +94,8 @@ class Fleet:
 
     def _of_former_member(self, document: Document, mark: Mark) -> Judgment | None:
         """Judges a device that has left a group, as long as it has yet to answer."""
-        judgment = self._judge(document, mark) if mark.restored or mark.HasField("owed_ms") else None
+        is_open = mark.restored or mark.HasField("owed_ms") or mark.has_refused
+        judgment = self._judge(document, mark) if is_open else None
         return judgment if judgment and judgment.outcome not in (Outcome.UNDONE, Outcome.OVERRIDDEN) else None
 
     def _of_holder(self, document: Document, mark: Mark) -> Judgment | None:
@@ -100,7 +105,8 @@ class Fleet:
             self.change.restored(document, mark, document.values("desired"))  # raises if the undo is invalid
         if self.state == "aborting" and _has_unsent(document, mark):
             return Judgment(Outcome.PENDING, "it has not received all of the change")
-        if self.state in ("running", "standing") and (paths := self._lacking(document, mark)):
+        has_turn = self.state == "standing" or (self.state == "running" and mark.HasField("given_ms"))
+        if has_turn and (paths := self._lacking(document, mark)):
             self._around.before_schema()
             with suppress(InvalidError):
                 self.change.completed(document, mark, paths)
@@ -114,16 +120,18 @@ class Fleet:
         when it needs them.
         """
         if (draft := self.draft(document)).fields:
-            return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING)
-        if self.state == "standing" and self._covered(document, draft):
+            is_partial = len(draft.fields) < len(self.change.values)
+            return Judgment(
+                Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING, is_partial=is_partial
+            )
+        if self._only_covers(document, draft):
             return Judgment(Outcome.WAITING)
         return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
 
     def _judge(self, document: Document, mark: Mark) -> Judgment | None:
         run = self._around.bridge_run() if document.record.connection.run else 0
         try:
-            judge = Judge(self.change.plan, self.change.values, document, mark, run)
-            return judge.judgment(is_undo=self.state in ("undoing", "undone"))
+            return Judge(self.change.plan, self.change.values, document, mark, run).judgment(self.state)
         except DAMAGE:
             return None
 
@@ -135,7 +143,11 @@ class Fleet:
         if has_place or (is_ranked and rank_of(document, self.began_ms) > rank_max):
             return None
         judgment = self.judgment(document, must_prove=is_ranked)
-        return judgment if judgment and judgment.outcome in (Outcome.WAITING, Outcome.REFUSED) else None
+        if judgment is None or (
+            is_ranked and rank_of(document, self.began_ms, judgment.is_partial) > rank_max
+        ):
+            return None
+        return judgment if judgment.outcome in (Outcome.WAITING, Outcome.REFUSED) else None
 
     def _keeps_place(self, mark: Mark) -> bool:
         """Returns whether a device that returns to the group needs no new place in a stage."""
@@ -154,13 +166,13 @@ class Fleet:
             return Vacancy.VACANT
         if not self._keeps_place(mark):
             return None
-        outcome = judgment.outcome if (judgment := self.judgment(document)) else None
-        if outcome is Outcome.WAITING or (mark.withdrawn and self.change.selects(document)):
+        outcome = judgment.outcome if (judgment := self.judgment(document, must_prove=True)) else None
+        is_back = mark.withdrawn and self.change.selects(document) and outcome is not Outcome.REFUSED
+        if is_back or outcome is Outcome.WAITING:
             return Vacancy.VACANT
-        is_unharmed = mark.had_confirmed and not (
-            mark.trial.grave or mark.trial.signs_ms or marks.paths_of(mark)
-        )
-        return Vacancy.SPENT if is_unharmed and outcome in (None, Outcome.OVERRIDDEN, Outcome.KEPT) else None
+        is_unharmed = has_lost(mark) and not (mark.unproven or mark.trial.grave or mark.trial.signs_ms)
+        is_judged = outcome in (None, Outcome.OVERRIDDEN, Outcome.KEPT, Outcome.REFUSED)
+        return Vacancy.SPENT if is_unharmed and is_judged and not mark.HasField("owed_ms") else None
 
     # ---- other rollouts ----
 
@@ -171,10 +183,29 @@ class Fleet:
         """
         self._claims.check_marks(document)
         self._around.before_schema()
-        draft = self.change.draft(document)
+        try:
+            draft = self.change.draft(document)
+        except InvalidError:  # the schema may only refuse the defaults of both groups together
+            if not (moved := self._draft_of_move(document, is_dry=True)):
+                raise
+            draft = moved
         if self.change.plan.standing and draft.fields:
             self._claims.check_older_groups(document, [each.path for each in draft.fields])
         return draft
+
+    def _is_moving(self, document: Document) -> bool:
+        change = self.change
+        return change.plan.standing and change.has_defaults and moves.has_left_a_group(document, self._around)
+
+    def _draft_of_move(self, document: Document, *, is_dry: bool) -> Draft | None:
+        if not self._is_moving(document):
+            return None
+        return moves.draft_of_move(document, self.change, self._around, is_dry=is_dry)
+
+    def _only_covers(self, document: Document, draft: Draft) -> bool:
+        """Returns whether a device that takes no default gets them all the same, for a later reset."""
+        has_room = self.state == "standing" and layers.has_room(document, self.change.mark_bytes)
+        return has_room and bool(self._covered(document, draft))
 
     def _covered(self, document: Document, draft: Draft) -> list[Path]:
         given = [each.path for each in draft.fields]
@@ -209,26 +240,31 @@ class Fleet:
             if self._awaits_other_group(document):
                 return False
             return moves.leave(document, change, step, self._around)
-        if (
-            action is Action.WITHDRAW
-            and mark
-            and has_it
-            and not (marks.is_new(mark) or marks.may_have_missed(mark))
-        ):
-            if has_unsent := _has_unsent(document, mark):
-                change.withdraw_unsent(document, mark, step)
-            return has_unsent
+        if action is Action.WITHDRAW and mark is not None and has_it and not marks.is_new(mark):
+            return self._withdraw_fetched(document, mark, step)
         change.take_back(document, step)
         return True
+
+    def _withdraw_fetched(self, document: Document, mark: Mark, step: int) -> bool:
+        """Takes back what a device may not have received although it has fetched something."""
+        outcome = judgment.outcome if (judgment := self._judge(document, mark)) else None
+        if marks.may_have_missed(mark) and outcome is not Outcome.FAILED:
+            self.change.take_back(document, step)
+            return True
+        is_suspect = mark.knows_unsets and outcome in (Outcome.TRYING, Outcome.FAILED)
+        if has_changed := _has_unsent(document, mark) or is_suspect > mark.is_suspect:
+            self.change.withdraw_unsent(document, mark, step)
+            mark.is_suspect |= is_suspect
+        return has_changed
 
     def _refill(self, document: Document, mark: Mark, step: int) -> bool:
         if not (vacancy := self.vacancy(document)):
             return False
         if vacancy == Vacancy.VACANT and not _has_missed(mark):
             return self._give(document, mark, step, has_place=True)
-        if mark.standing and not mark.withdrawn:  # it may get the defaults again, in another turn
-            self.change.take_back(document, step)
-        mark.step = step
+        if mark.standing and not mark.withdrawn and (marks.is_new(mark) or not marks.paths_of(mark)):
+            self.change.take_back(document, step)  # it may get the defaults again, in another turn
+        mark.step, mark.covered = step, ""
         mark.ClearField("given_ms")
         return True
 
@@ -242,16 +278,11 @@ class Fleet:
                 mark.step, mark.knows_unsets = step, True
             return bool(paths)
         draft = self.draft(document)
-        covered = self._covered(document, draft)
-        if not (draft.fields or has_place or (covered and self.state == "standing")):
+        if not (draft.fields or has_place or self._only_covers(document, draft)):
             return False
-        is_move = (
-            change.plan.standing and change.has_defaults and moves.has_left_a_group(document, self._around)
-        )
-        if is_move and not self._awaits_other_group(document):
-            draft = moves.draft_of_move(document, change, self._around) or draft
-            covered = self._covered(document, draft)
-        change.give(document, draft, step, covered)
+        if draft.is_move or (self._is_moving(document) and not self._awaits_other_group(document)):
+            draft = self._draft_of_move(document, is_dry=False) or draft
+        change.give(document, draft, step, self._covered(document, draft))
         if has_place and draft.fields and draft.is_unchanged:  # its report must not spare it the soak time
             given = document.record.marks[-1]
             given.unchanged, given.fetched_ms, given.answered = False, given.given_ms, True
@@ -259,9 +290,9 @@ class Fleet:
 
 
 def _has_missed(mark: Mark) -> bool:
-    """Returns whether a device has lost all of a change before it has fetched any."""
+    """Returns whether a device has lost the change, or a default, before it has fetched any."""
     was_sent = mark.unchanged or mark.restored_ms or mark.HasField("fetched_ms") or mark.HasField("owed_ms")
-    return not (was_sent or marks.paths_of(mark))
+    return not was_sent and (has_lost(mark) or not marks.paths_of(mark))
 
 
 def _has_unsent(document: Document, mark: Mark) -> bool:

@@ -44,19 +44,23 @@ def leave(document: Document, group: Change, step: int, around: Surroundings) ->
     return bool(lifted)
 
 
-def draft_of_move(document: Document, joined: Change, around: Surroundings) -> Draft | None:
+def draft_of_move(document: Document, joined: Change, around: Surroundings, *, is_dry: bool) -> Draft | None:
     """Withdraws the groups that the device has left, and returns the draft of the one that it joins.
 
-    If the schema refuses the result, it changes nothing and returns None.
+    With `is_dry` it changes nothing. Nor does it if the schema refuses the result, and it then returns None.
     """
-    before, desired = copy.deepcopy(document.record.marks[:]), document.values("desired")
-    for group in reversed(_left_groups(document, around)):
-        desired, _ = _lift(document, group, desired, around, is_final=False)
-    with suppress(InvalidError):
-        return joined.draft(document, desired)
-    for mark, earlier in zip(document.record.marks, before, strict=True):
-        mark.CopyFrom(earlier)
-    return None
+    before, desired, draft = copy.deepcopy(document.record.marks[:]), document.values("desired"), None
+    try:
+        for group in reversed(_left_groups(document, around)):
+            desired, _ = _lift(document, group, desired, around, is_final=False)
+        with suppress(InvalidError):
+            draft = joined.draft(document, desired)
+    finally:
+        for mark, earlier in zip(
+            document.record.marks, before if is_dry or draft is None else (), strict=False
+        ):
+            mark.CopyFrom(earlier)
+    return draft
 
 
 def _lift(
@@ -69,12 +73,15 @@ def _lift(
         run = around.bridge_run() if document.record.connection.run else 0
         if (owed_ms := Judge(group.plan, group.values, document, own, run).owed_ms()) is not None:
             own.owed_ms = owed_ms
-        if own.HasField("fetched_ms") and marks.sent_paths(own):
-            own.had_confirmed = not (own.trial.grave or Confirmations(document.record).unconfirmed(own))
+        unconfirmed = Confirmations(document.record).unconfirmed(own)
+        marks.add_unproven(own, {path: group.values[path] for path in unconfirmed})
     leaving = [mark for mark, _ in replaced] + ([] if own is None else [own])
     layers.merge_defaults(document, leaving)
     if own is not None:
+        received_ms = own.fetched_ms if own.trial.unasked else own.trial.received_ms
         desired = group.lift(document, own, desired, own.step, is_final=is_final)
+        if own.HasField("owed_ms"):  # the undo's trial must know whether the values were pushed
+            own.trial.received_ms = received_ms
     for mark, change in reversed(replaced):
         if change is not None:
             with suppress(InvalidError):  # the schema requires the field, so its default stays

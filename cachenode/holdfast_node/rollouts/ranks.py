@@ -16,9 +16,11 @@ RANKS_PER_AGE: Final = 1024
 """The number of ranks in one age class."""
 NEVER_HEARD: Final = RANK_MAX // RANKS_PER_AGE
 MINUTE_MS: Final = 60_000
+PARTIAL_AGES: Final = 8
+"""A device that would try only some of the defaults comes after those that were heard within two hours."""
 
 
-def rank_of(document: Document, began_ms: int) -> int:
+def rank_of(document: Document, began_ms: int, is_partial: bool = False) -> int:
     """Returns a device's rank, by how long it had been silent when the rollout began.
 
     The age classes are under 1 minute, under 2, 4, 8 and so on. Ages count from the rollout's start, so a
@@ -26,6 +28,7 @@ def rank_of(document: Document, began_ms: int) -> int:
     """
     heard_ms = document.heard_ms
     age = (max(0, began_ms - heard_ms) // MINUTE_MS).bit_length() if heard_ms else NEVER_HEARD
+    age = min(age + PARTIAL_AGES * is_partial, NEVER_HEARD)
     return age * RANKS_PER_AGE + zlib.crc32(f"{document.device} {began_ms}".encode()) % RANKS_PER_AGE
 
 

@@ -115,7 +115,7 @@ class Survey:
         else:
             tally.add_figures(mark.step, judgment.is_bad, judgment.due_ms)
         if self._search.is_forecast and outcome is Outcome.WAITING:
-            tally.ranks[rank_of(document, self.fleet.began_ms)] += 1
+            tally.ranks[rank_of(document, self.fleet.began_ms, judgment.is_partial)] += 1
 
 
 class ShardSurvey:

@@ -22,6 +22,7 @@ class Judgment(NamedTuple):
 
     Attributes:
         is_bad: Whether a KEPT device counts as bad rather than unknown.
+        is_partial: Whether a WAITING device would take only some of a group's defaults.
         due_ms: The earliest time at which it may change without a write, or 0 if it cannot.
     """
 
@@ -29,6 +30,7 @@ class Judgment(NamedTuple):
     detail: str = ""
     is_bad: bool = False
     due_ms: int = 0
+    is_partial: bool = False
 
 
 _UNFETCHED: Final = Judgment(Outcome.PENDING, "it has not received the change")
@@ -74,9 +76,15 @@ class Judge:
             self._awaited_ms.append(time_ms)
         return self._now_ms >= time_ms
 
-    def judgment(self, *, is_undo: bool = False) -> Judgment:
-        owes_answer = self._mark.HasField("owed_ms") and not is_undo
-        judgment = self._of_leaver() if owes_answer else self._judgment()
+    def judgment(self, phase: str = "standing") -> Judgment:
+        """`phase` is the rollout's `Record.phase`."""
+        mark = self._mark
+        if mark.HasField("owed_ms") and phase not in ("undoing", "undone"):
+            judgment = self._of_leaver()
+        elif phase == "running" and mark.has_refused and not marks.paths_of(mark, Holder.DEVICE):
+            judgment = Judgment(Outcome.FAILED, "it has answered the change with a value of its own")
+        else:
+            judgment = self._judgment(needs_all=not mark.standing or (phase == "running" and has_lost(mark)))
         if not self._awaited_ms:
             return judgment
         return judgment._replace(due_ms=self._record.created_ms + min(self._awaited_ms))
@@ -92,11 +100,13 @@ class Judge:
         return (self._mark.owed_ms if self._mark.HasField("owed_ms") else now_ms) if will_fail else None
 
     def _of_leaver(self) -> Judgment:
-        is_due = self._has_come(self._mark.owed_ms + self._plan.deadline_ms)
-        detail = "it left the group during its trial, and has been silent since"
+        since_ms = max(self._mark.owed_ms, marks.heard_again_ms(self._mark))
+        is_due = self._has_come(since_ms + self._plan.deadline_ms)
+        detail = "it left the group during its trial, and has not answered since"
         return Judgment(Outcome.FAILED if is_due else Outcome.TRYING, detail)
 
-    def _judgment(self) -> Judgment:
+    def _judgment(self, *, needs_all: bool) -> Judgment:
+        """With `needs_all`, a device proves nothing if it has lost a part of the change."""
         mark = self._mark
         if not mark.withdrawn and (refused := marks.paths_of(mark, Holder.DEVICE)):
             return Judgment(Outcome.FAILED, f"it has set {patches.where(refused[0])} to a value of its own")
@@ -109,9 +119,7 @@ class Judge:
             return judgment
         if marks.awaited_paths(self._record, mark):
             return _UNFETCHED
-        # A group expects own values. But a device proves nothing about a change of which it has lost a part.
-        is_overwritten = not held or (not mark.standing and _lost_fields(mark))
-        return _without_fields(mark) if is_overwritten else judgment
+        return _without_fields(mark) if not held or (needs_all and _lost_fields(mark)) else judgment
 
     def _of_change(self, held: list[Path]) -> Judgment:
         mark, confirmations, unsent = self._mark, self._confirmations, marks.unsent_paths(self._mark)
@@ -245,6 +253,11 @@ def undo_soak_ms(plan: pb.RolloutPlan) -> int:
     The earlier values have run before, so nobody should wait for them for days.
     """
     return min(plan.soak_ms, plan.deadline_ms)
+
+
+def has_lost(mark: Mark) -> bool:
+    """Returns whether a device has lost a default that a group had given it, and still lacks one."""
+    return mark.HasField("unproven") and bool(mark.withdrawn or _lost_fields(mark))
 
 
 def _lost_fields(mark: Mark) -> list[Field]:

@@ -50,7 +50,8 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tupl
         if not headers.TARGET.fullmatch(target):
             raise click.BadParameter(
                 f"{target!r} is not desired/PATH, reported/PATH, labels/NAME, version, row_version or skip."
-                " Give two words, such as --column MTU desired/net/mtu, or --device-column NAME for the devices"
+                " Give two words, such as --column MTU desired/net/mtu, or --device-column NAME for the"
+                " devices"
             )
         if dict(pairs)[name] != target:
             raise click.BadParameter(f"the column {name!r} is given twice")

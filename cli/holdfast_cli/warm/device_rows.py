@@ -36,9 +36,7 @@ def _column_of(at: int, title: str) -> _Column:
     if name.lower().startswith(("desired/", "labels/")) and (field := fields.field_of(name)):
         return _Column(at, field.section, field.path, kind)
     if title.lower() != "desired" and fields.field_of(name):
-        note(
-            f"warning: the column {shown(title)} is a setting of that name, unlike desired/PATH or labels/NAME"
-        )
+        note(f"warning: column {shown(title)} is a setting of that name, not desired/PATH or labels/NAME")
     return _Column(at, "desired", () if title.lower() == "desired" else (title,))
 
 

@@ -89,7 +89,7 @@ class DeviceWarming(Warming):
     async def _send(
         self, client: Client, requests: Sequence[DevicesUpdateRequest]
     ) -> list[tuple[DevicesUpdateRequest, int]]:
-        """Stores rows, and counts them. Returns the superseded ones instead, with their documents' versions."""
+        """Stores and counts rows. Returns the superseded ones instead, with their documents' versions."""
         failures, superseded = [], []
         outcomes = await call_many_devices(client, requests) if requests else []
         for request, outcome in zip(requests, outcomes, strict=True):

@@ -595,11 +595,16 @@ type DeviceRecord_Mark struct {
 	Covered string `protobuf:"bytes,16,opt,name=covered,proto3" json:"covered,omitempty"`
 	// Level 8. If false, a default that `fields` and `desired` both lack may have been unset for this device.
 	KnowsUnsets bool `protobuf:"varint,17,opt,name=knows_unsets,json=knowsUnsets,proto3" json:"knows_unsets,omitempty"`
-	// Level 8. The device left the group while silence would have made it bad, and has not been heard since. Its
+	// Level 8. The device left the group while silence would have made it bad, and has not answered since. Its
 	// deadline is measured from this time.
 	OwedMs *int64 `protobuf:"zigzag64,18,opt,name=owed_ms,json=owedMs,proto3,oneof" json:"owed_ms,omitempty"`
-	// Level 8. The device had confirmed the defaults when it last lost some, to own values or by leaving the group.
-	HadConfirmed  bool `protobuf:"varint,19,opt,name=had_confirmed,json=hadConfirmed,proto3" json:"had_confirmed,omitempty"`
+	// Level 8. Present once the device has lost a default, to an own value or by leaving the group. A JSON array with
+	// [path, value] for each that it had fetched, and has not reported. Empty: none.
+	Unproven *string `protobuf:"bytes,19,opt,name=unproven,proto3,oneof" json:"unproven,omitempty"`
+	// Level 8. The device has answered a value with one of its own, whoever has decided the field since.
+	HasRefused bool `protobuf:"varint,20,opt,name=has_refused,json=hasRefused,proto3" json:"has_refused,omitempty"`
+	// Level 8. The rollout was aborted while the device was not good, so a default that it loses must not return.
+	IsSuspect     bool `protobuf:"varint,21,opt,name=is_suspect,json=isSuspect,proto3" json:"is_suspect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -760,9 +765,23 @@ func (x *DeviceRecord_Mark) GetOwedMs() int64 {
 	return 0
 }
 
-func (x *DeviceRecord_Mark) GetHadConfirmed() bool {
+func (x *DeviceRecord_Mark) GetUnproven() string {
+	if x != nil && x.Unproven != nil {
+		return *x.Unproven
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Mark) GetHasRefused() bool {
 	if x != nil {
-		return x.HadConfirmed
+		return x.HasRefused
+	}
+	return false
+}
+
+func (x *DeviceRecord_Mark) GetIsSuspect() bool {
+	if x != nil {
+		return x.IsSuspect
 	}
 	return false
 }
@@ -1108,7 +1127,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xd1\x15\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x9a\x16\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1156,7 +1175,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
 	"\acreated\x18\x05 \x01(\bR\acreated\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\rR\aversion\x12\x18\n" +
-	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xe5\x04\n" +
+	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xae\x05\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1178,12 +1197,17 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x05trial\x18\x0f \x01(\v2\x1f.holdfast.v1.DeviceRecord.TrialR\x05trial\x12\x18\n" +
 	"\acovered\x18\x10 \x01(\tR\acovered\x12!\n" +
 	"\fknows_unsets\x18\x11 \x01(\bR\vknowsUnsets\x12\x1c\n" +
-	"\aowed_ms\x18\x12 \x01(\x12H\x02R\x06owedMs\x88\x01\x01\x12#\n" +
-	"\rhad_confirmed\x18\x13 \x01(\bR\fhadConfirmedB\v\n" +
+	"\aowed_ms\x18\x12 \x01(\x12H\x02R\x06owedMs\x88\x01\x01\x12\x1f\n" +
+	"\bunproven\x18\x13 \x01(\tH\x03R\bunproven\x88\x01\x01\x12\x1f\n" +
+	"\vhas_refused\x18\x14 \x01(\bR\n" +
+	"hasRefused\x12\x1d\n" +
+	"\n" +
+	"is_suspect\x18\x15 \x01(\bR\tisSuspectB\v\n" +
 	"\t_given_msB\r\n" +
 	"\v_fetched_msB\n" +
 	"\n" +
-	"\b_owed_ms\x1a\xed\x01\n" +
+	"\b_owed_msB\v\n" +
+	"\t_unproven\x1a\xed\x01\n" +
 	"\x05Trial\x12\x17\n" +
 	"\asoak_ms\x18\x01 \x01(\x04R\x06soakMs\x12\x18\n" +
 	"\aunasked\x18\x02 \x01(\bR\aunasked\x12\x10\n" +

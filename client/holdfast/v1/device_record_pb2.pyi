@@ -139,7 +139,9 @@ class DeviceRecord(_message.Message):
         COVERED_FIELD_NUMBER: _builtins.int
         KNOWS_UNSETS_FIELD_NUMBER: _builtins.int
         OWED_MS_FIELD_NUMBER: _builtins.int
-        HAD_CONFIRMED_FIELD_NUMBER: _builtins.int
+        UNPROVEN_FIELD_NUMBER: _builtins.int
+        HAS_REFUSED_FIELD_NUMBER: _builtins.int
+        IS_SUSPECT_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """A hash of the job's id."""
         name: _builtins.str
@@ -169,11 +171,17 @@ class DeviceRecord(_message.Message):
         knows_unsets: _builtins.bool
         """Level 8. If false, a default that `fields` and `desired` both lack may have been unset for this device."""
         owed_ms: _builtins.int
-        """Level 8. The device left the group while silence would have made it bad, and has not been heard since. Its
+        """Level 8. The device left the group while silence would have made it bad, and has not answered since. Its
         deadline is measured from this time.
         """
-        had_confirmed: _builtins.bool
-        """Level 8. The device had confirmed the defaults when it last lost some, to own values or by leaving the group."""
+        unproven: _builtins.str
+        """Level 8. Present once the device has lost a default, to an own value or by leaving the group. A JSON array with
+        [path, value] for each that it had fetched, and has not reported. Empty: none.
+        """
+        has_refused: _builtins.bool
+        """Level 8. The device has answered a value with one of its own, whoever has decided the field since."""
+        is_suspect: _builtins.bool
+        """Level 8. The rollout was aborted while the device was not good, so a default that it loses must not return."""
         @_builtins.property
         def trial(self) -> Global___DeviceRecord.Trial:
             """The trial of the rollout's values or, after an undo, of the restored values. Absent if they were written below
@@ -201,11 +209,13 @@ class DeviceRecord(_message.Message):
             covered: _builtins.str = ...,
             knows_unsets: _builtins.bool = ...,
             owed_ms: _builtins.int | None = ...,
-            had_confirmed: _builtins.bool = ...,
+            unproven: _builtins.str | None = ...,
+            has_refused: _builtins.bool = ...,
+            is_suspect: _builtins.bool = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "owed_ms", b"owed_ms", "trial", b"trial"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "owed_ms", b"owed_ms", "trial", b"trial", "unproven", b"unproven"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "answered", b"answered", "covered", b"covered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "had_confirmed", b"had_confirmed", "id", b"id", "knows_unsets", b"knows_unsets", "listen_ms", b"listen_ms", "name", b"name", "owed_ms", b"owed_ms", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "answered", b"answered", "covered", b"covered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "has_refused", b"has_refused", "id", b"id", "is_suspect", b"is_suspect", "knows_unsets", b"knows_unsets", "listen_ms", b"listen_ms", "name", b"name", "owed_ms", b"owed_ms", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "unproven", b"unproven", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
         _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015
@@ -213,12 +223,16 @@ class DeviceRecord(_message.Message):
         _WhichOneofArgType__given_ms: _TypeAlias = _typing.Literal["_given_ms", b"_given_ms"]  # noqa: Y015
         _WhichOneofReturnType__owed_ms: _TypeAlias = _typing.Literal["owed_ms"]  # noqa: Y015
         _WhichOneofArgType__owed_ms: _TypeAlias = _typing.Literal["_owed_ms", b"_owed_ms"]  # noqa: Y015
+        _WhichOneofReturnType__unproven: _TypeAlias = _typing.Literal["unproven"]  # noqa: Y015
+        _WhichOneofArgType__unproven: _TypeAlias = _typing.Literal["_unproven", b"_unproven"]  # noqa: Y015
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__fetched_ms) -> _WhichOneofReturnType__fetched_ms | None: ...
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__given_ms) -> _WhichOneofReturnType__given_ms | None: ...
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__owed_ms) -> _WhichOneofReturnType__owed_ms | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__unproven) -> _WhichOneofReturnType__unproven | None: ...
 
     @_typing.final
     class Trial(_message.Message):

@@ -99,7 +99,12 @@ class Rollout:
         if goal is Goal.UNDO:
             await self._end("undone", _UNDO)
         elif goal is Goal.ABORT or state.reason:
-            await self._end("aborted", _WITHDRAW)
+            await self._end("aborted", {**_WITHDRAW, **await self._suspects()})
+
+    async def _suspects(self) -> Actions:
+        """A default must not return to a bad device once somebody has overridden it."""
+        has_defaults = self._plan.standing and await self._cluster.has_current_nodes()
+        return {Outcome.FAILED: Action.WITHDRAW} if has_defaults else {}
 
     async def _spread(self) -> None:
         """Runs the stages, until the last one has passed or too many devices have failed.

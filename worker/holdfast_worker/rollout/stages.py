@@ -212,8 +212,8 @@ def _judge_stage(state: State, plan: RolloutPlan, settings: Settings, tally: Tal
     has_places = state.places < state.limit
     is_last = not tally.counts[Outcome.WAITING] or (has_places and state.has_searched_again)
     overridden = settings.counts.get(Outcome.OVERRIDDEN, 0)
-    # Devices that were overwritten, or have left, may soon want the defaults after all.
-    is_complete = is_last and tally.have_it >= settings.total - overridden
+    # Devices that have own values, or have left, may soon want the defaults after all.
+    is_complete = is_last and tally.have_it >= settings.total
     if plan.standing and (is_complete or state.limit >= settings.total):
         state.ended = "standing"
     elif has_places and not is_last:
@@ -248,13 +248,13 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, needed: int, *, 
             f" It continues when {math.floor((needed - 1) / (2 * plan.growth)) + 1} have. If the others stay"
             f" unknown or overridden, {advice}"
         )
-    elif is_last:
-        state.ended = "standing" if plan.standing else "done"
     elif 100 * doubtful > plan.max_failures_percent * (tally.judged + deleted):
         state.problem = (
             f"{count_text(deleted, 'device')} may have failed in this stage, but their documents were"
             f" deleted. If the change is harmless, {advice}"
         )
+    elif is_last:
+        state.ended = "standing" if plan.standing else "done"
     else:
         state.stage, state.limit = state.stage + 1, min(allowed, math.ceil(state.limit * plan.growth))
         state.search, state.page, state.lead_before = 0, b"", tally.lead

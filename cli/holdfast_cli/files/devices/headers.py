@@ -55,8 +55,8 @@ class TableOptions(NamedTuple):
 class Column(NamedTuple):
     """The meaning of one column.
 
-    `role` is a section name, "device", "version", "row_version", "more" or "skip". `path` locates the field in
-    the section.
+    `role` is a section name, "device", "version", "row_version", "more" or "skip". `path` locates the field
+    in the section.
     """
 
     title: str

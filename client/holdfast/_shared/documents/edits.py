@@ -92,7 +92,7 @@ class Edit:
             ]
         stack.set_by_hand(paths, untried, covers=self._has_defaults, from_device=self._from_device)
         stack.save()
-        return None
+        return None if self._replace else layers.uncover(document, patches.merged(before, patch))
 
     def _settings_after_reset(self, document: Document, before: Json) -> Json:
         for path in self._reset:

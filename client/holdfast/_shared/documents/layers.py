@@ -56,13 +56,14 @@ class Layer:
         covered: The defaults that do not apply.
         lost: The values that it has just lost, and that the device has fetched.
         answered: The new value of `Mark.answered`.
+        has_lost: Whether it has just lost any value.
     """
 
     def __init__(self, mark: Mark) -> None:
         self.mark, self.fields, self.covered = mark, marks.fields_of(mark), marks.covered_of(mark)
         self.values: dict[Path, Any] = {}
         self.lost: dict[Path, Any] = {}
-        self.answered = mark.answered
+        self.answered, self.has_lost = mark.answered, False
 
     def decisions(self) -> list[Field]:
         return [each for each in self.fields if each.holder not in NOTES]
@@ -84,10 +85,10 @@ class Stack:
     def __init__(self, document: Marked, desired: Json, lowest: Mark | None = None) -> None:
         """Lifts the layers from `lowest` upwards, or all of them, off the present values `desired`."""
         self._document, every = document, document.record.marks[:]
-        self._layers, self._base = [*map(Layer, every)], patches.merged({}, desired)
+        self.layers, self._base = [*map(Layer, every)], patches.merged({}, desired)
         self._first = 0 if lowest is None else every.index(lowest)
         self._untried: list[Path] = []
-        for layer in reversed(self._layers[self._first :]):
+        for layer in reversed(self.layers[self._first :]):
             held = [each for each in marks.fields_of(layer.mark) if each.holder == Holder.ROLLOUT]
             layer.values = {each.path: patches.at(self._base, each.path) for each in held}
             for field in held:
@@ -96,9 +97,9 @@ class Stack:
     def settings(self) -> Json:
         """Lays the lifted layers over the base again, with each default that nothing covers any more."""
         desired = self._base
-        for at, layer in enumerate(self._layers[self._first :], self._first):
+        for at, layer in enumerate(self.layers[self._first :], self._first):
             for path in [*layer.covered]:
-                if _takes_default(self._document, self._layers, at, field_over(desired, path)):
+                if _takes_default(self._document, self.layers, at, field_over(desired, path)):
                     layer.values[path] = layer.covered.pop(path)
                     layer.decide(field_over(desired, path))
                     layer.fields.append(Field(path, len(path), None, Holder.UNSENT))
@@ -109,13 +110,13 @@ class Stack:
         return desired
 
     def save(self) -> None:
-        for layer in self._layers:
+        for layer in self.layers:
             mark, before = layer.mark, (layer.mark.fields, layer.mark.covered)
             if layer.lost and mark.HasField("trial"):
                 self._keep_soak_start(layer)
-                mark.had_confirmed = mark.knows_unsets and not any(
-                    path in self._untried for path in layer.lost
-                )
+            if layer.has_lost and mark.knows_unsets:
+                untried = {at: it for at, it in layer.lost.items() if at in self._untried and it is not None}
+                marks.add_unproven(mark, untried)
             marks.store_fields(mark, layer.fields)
             mark.covered = patches.dumps([*layer.covered.items()]) if layer.covered else ""
             mark.answered = layer.answered
@@ -133,10 +134,11 @@ class Stack:
         """Passes a field to another holder. With `covers`, a default stays in its mark."""
         mark, path = layer.mark, field.path
         if field.holder == Holder.ROLLOUT:
-            value = layer.values.pop(path, None)
+            value, layer.has_lost = layer.values.pop(path, None), True
+            mark.has_refused |= covers and holder == Holder.DEVICE
             if mark.HasField("fetched_ms") and path in marks.sent_paths(mark):
                 layer.lost[path] = value
-            if value is not None and mark.standing and covers:
+            if value is not None and mark.standing and covers and not mark.is_suspect:
                 layer.covered[path] = value
             if path in self._untried and path in layer.lost and holder != Holder.DEVICE:
                 marks.add_doubt(self._document.record, layer.fields, path)
@@ -156,7 +158,7 @@ class Stack:
         frees it from the earlier ones that it has overridden. Do not call `settings` afterwards.
         """
         lost, self._untried = list(paths), untried
-        for layer in reversed(self._layers):
+        for layer in reversed(self.layers):
             for field in layer.decisions():
                 if not _overlaps(field.path, lost) or (field.holder == Holder.DEVICE and from_device):
                     continue
@@ -174,7 +176,7 @@ class Stack:
         That changes nothing for a value that it has fetched. But it cannot be acknowledging one that it has
         not, and it keeps running an own value that it has cleared, so no default may take that one's place.
         """
-        for layer in self._layers:
+        for layer in self.layers:
             awaited = marks.awaited_paths(self._document.record, layer.mark)
             for field in layer.decisions():
                 if _overlaps(field.path, paths) and (field.path in awaited or field.holder == Holder.OWN):
@@ -184,7 +186,7 @@ class Stack:
         """Makes a row the device's only own values, and returns its settings. A deleted row loses all."""
         self._base = row
         self._release([marks.EVERYTHING])
-        for layer in self._layers:
+        for layer in self.layers:
             for field in layer.decisions():
                 is_lost = is_deleted or field_over(row, field.path).predecessor is not None
                 if field.holder == Holder.ROLLOUT and is_lost:
@@ -195,20 +197,19 @@ class Stack:
 
     def reset(self, paths: Collection[Path]) -> Json:
         """Removes the own values at and below these paths, and returns the device's settings."""
-        for layer in self._layers:  # an ordinary rollout may have set more than is reset
+        for layer in self.layers:  # an ordinary rollout may have set more than is reset
             if not layer.mark.standing:
                 lost = {path: it for path, it in layer.values.items() if _overlaps(path, paths)}
                 self._base = laid_over(self._base, lost)
         for path in paths:
-            if patches.at(self._base, path) is not None:
-                marks.restore(self._base, Field(path, 1, None))
+            marks.restore(self._base, Field(path, 1, None))
         self._release(paths)
         return self.settings()
 
     def _release(self, paths: Collection[Path]) -> None:
         """Forgets which of these fields were set or unset by hand, or by ordinary rollouts."""
         self._untried = confirmation.untried(self._document.record)
-        for layer in self._layers:
+        for layer in self.layers:
             if layer.mark.standing:
                 layer.mark.knows_unsets = True
             for field in layer.decisions():
@@ -221,7 +222,7 @@ class Stack:
 
     def add_defaults(self, defaults: dict[Path, Any]) -> None:
         """Gives it defaults that it lacks. Each applies if nothing covers it."""
-        layer = self._layers[self._first]
+        layer = self.layers[self._first]
         known = [each.path for each in layer.decisions()]
         for path in defaults.keys() - known:
             is_unset = not layer.mark.knows_unsets and field_over(self._base, path).predecessor is None
@@ -230,7 +231,7 @@ class Stack:
 
     def drop_unsent(self) -> None:
         """Takes from it the defaults that the device has not received."""
-        layer = self._layers[self._first]
+        layer = self.layers[self._first]
         awaited = marks.awaited_paths(self._document.record, layer.mark)
         for field in layer.decisions():
             if field.path in awaited:
@@ -239,14 +240,27 @@ class Stack:
 
     def remove(self, fallbacks: dict[Path, Any]) -> None:
         """Leaves it out. `fallbacks` has the values for those of its fields that have no predecessor."""
-        layer = self._layers[self._first]
+        layer = self.layers[self._first]
         self._first += 1
-        defaults = [path for later in self._layers[self._first :] for path in later.covered]
+        defaults = [path for later in self.layers[self._first :] for path in later.covered]
         for field in layer.fields:
             is_bare = field.holder == Holder.ROLLOUT and field.predecessor is None
             if is_bare and field.path in fallbacks and not _overlaps(field.path, defaults):
                 marks.assign(self._base, field.path, fallbacks[field.path])
         layer.fields = [each for each in layer.fields if each.holder != Holder.ROLLOUT]
+
+
+def uncover(document: Marked, desired: Json) -> Json | None:
+    """Returns the settings if a patch has made room for defaults, as by replacing a value with an object."""
+    if (lowest := next((each for each in document.record.marks[:] if each.covered), None)) is None:
+        return None
+    stack = Stack(document, desired, lowest)
+    covered = [len(layer.covered) for layer in stack.layers]
+    settings = stack.settings()
+    if covered == [len(layer.covered) for layer in stack.layers]:
+        return None
+    stack.save()
+    return settings
 
 
 def takes_default(document: Marked, field: Field) -> bool:
@@ -293,7 +307,7 @@ def held_paths(document: Marked, mark: Mark) -> list[Path]:
 def defaults(document: Marked, desired: Json) -> list[DeviceDefault]:
     """Returns the newest default of each field that has one."""
     found: dict[Path, DeviceDefault] = {}
-    for layer in Stack(document, desired)._layers:
+    for layer in Stack(document, desired).layers:
         held = held_paths(document, layer.mark)
         for path, value in (layer.values | layer.covered).items() if layer.mark.standing else ():
             if value is not None:
@@ -315,11 +329,27 @@ def add(document: Marked, new: Mark) -> None:
     while every and (
         len(every) >= marks.MARKS_MAX or sum(it.ByteSize() for it in (*every, new)) > marks.MARKS_BYTES_MAX
     ):
-        at = min(range(len(every)), key=lambda at: (not every[at].withdrawn, every[at].standing))
+        at = min(range(len(every)), key=lambda at: _worth(document, every[at]))
         _hand_up(every[at], every[at + 1 :])
         _bury(every[:at], marks.paths_of(every[at]))
         del every[at]
     every.append(new)
+
+
+def _worth(document: Marked, mark: Mark) -> int:
+    """Marks are evicted in this order: withdrawn ones, replaced defaults, ordinary rollouts, groups."""
+    if mark.withdrawn:
+        return 0
+    is_replaced = marks.paths_of(mark) and not (mark.covered or held_paths(document, mark))
+    return 2 if not mark.standing else 1 if is_replaced else 3
+
+
+def has_room(document: Marked, size: int) -> bool:
+    """Returns whether a mark of about this size would evict none that still decides something."""
+    needed = [each for each in document.record.marks[:] if _worth(document, each) > 1]
+    return (
+        len(needed) < marks.MARKS_MAX and sum(it.ByteSize() for it in needed) + size <= marks.MARKS_BYTES_MAX
+    )
 
 
 def _bury(earlier: list[Mark], paths: list[Path]) -> None:

@@ -117,6 +117,19 @@ def covered_of(mark: Mark) -> dict[Path, Any]:
     return {tuple(path): value for path, value in patches.loads(mark.covered)} if mark.covered else {}
 
 
+def add_unproven(mark: Mark, values: dict[Path, Any]) -> None:
+    """Records that the device has lost defaults, of which it has fetched these without confirming them."""
+    _store_unproven(mark, _unproven_of(mark) | values)
+
+
+def _unproven_of(mark: Mark) -> dict[Path, Any]:
+    return {tuple(path): value for path, value in patches.loads(mark.unproven or "[]")}
+
+
+def _store_unproven(mark: Mark, values: dict[Path, Any]) -> None:
+    mark.unproven = patches.dumps([*values.items()]) if values else ""
+
+
 def restored_of(mark: Mark) -> list[Restored]:
     return [Restored(tuple(path), *rest) for path, *rest in patches.loads(mark.restored or "[]")]
 
@@ -324,9 +337,7 @@ def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_cu
     for mark in record.marks[:]:
         if _may_have(mark, Holder.UNCONFIRMED):
             must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"), age_ms)
-        if mark.HasField("owed_ms"):
-            mark.ClearField("owed_ms")
-            must_write = True
+        must_write |= _settle(record, mark, age_ms)
     for mark in () if is_sync else unfetched(record):
         if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
             mark.fetched_ms = age_ms
@@ -336,6 +347,31 @@ def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_cu
         if mark.HasField("fetched_ms") and (not mark.answered or is_listening):
             mark.answered = must_write = True
     return (is_sync and record_fetch(document)) or must_write
+
+
+def _is_in_doubt(mark: Mark) -> bool:
+    """Returns whether a device must report a field that it has lost, rather than just make contact.
+
+    Any contact will do if the value was pushed, because it may never have arrived.
+    """
+    return bool(paths_of(mark, Holder.UNCONFIRMED)) and not mark.trial.received_ms
+
+
+def heard_again_ms(mark: Mark) -> int:
+    """Returns after when a device that has left a group must be heard again, or 0 if it need not be."""
+    return max(mark.restored_ms, mark.trial.calm_ms) + mark.trial.soak_ms + 1 if mark.listen_ms else 0
+
+
+def _settle(record: DeviceRecord, mark: Mark, age_ms: int) -> bool:
+    """Records a contact's evidence about defaults that the device has lost. Returns whether there was any."""
+    has_answered = mark.HasField("owed_ms") and not _is_in_doubt(mark) and age_ms >= heard_again_ms(mark)
+    if has_answered:
+        mark.ClearField("owed_ms")
+    if not (text := mark.unproven):
+        return has_answered
+    reported, unproven = values_of(record.reported), _unproven_of(mark).items()
+    _store_unproven(mark, {at: it for at, it in unproven if not patches.agrees(it, patches.at(reported, at))})
+    return has_answered or mark.unproven != text
 
 
 def _is_reported(record: DeviceRecord, mark: Mark) -> bool:
