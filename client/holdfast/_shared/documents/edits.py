@@ -24,27 +24,24 @@ class Edit:
     ) -> None:
         """`has_defaults` is that of the store. Without it, a row is like any replacement."""
         self._given, self._has_defaults = given, has_defaults
-        self._is_row = bool(request.row.desired)
-        self._is_live = request.row.live or any(each is not None for each in given.get("labels", {}).values())
-        self._replace = request.replace or self._is_row
+        self._is_row = request.HasField("row") and bool(request.row.desired)
+        self._replace, self._row = request.replace or self._is_row, request.row
         self._resend, self._from_device = request.resend, request.from_device
-        self._replaced = _paths_of(request.replace_paths, "replace_paths")
+        self._replaced = _paths_of(texts, "replace_paths") if (texts := request.replace_paths) else []
         for path in self._replaced:
             if patches.at(given, path) is None:
                 message = (
                     f"{patches.where(path)} is not set by this update: name an object such as desired/wifi"
                 )
                 raise invalid("replace_paths", message)
-        self._reset = _paths_of([text.removeprefix("/") for text in request.reset_paths], "reset_paths")
-        if ("",) in self._reset:
-            raise invalid("reset_paths", "has an empty path: name a field, such as net/mtu")
+        self._reset = _reset_paths(texts) if (texts := request.reset_paths) else []
         if self._resend and not given.get("desired"):
             raise invalid("resend", "needs the desired fields that are to be sent again")
 
     def erased(self) -> Iterator[str]:
         """Yields the JSON Pointers that it deletes or replaces, for write-behind."""
         paths = [*self._replaced, *(("desired", *path) for path in self._reset)]
-        return intents.erased(self._given, self._replace, [patches.pointer(path)[1:] for path in paths])
+        yield from intents.erased(self._given, self._replace, [patches.pointer(path)[1:] for path in paths])
 
     def apply(self, document: Document, changes: pb.DeviceChanges) -> bool:
         """Applies the patches, describes the effect in `changes`, and returns whether there was any."""
@@ -76,7 +73,9 @@ class Edit:
     def _decide(self, document: Document, before: Json, patch: Json, untried: list[Path]) -> Json | None:
         """Records who holds the fields now. Returns all settings, unless they just follow from the patch."""
         if self._is_row and self._has_defaults:
-            return settings_with_row(document, before, patches.merged({}, patch), is_live=self._is_live)
+            row = patches.merged({}, patch)
+            is_live = row or self._row.live or patches.merged({}, self._given.get("labels", {}))
+            return settings_with_row(document, before, row, is_live=bool(is_live))
         if self._reset:
             return self._settings_after_reset(document, before)
         if document.record.row_deleted and patch and not self._from_device:
@@ -152,6 +151,12 @@ def _paths_of(texts: Sequence[str], field: str) -> list[Path]:
     if any(len(text.encode()) > 2 * patches.PATH_BYTES_MAX for text in texts):
         raise invalid(field, f"has a path of more than {patches.PATH_BYTES_MAX} bytes, which no field has")
     return [patches.path_of(f"/{text}") for text in dict.fromkeys(texts)]
+
+
+def _reset_paths(texts: Sequence[str]) -> list[Path]:
+    if ("",) in (paths := _paths_of([text.removeprefix("/") for text in texts], "reset_paths")):
+        raise invalid("reset_paths", "has an empty path: name a field, such as net/mtu")
+    return paths
 
 
 def _saved(stack: layers.Stack, settings: Json) -> Json:

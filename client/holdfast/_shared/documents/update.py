@@ -27,6 +27,7 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 ANSWER_BYTES_MAX: Final = 512
 """The size above which a session does not keep what an update has changed."""
 _NOT_WITH_ROW: Final = ("connection", "from_device", "replace_paths", "reset_paths")
+_NOT_WITH_WHOLE_ROW: Final = (*_NOT_WITH_ROW, "desired", "reported")
 _NOT_WITH_RESET: Final = (*SECTIONS, "connection", "from_device", "replace_paths", "replace")
 
 
@@ -43,14 +44,13 @@ class Update(Patching):
         self.request, self._home = request, store.home
         self._row = row = _checked_row(request, store) if has_row else None
         self._rewinds = row.rewinds if row and row.HasField("rewinds") and store.has_defaults else None
-        texts = {name: getattr(request, name) for name in SECTIONS}
         if request.reset_paths:
             _check_reset(request, store)
-            texts["desired"] = "{}"
-        elif row and row.desired:
-            texts["desired"] = row.desired
-        self.texts = {name: text for name, text in texts.items() if text}
-        given = {name: patches.patch_of(text, name) for name, text in self.texts.items()}
+        desired = "{}" if request.reset_paths else (row and row.desired) or request.desired
+        self.texts, given = {}, {}
+        for name in SECTIONS:
+            if text := desired if name == "desired" else getattr(request, name):
+                self.texts[name], given[name] = text, patches.patch_of(text, name)
         self._edit = Edit(given, request, has_defaults=store.has_defaults)
         self._is_conditional = request.HasField("if_revision") or request.HasField("if_version")
         self.content = self._content() if request.request_id else ""
@@ -90,7 +90,7 @@ class Update(Patching):
         self._has_changed = self._edit.apply(document, response.changes)
         if "desired" not in self.texts:
             response.desired_revision = document.revision("desired")
-        is_whole_row = bool(request.row.desired)
+        is_whole_row = row is not None and bool(row.desired)
         if row is not None:
             document.set_row_version(row.version, is_in_table=is_whole_row, has_labels="labels" in self.texts)
         if not is_whole_row:
@@ -158,7 +158,7 @@ def _refuse_others(request: pb.DevicesUpdateRequest, names: Collection[str], wha
 
 def _checked_row(request: pb.DevicesUpdateRequest, store: Store) -> pb.DeviceRow:
     row = request.row
-    _refuse_others(request, _NOT_WITH_ROW + ("desired", "reported") * bool(row.desired), "a row")
+    _refuse_others(request, _NOT_WITH_WHOLE_ROW if row.desired else _NOT_WITH_ROW, "a row")
     if not row.HasField("version"):
         raise invalid("row.version", "is required")
     if not (row.desired or (request.desired and store.has_defaults)):
