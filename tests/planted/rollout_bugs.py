@@ -132,14 +132,20 @@ _WITH_ROWS = (
         "A device whose row is deleted gets defaults and rollouts.",
         _DESIGN,
         "A member of a group has its row deleted.",
-        (Edit("holdfast_node.rollouts.change", "not rows.is_deleted(document.record)", "bool(rows)"),),
+        (
+            Edit(
+                "holdfast_node.rollouts.change",
+                "not rows.is_deleted(document.record)",
+                "rows is not document",
+            ),
+        ),
     ),
     Bug(
         "overwrite-ends-the-trial",
         "A device that is overwritten is no longer judged.",
         _DESIGN,
         "A device of the canary hangs, and gets its row again.",
-        (Edit(_VERDICTS, "if not (held or is_on_trial):", "if not held:"),),
+        (Edit(_VERDICTS, "if not (held or is_on_trial):", "if not held and is_on_trial is not None:"),),
     ),
 )
 ROLLOUT_BUGS = (*_IN_ANY_RUN, *_BY_SCHEDULE, *_WITH_ROWS)
