@@ -24,7 +24,7 @@ from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.contacts import Contacts, may_be_will
-from holdfast_worker.mqtt.notices import Notices, is_unfetched
+from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.shadows import Rejected, Request
 from holdfast_worker.mqtt.topics import Address, Settings
 from holdfast_worker.run import RetryError, Run
@@ -128,7 +128,7 @@ class Actions:
         """
         before, published = stored.before, stored.published
         if published is None:
-            return is_unfetched(before) or bool(
+            return before.is_unfetched() or bool(
                 before.delta() and self._may_remind(before.device, stored.version)
             )
         if not published.done():

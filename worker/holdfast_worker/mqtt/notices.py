@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from holdfast import Client, Event, EventKind, Watch
 from holdfast._admin.clients import call_devices
 from holdfast._shared import retry
-from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import Document, receipt_id
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.revised import ending_with
@@ -56,10 +56,6 @@ class _Request(NamedTuple):
 
     token: str | None
     published: asyncio.Future[bool]
-
-
-def is_unfetched(document: Document) -> bool:
-    return bool(document.record.marks and marks.unfetched(document.record))
 
 
 def _sent_again(before: Document, after: Document) -> set[Path]:
@@ -205,11 +201,11 @@ class Notices:
         receipt = record.receipts[-1] if record.receipts else None
         is_fresh = receipt is not None and receipt.answer == after.key_revision + 1
         request = self._requests.pop((device, receipt.id), None) if receipt and is_fresh else None
-        current, is_told = shadows.view_of(after), before is not None and not is_unfetched(before)
+        current, is_told = shadows.view_of(after), before is not None and not before.is_unfetched()
         previous = shadows.view_of(before) if before and is_told else None
         is_set = request is None and after.revision("desired") == after.key_revision
         again = _sent_again(before, after) if before and is_set else set()
-        if is_unfetched(after):
+        if after.is_unfetched():
             if again and not is_told and len(self._again) < REQUESTS_KEPT:
                 self._again.setdefault(device, set()).update(again)
             if request is not None:  # the request sends it

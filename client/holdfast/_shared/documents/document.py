@@ -256,7 +256,7 @@ class Document(StoredDocument):
         A rollout's value may go out only once its deadline is stored. The document must not be written
         afterwards. Its points match no other state, so the device later gets a full sync.
         """
-        if self.record.marks and marks.unfetched(self.record):
+        if self.is_unfetched():
             self.section("desired").patch(marks.fetched_values(self.record), self.now_ms, replace=True)
             self._completed(self._stored["desired"])
             self._is_withheld = True
@@ -271,6 +271,19 @@ class Document(StoredDocument):
         try:
             return marks.holders(self.record)
         except (ValueError, TypeError, RecursionError):
+            raise self.foreign() from None
+
+    def defaults(self) -> list[pb.DeviceDefault]:
+        try:
+            return layers.defaults(self, self.values("desired"))
+        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+            raise self.foreign() from None
+
+    def is_unfetched(self) -> bool:
+        """Returns whether a rollout is waiting for the device to fetch its settings."""
+        try:
+            return bool(self.record.marks and marks.unfetched(self.record))
+        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
             raise self.foreign() from None
 
     def unconfirmed(self) -> list[patches.Path]:
@@ -351,11 +364,11 @@ class Document(StoredDocument):
             getattr(to, name).MergeFromString(self.section(name).encoded_fields())
         if not record.marks:
             return
-        to.delta, to.unfetched = patches.dumps(self.delta()), bool(marks.unfetched(record))
+        to.delta, to.unfetched = patches.dumps(self.delta()), self.is_unfetched()
         to.unconfirmed.extend(map(patches.pointer, self.unconfirmed()))
         if with_fields:
             to.rollouts.update({patches.pointer(path): mark.name for path, mark in self.holders().items()})
-            to.defaults.extend(layers.defaults(self, self.values("desired")))
+            to.defaults.extend(self.defaults())
 
     # ---- points ----
 

@@ -4,7 +4,9 @@ from unittest import mock
 
 import holdfast
 import pytest
+from holdfast._shared.device_prefixes import PLAIN
 from holdfast._shared.documents import listing, methods
+from holdfast._shared.documents.stored import record_in
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.devices._fake import FakeDevices
 from holdfast.errors import Reason, error
@@ -169,3 +171,11 @@ def test_nodes_without_count_are_asked_for_a_listing(client, monkeypatch):
     for given in ({"by": "desired/on"}, {"where": "desired/on=true"}):
         with pytest.raises(holdfast.InvalidError, match="no such method"):
             client.devices.count(**given)
+
+
+def test_a_document_with_damaged_defaults_does_not_fail_a_listing(client):
+    record = record_in(client.get("a").value)
+    record.marks.add(id=1, standing=True, covered="[1]")
+    client.put("a", PLAIN + record.SerializeToString())
+
+    assert [each.name for each in client.devices.list(stamps=True)] == list(FIRMWARE)[1:]

@@ -119,7 +119,7 @@ def test_a_value_that_is_sent_again_is_in_one_delta():
 
 def test_a_value_that_is_sent_again_waits_for_the_fetch_of_a_rollout(monkeypatch):
     """It is in the first delta after that, and in no later one."""
-    monkeypatch.setattr(module, "is_unfetched", lambda _: True)
+    monkeypatch.setattr(module.Document, "is_unfetched", lambda _: True)
 
     async def scenario():
         async with FakeClient() as client, asyncio.timeout(10), asyncio.TaskGroup() as group:
