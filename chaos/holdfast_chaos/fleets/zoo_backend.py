@@ -20,7 +20,7 @@ WRITES_MAX: Final = 20
 
 
 class Backend:
-    """Overwrites one device at a time, and then sends its usual row again.
+    """Sends the rows of one seed's devices, and overwrites their documents.
 
     Attributes:
         count: The number of devices that it has overwritten after they had got the rollout's value.
@@ -39,7 +39,7 @@ class Backend:
         await patiently(partial(self._devices.update, device.name, desired, **options))
 
     async def run(self, simulators: Sequence[SimulatedDevice], has_ended: asyncio.Event) -> None:
-        """Prefers the devices that have got the value, as a backend does that notes who is offline."""
+        """Overwrites one device at a time, mostly one that has the value, and then sends its usual row."""
         for _ in range(WRITES_MAX):
             await asyncio.sleep(self._rng.uniform(0, 0.5))
             if has_ended.is_set():
@@ -50,6 +50,16 @@ class Backend:
             await self._write(chosen.device, self._rng.choice(WRITES))
             await asyncio.sleep(self._rng.uniform(0, 1.5))
             await self.send_row(chosen.device)
+
+    async def note_silence(self, simulators: Sequence[SimulatedDevice], has_ended: asyncio.Event) -> None:
+        """Overwrites each harmed device at once and for good, and no other, which could hide all failures."""
+        left = [each for each in simulators if each.device.harm]
+        while left and not has_ended.is_set():
+            await asyncio.sleep(0.1)
+            for simulator in [each for each in left if each.truth.got_at is not None]:
+                left.remove(simulator)
+                self.count += 1
+                await self._write(simulator.device, self._rng.choice(WRITES))
 
     async def _write(self, device: Device, kind: str) -> None:
         own = {FIELD: device.earlier}

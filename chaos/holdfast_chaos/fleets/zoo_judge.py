@@ -184,6 +184,9 @@ def _of_a_device(
         counted_at = snapshot.unchanged_at - COUNT_S_MAX
         if got_at < counted_at and seen.is_calm(counted_at, snapshot.began_at):
             yield "growth", f"it has long had the value and is {outcome}, but the rollout has gone on"
+    is_hidden = seen.plan.has_writes and is_harmed and got_at is not None and outcome == "overridden"
+    if is_hidden and has_advanced and seen.plan.purpose == "partly bad":
+        yield "growth", "it hangs but is overridden, and the rollout has gone on"
     if snapshot.state in {"aborted", "undone"} and got_at is None and device.name in _reached(seen.looks[-1]):
         is_known_off = device.is_away and seen.shows_log and seen.is_calm(0, snapshot.began_at)
         if outcome in {*UNSENT, "undone"} or (is_known_off and seen.plan.value is not None):

@@ -234,7 +234,10 @@ class _Seed:
         has_ended = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
             if self._plan.has_writes:
-                tasks.create_task(self._service.run(self.simulators, has_ended))
+                write = (
+                    self._service.note_silence if self._plan.purpose == "partly bad" else self._service.run
+                )
+                tasks.create_task(write(self.simulators, has_ended))
             for _ in range(20):  # all canary devices may be offline
                 if all(each.truth.got_at is None for each in self.simulators):
                     await self._follow((), 0)
