@@ -21,6 +21,7 @@ from holdfast._admin.devices import call_many_devices
 from holdfast._shared.documents import checks, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import is_transient
+from holdfast._shared.row_errors import RowError
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, MethodNotSupportedError, PermissionDeniedError
 from holdfast.types import Outcome
@@ -44,7 +45,6 @@ from holdfast_cli.files.devices.entries import shown
 from holdfast_cli.files.devices.headers import TableOptions
 from holdfast_cli.files.devices.sources import Mistake, Sources
 from holdfast_cli.files.devices.staging import Staging
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.output import count_text, print_json, print_table
 

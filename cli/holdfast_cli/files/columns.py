@@ -13,7 +13,7 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Final, Generic, Literal, NamedTuple, TypeVar
 
-from holdfast_cli.files.errors import RowError
+from holdfast._shared.row_errors import RowError
 
 Place = TypeVar("Place")
 # How to read text that begins with `base64:`. It is decoded, kept as it is, or refused as ambiguous.

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, cast
 
 import click
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 
 from holdfast_cli.commands import CommandError, note
@@ -23,7 +24,7 @@ from holdfast_cli.files.devices.headers import TableOptions, is_header
 from holdfast_cli.files.devices.names import TITLES, USUAL_TITLE, name_in
 from holdfast_cli.files.devices.sources import blocks
 from holdfast_cli.files.devices.spreadsheets import Spreadsheet
-from holdfast_cli.files.errors import FileError, RowError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.rows import BLANKS, BadRow
 
 NAMES_MAX: Final = 10_000_000

@@ -39,14 +39,6 @@ class FileError(ValueError):
     """
 
 
-class RowError(ValueError):
-    """A row cannot be loaded. `cause` is the part of the message that all rows with this error share."""
-
-    def __init__(self, cause: str, detail: str = "") -> None:
-        super().__init__(f"{cause}: {detail}" if detail else cause)
-        self.cause = cause
-
-
 class RowReporter:
     """Reports the first few rows with each cause, and counts the others.
 

@@ -10,9 +10,9 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import LINE_CHARACTERS_MAX
 
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.json_rows import Parsed
 from holdfast_cli.files.rows import BadRow, WarningCallback, decode_base64
 

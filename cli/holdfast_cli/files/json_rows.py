@@ -12,10 +12,11 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Any, Final
 
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import LINE_CHARACTERS_MAX, undecoded
 
 from holdfast_cli.files.columns import Base64Text, Columns, find_columns
-from holdfast_cli.files.errors import RowError, cause_of
+from holdfast_cli.files.errors import cause_of
 from holdfast_cli.files.rows import (
     BLANKS,
     BadRow,

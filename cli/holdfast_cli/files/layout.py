@@ -11,8 +11,10 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from holdfast._shared.row_errors import RowError
+
 from holdfast_cli.files.columns import Columns, are_names, find_columns, may_be_names, plain
-from holdfast_cli.files.errors import FileError, RowError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.rows import BLANKS, BadRow, ttl_of
 from holdfast_cli.files.tables import SEPARATOR_NAMES, Dialect, Table, cells, is_rule
 

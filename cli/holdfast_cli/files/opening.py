@@ -10,10 +10,11 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import BinaryIO, Final, NamedTuple, Protocol
 
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import TextFileError, TextLines
 
 from holdfast_cli.files import exports, json_rows, layout, tables
-from holdfast_cli.files.errors import FileError, RowError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.redis import commands, json_dumps, keys, snapshots
 from holdfast_cli.files.rows import BLANKS, BadRow, Row, WarningCallback
 

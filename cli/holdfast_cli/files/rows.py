@@ -15,11 +15,11 @@ from json.encoder import encode_basestring
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import undecoded
 from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 from holdfast_cli.files.columns import Base64Text
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.parameters import parse_ttl
 
 BASE64: Final = "base64:"

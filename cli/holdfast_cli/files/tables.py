@@ -13,10 +13,10 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import TextFileError, undecoded
 
 from holdfast_cli.files.columns import Columns, are_names, find_columns, plain
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import (
     BLANKS,
     BadRow,

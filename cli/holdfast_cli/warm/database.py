@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from holdfast._shared.cached_values import ROW
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.threads import in_new_thread
 from holdfast.patterns import BYTES, BadValueError
 from holdfast.patterns._values.codec import Codec
@@ -23,7 +24,6 @@ from holdfast.patterns._values.default import TAGGED
 
 from holdfast_cli.bulk.pipeline import PAGE_BYTES, Page
 from holdfast_cli.commands import CommandError, note
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import BadRow, Row, check_sizes
 from holdfast_cli.warm import device_rows, drivers
 from holdfast_cli.warm.sources import Pages

@@ -12,9 +12,9 @@ from contextlib import aclosing
 from typing import Any
 
 from holdfast._admin.devices import call_many_devices
-from holdfast._shared.documents.rows import is_superseded
+from holdfast._shared.documents.rows import is_refusal, is_superseded
 from holdfast.client import Client
-from holdfast.errors import HoldfastError, InvalidError, Reason
+from holdfast.errors import HoldfastError
 from holdfast.types import Outcome
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest, DevicesUpdateResponse
 
@@ -98,7 +98,7 @@ class DeviceWarming(Warming):
                     superseded.append((request, outcome.row_version))
                 else:
                     self._count(outcome)
-            elif _is_about_row(outcome):
+            elif is_refusal(outcome):
                 self._skip(f"{request.device.encode()[:80]!r}: {outcome.message}")
             else:
                 failures.append(outcome)
@@ -111,8 +111,3 @@ class DeviceWarming(Warming):
             done.created or done.changes.desired or done.changes.labels
         )
         self.counts["present" if is_present else "added"] += 1
-
-
-def _is_about_row(error: HoldfastError) -> bool:
-    is_invalid = isinstance(error, InvalidError) and error.field.startswith(("desired", "device", "labels/"))
-    return is_invalid or error.reason is Reason.WRONG_TYPE

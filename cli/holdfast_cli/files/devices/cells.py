@@ -9,10 +9,10 @@ import re
 from typing import Any, Final
 
 from holdfast._shared.documents import patches
+from holdfast._shared.row_errors import RowError
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.files.devices.entries import shown
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import BLANKS
 from holdfast_cli.files.tables import ROUNDED, TOTAL
 

@@ -8,8 +8,7 @@ from typing import Any, Final
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.patches import Json
-
-from holdfast_cli.files.errors import RowError
+from holdfast._shared.row_errors import RowError
 
 MORE: Final = "more"
 """The field in our exports that is true for all devices but the last, which reveals truncation."""
@@ -71,13 +70,3 @@ def object_at(parent: Json, name: str) -> Json:
     if type(value) is not dict:
         raise RowError(f"{patches.printable(name)} must be a JSON object", f"not {shown(value)}")
     return value
-
-
-def labels_of(tags: Json) -> Json:
-    """Converts tags or attributes to labels, joining paths with slashes and turning values into text."""
-    labels: Json = {}
-    for path, value in patches.fields(tags).items():
-        if (name := "/".join(path)) in labels:
-            raise RowError(f"two values would become the label {shown(name)}")
-        labels[name] = value if value is None or type(value) is str else patches.dumps(value)
-    return labels

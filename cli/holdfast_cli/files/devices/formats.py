@@ -13,7 +13,9 @@ from decimal import Decimal
 from typing import Any, Final, NoReturn
 
 from holdfast._shared.documents import patches
+from holdfast._shared.documents.columns import labels_of
 from holdfast._shared.documents.patches import Json
+from holdfast._shared.row_errors import RowError
 
 from holdfast_cli.files.devices import names, times
 from holdfast_cli.files.devices.entries import (
@@ -22,11 +24,9 @@ from holdfast_cli.files.devices.entries import (
     OWN_FEATURE,
     Entry,
     WarningCallback,
-    labels_of,
     object_at,
     shown,
 )
-from holdfast_cli.files.errors import RowError
 
 _ROWS: Final = ("things", "items", "devices")
 _NEXT_PAGE: Final = (

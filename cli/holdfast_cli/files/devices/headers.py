@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from holdfast._shared.documents import patches
+from holdfast._shared.documents.columns import SECTIONS, field_of, path_of, split_kind
 
 from holdfast_cli.files.columns import plain
-from holdfast_cli.files.devices import cells, fields, names
+from holdfast_cli.files.devices import cells, names
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, WarningCallback, shown
 from holdfast_cli.files.errors import FileError
 
@@ -99,7 +100,7 @@ class Header:
         self._titles, self._options, self._warn = titles, options, warn
         self._targets = {title: to for name, to in options.columns for title in matching(name, titles)}
         self._free = [title for title in titles if title not in self._targets]
-        self._has_sections = any(map(fields.field_of, self._free))
+        self._has_sections = any(map(field_of, self._free))
         self._is_export = {"device", "version", MORE} <= {*titles}
 
     def columns(self) -> list[Column]:
@@ -138,8 +139,8 @@ class Header:
         target = self._targets.get(title)
         if target in ("skip", "version", "row_version"):
             return Column(title, target)
-        name, kind = fields.split_kind(target or title) or (target or cells.text_of(title), "auto")
-        if field := fields.field_of(name):
+        name, kind = split_kind(target or title) or (target or cells.text_of(title), "auto")
+        if field := field_of(name):
             role, path, sign = field
             if sign == "." and path[0] in AZURE_NAMES:
                 return self._left_out(title)
@@ -157,7 +158,7 @@ class Header:
         """Decides the role of a column whose title names no section."""
         others = self._options.others
         if _is_secret(name):
-            to = others if others in fields.SECTIONS else "desired"
+            to = others if others in SECTIONS else "desired"
             advice = option(title, f"{to}{patches.pointer([name])}:text")
             self._warn(f"left out: the column {shown(title)}, which looks like a secret; {advice} imports it")
             return Column(title, "skip")
@@ -168,7 +169,7 @@ class Header:
                 f"the column {shown(title)} names no section: use {option(title)}, or for all such columns"
                 " --other-columns desired, reported, labels or skip"
             )
-        path = fields.path_of(name, "/" if "/" in name else ".")
+        path = path_of(name, "/" if "/" in name else ".")
         if len(path) > 1 and (others != "labels" or "/" not in name):
             advice = option(title, others + patches.pointer([name]))
             self._warn(

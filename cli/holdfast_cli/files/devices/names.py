@@ -6,10 +6,11 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from holdfast._shared.row_errors import RowError
+
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.devices import cells
 from holdfast_cli.files.devices.entries import WarningCallback, shown
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.tables import TOTAL
 
 TITLES: Final = ("device", "deviceid", "thingname", "thingid", "devicename", "thing", "id", "name")

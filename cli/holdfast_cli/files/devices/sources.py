@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from holdfast._shared.documents import patches
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 
 from holdfast_cli.files import json_rows, layout
@@ -18,7 +19,7 @@ from holdfast_cli.files.devices.entries import MORE, Entry, WarningCallback, sho
 from holdfast_cli.files.devices.formats import LACKS_LAST_PAGE, PAGE, Formats, no_name
 from holdfast_cli.files.devices.headers import Column, TableOptions, matching
 from holdfast_cli.files.devices.spreadsheets import Spreadsheet, find_header
-from holdfast_cli.files.errors import FileError, RowError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.rows import BLANKS, BadRow
 
 STDIN: Final = "-"

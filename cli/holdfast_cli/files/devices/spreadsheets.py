@@ -9,13 +9,15 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from holdfast._shared.documents import patches
+from holdfast._shared.documents.columns import labels_of, put
 from holdfast._shared.documents.document import SECTIONS
+from holdfast._shared.row_errors import RowError
 
 from holdfast_cli.files import layout, tables
-from holdfast_cli.files.devices import cells, fields, headers, names
-from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, Entry, WarningCallback, labels_of, shown
+from holdfast_cli.files.devices import cells, headers, names
+from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, Entry, WarningCallback, shown
 from holdfast_cli.files.devices.headers import Column, TableOptions, option
-from holdfast_cli.files.errors import FileError, RowError
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.rows import BLANKS, BadRow, bad_row
 
 
@@ -197,7 +199,7 @@ class Spreadsheet:
             raise RowError(f"a whole section must be a JSON object, not {shown(value)}")
         if cell == "null" and column.role == "labels":
             self._warn(f"null in the column {shown(column.title)} is text, as all labels are")
-        fields.put(getattr(entry, column.role), column.path, value)
+        put(getattr(entry, column.role), column.path, value)
 
 
 def _advice(column: Column, error: RowError) -> str:

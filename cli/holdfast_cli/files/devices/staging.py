@@ -17,11 +17,11 @@ from typing import Any, Final
 from holdfast._shared.documents import checks, patches, rows, schema
 from holdfast._shared.documents.document import SECTIONS
 from holdfast._shared.documents.edits import IMPORTED_VERSION_MAX
+from holdfast._shared.row_errors import RowError
 from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_cli.files.devices.entries import Entry, WarningCallback, shown
-from holdfast_cli.files.errors import RowError
 
 _DAY_MS: Final = 86_400_000
 _CACHE_KIB: Final = 16 << 10

@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 from typing import Any
 
 from holdfast._shared.documents.patches import Json
+from holdfast._shared.row_errors import RowError
 
 from holdfast_cli.files.devices.entries import shown
-from holdfast_cli.files.errors import RowError
 
 
 def of_fields(values: Json, metadata: Any, time_of: Callable[[Any], int], above: str = "") -> dict[str, int]:

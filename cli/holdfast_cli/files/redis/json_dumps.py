@@ -15,10 +15,10 @@ from datetime import datetime
 from itertools import chain
 from typing import Any, Final
 
+from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import TextLines
 
 from holdfast_cli.files import json_rows
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.redis.keys import STORED_TYPES, RedisKey, now_ms
 from holdfast_cli.files.rows import BadRow, Number, RepeatedFields, bad_row, json_text, ttl_of
 

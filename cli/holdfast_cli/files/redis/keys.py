@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
+from holdfast._shared.row_errors import RowError
 
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.rows import BadRow, Number, Row, WarningCallback, check_sizes, json_text, ttl_ms_of
 
 EXPIRED: Final = "the key has expired and is left out"

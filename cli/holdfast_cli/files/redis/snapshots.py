@@ -13,7 +13,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from holdfast_cli.files.errors import FileError, RowError
+from holdfast._shared.row_errors import RowError
+
+from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.redis import expiring_fields
 from holdfast_cli.files.redis.keys import ADVICE, FIELDS_EXPIRE, FROM_SERVER, RedisKey, collection
 

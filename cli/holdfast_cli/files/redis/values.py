@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.row_errors import RowError
 from holdfast.keys import VALUE_BYTES_MAX
 
-from holdfast_cli.files.errors import RowError
 from holdfast_cli.files.redis.connections import Command, Connection
 from holdfast_cli.files.redis.keys import FIELDS_EXPIRE, collection, now_ms
 from holdfast_cli.files.rows import TOO_LARGE

@@ -7,6 +7,7 @@ from decimal import Decimal
 from typing import Final
 
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast.errors import HoldfastError, InvalidError, Reason
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 VERSION_MAX: Final = 2**64 - 1
@@ -34,6 +35,12 @@ def is_superseded(stored: int, version: int, rewinds: int | None = None) -> bool
     An equal version applies again, because a row also replaces the patches since.
     """
     return version < stored != rewinds
+
+
+def is_refusal(error: HoldfastError) -> bool:
+    """Returns whether a write has failed because of its row, so that other rows may succeed."""
+    is_invalid = isinstance(error, InvalidError) and error.field.startswith(("desired", "device", "labels"))
+    return is_invalid or error.reason is Reason.WRONG_TYPE
 
 
 def is_deleted(record: DeviceRecord) -> bool:

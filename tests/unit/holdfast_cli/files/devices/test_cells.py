@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from holdfast._shared.row_errors import RowError
 from holdfast_cli.files.devices.cells import value_of
-from holdfast_cli.files.errors import RowError
 
 
 @pytest.mark.parametrize(
