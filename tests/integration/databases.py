@@ -8,7 +8,8 @@ import pytest
 import sqlalchemy as sql
 from holdfast import EventKind
 from holdfast.changes import Change
-from holdfast_worker.write_behind.mapping import Mapping, fields_of, table_of
+from holdfast_worker.sql_names import table_of
+from holdfast_worker.write_behind.mapping import Mapping, fields_of
 from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
 

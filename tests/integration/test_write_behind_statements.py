@@ -7,7 +7,8 @@ from contextlib import closing
 import pytest
 from holdfast import EventKind
 from holdfast.changes import Change
-from holdfast_worker.write_behind.database.dialect import Stage, Unusable
+from holdfast_worker.connections import Unusable
+from holdfast_worker.write_behind.database.dialect import Stage
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.position import Notes
 from holdfast_worker.write_behind.table import Table

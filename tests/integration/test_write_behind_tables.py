@@ -26,9 +26,9 @@ from holdfast.patterns._values.codec import Codec
 from holdfast.v1.cache_pb2 import Operation, Result
 from holdfast.v1.device_record_pb2 import DeviceRecord
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest
-from holdfast_worker.write_behind import storing
+from holdfast_worker import connections
+from holdfast_worker.connections import Unusable
 from holdfast_worker.write_behind.copies import reading
-from holdfast_worker.write_behind.database.dialect import Unusable
 from holdfast_worker.write_behind.mapping import Mapping, column_of
 from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
@@ -737,7 +737,7 @@ def test_a_server_that_is_silent_ends_the_call_and_its_thread(database, monkeypa
     worker = database.worker()
     os.kill(process := worker.table._driver.info.backend_pid, signal.SIGSTOP)
     try:
-        worker._rows_of = lambda *_: monkeypatch.setattr(storing, "SILENCE_S", 0.2) or []
+        worker._rows_of = lambda *_: monkeypatch.setattr(connections, "SILENCE_S", 0.2) or []
         with pytest.raises(Unusable, match="has not answered"):
             database.store(worker, {"k": "v"})
         database.run(worker.close())

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.policy import Consumer, Policy
-from holdfast_worker.write_behind.database.dialect import Unusable
+from holdfast_worker.connections import Unusable
 from holdfast_worker.write_behind.database.statements import Row
 from holdfast_worker.write_behind.mapping import Mapping, fields_of
 from holdfast_worker.write_behind.table import Table

@@ -14,6 +14,7 @@ from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job
 from holdfast.changes import Change
 from holdfast_worker.procedures import Tracker
+from holdfast_worker.sql_names import table_of
 from holdfast_worker.write_behind import mapping, refusals, setup
 from holdfast_worker.write_behind.settings import KIND, Winner
 
@@ -76,7 +77,7 @@ async def create(options: Options, arguments: CreateOptions) -> None:
 
 def _mapping_of(arguments: CreateOptions) -> mapping.Mapping:
     try:
-        schema, table = mapping.table_of(arguments.table)
+        schema, table = table_of(arguments.table)
         key = None if arguments.key is None else mapping.key_of(arguments.key)
         whole = () if arguments.value is None else (mapping.column_of(arguments.value),)
         fields = mapping.fields_of(arguments.columns)

@@ -20,10 +20,11 @@ from holdfast._shared.text import bytes_text
 from holdfast.changes import Change, ChangePage, Consumer, Refusals, Round
 from holdfast.errors import HoldfastError, Reason
 
+from holdfast_worker.connections import Unusable
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import RetryError, Run
 from holdfast_worker.write_behind.copies.claim import Claim, undecided
-from holdfast_worker.write_behind.database.dialect import Refusal, Stage, Unusable
+from holdfast_worker.write_behind.database.dialect import Refusal, Stage
 from holdfast_worker.write_behind.delivery import Delivery, suppress_outages
 from holdfast_worker.write_behind.mapping import RISKS
 from holdfast_worker.write_behind.settings import MARKS_LEVEL, Settings

@@ -8,6 +8,8 @@ from typing import Final
 
 import msgspec
 
+from holdfast_worker.sql_names import NAME, PATH, QUOTING, names_of
+
 SECTIONS: Final = ("desired", "reported", "labels")
 DEVICE_FIELDS: Final = (*SECTIONS, "name", "delta", "created", "heard")
 TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "bytes")
@@ -32,10 +34,7 @@ RISKS: Final = {
 FORMER_RISKS: Final = ("changing-triggers", "converted-values")
 """The names that `--accept` still allows, although no job refuses these risks any more."""
 
-_NAME: Final = r'"(?:[^"\0]|"")+"|[^".,:=\0][^.,:=\0]*'
-_PATH: Final = rf"(?:{_NAME})(?:\.(?:{_NAME}))*"
-_SOURCE: Final = re.compile(rf"\s*(?P<column>{_NAME})(?::(?P<type>\w+))?(?:=(?P<path>{_PATH}))?(?:,(?=.)|\Z)")
-_QUOTING: Final = 'if a name contains . , : or =, put it in double quotes: "a.b"'
+_SOURCE: Final = re.compile(rf"\s*(?P<column>{NAME})(?::(?P<type>\w+))?(?:=(?P<path>{PATH}))?(?:,(?=.)|\Z)")
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -99,13 +98,6 @@ def has_columns(value: object, paths: Sequence[tuple[str, ...]]) -> bool:
     )
 
 
-def table_of(text: str) -> tuple[str, str]:
-    """Parses `[SCHEMA.]TABLE` into a schema and a table, or raises ValueError."""
-    if not re.fullmatch(_PATH, text) or len(names := _names(text)) > 2:
-        raise ValueError(f"{text!r} is not TABLE or SCHEMA.TABLE; {_QUOTING}")
-    return names[0] if len(names) == 2 else "", names[-1]
-
-
 def fields_of(texts: Iterable[str]) -> tuple[Source, ...]:
     """Parses lists of `COLUMN[:TYPE][=FIELD]`, or raises ValueError."""
     return tuple(
@@ -119,7 +111,7 @@ def column_of(text: str) -> Source:
     """Parses one `COLUMN[:TYPE]`, or raises ValueError."""
     first, *others = _sources(text)
     if others or first.path:
-        raise ValueError(f"{text!r} is not one COLUMN; {_QUOTING}")
+        raise ValueError(f"{text!r} is not one COLUMN; {QUOTING}")
     return first
 
 
@@ -127,7 +119,7 @@ def key_of(text: str) -> Source | tuple[Source, ...]:
     """Parses the key columns from a list of `COLUMN[:TYPE]`, or raises ValueError."""
     sources = _sources(text)
     if any(source.path for source in sources):
-        raise ValueError(f"{text!r} is not COLUMN,...; {_QUOTING}")
+        raise ValueError(f"{text!r} is not COLUMN,...; {QUOTING}")
     return tuple(sources) if len(sources) > 1 else sources[0]
 
 
@@ -136,14 +128,11 @@ def _sources(text: str) -> list[Source]:
     at = 0
     while at < len(text) or not sources:
         if not (match := _SOURCE.match(text, at)):
-            raise ValueError(f"{text!r} is not COLUMN[:TYPE][=FIELD]; {_QUOTING}")
+            raise ValueError(f"{text!r} is not COLUMN[:TYPE][=FIELD]; {QUOTING}")
         if match["type"] not in (None, *TYPES):
             raise ValueError(f"the type {match['type']!r} is not one of {', '.join(TYPES)}")
-        sources.append(Source(_names(match["column"])[0], _names(match["path"] or ""), match["type"] or ""))
+        sources.append(
+            Source(names_of(match["column"])[0], names_of(match["path"] or ""), match["type"] or "")
+        )
         at = match.end()
     return sources
-
-
-def _names(path: str) -> tuple[str, ...]:
-    names = re.findall(_NAME, path)
-    return tuple(name[1:-1].replace('""', '"') if name[0] == '"' else name for name in names)

@@ -12,7 +12,8 @@ from typing import Final
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Stage, Traits, Unusable
+from holdfast_worker.connections import Unusable
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Stage, Traits
 from holdfast_worker.write_behind.database.links import Event, Name, ancestors, escapable, is_in_cycle, reach
 from holdfast_worker.write_behind.database.statements import Refused, Row, Statements, Verb
 from holdfast_worker.write_behind.mapping import Mapping

@@ -10,7 +10,8 @@ from holdfast._shared.retry import NOT_YET, is_transient
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
 
-from holdfast_worker.write_behind.database.dialect import Refusal, Unusable
+from holdfast_worker.connections import Unusable
+from holdfast_worker.write_behind.database.dialect import Refusal
 from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.mapping import RISKS
 from holdfast_worker.write_behind.neighbours import Neighbours

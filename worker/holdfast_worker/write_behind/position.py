@@ -22,7 +22,7 @@ from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.records import Job
 from holdfast.client import Client
 
-from holdfast_worker.write_behind.database.dialect import Unusable
+from holdfast_worker.connections import Unusable
 from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.order import Tries
 from holdfast_worker.write_behind.reach import Reach

@@ -2,34 +2,25 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final
 
 from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents.store import SCHEMA_KEY
-from holdfast._shared.threads import in_new_thread
 from holdfast.changes import Change
 
-from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Rejected, Stage, Unusable
+from holdfast_worker.connections import Calls, Unusable
+from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Rejected, Stage
 from holdfast_worker.write_behind.database.statements import Row, Verb
 from holdfast_worker.write_behind.marks import Mark, assumed_at, removed_at
 from holdfast_worker.write_behind.table import Table
 from holdfast_worker.write_behind.values.cells import Misfit
 
-T = TypeVar("T")
 IsClear = Callable[[Change], bool]
 
-SILENCE_S: Final = 30.0
-"""The timeout of one transaction.
-
-The database's own limits are shorter, so this ends only calls that get no response.
-"""
-ENDING_S: Final = 6.0
-"""How long a call that was interrupted is waited for."""
 PARTS: Final = 8
 """The number of parts into which a transaction is split after it fails because of a row."""
 ROWS_MAX: Final = 10_000
@@ -39,7 +30,7 @@ _WAS_REFUSED: Final = Refusal("it was refused: see `holdfast write-behind retry`
 _TAGS: Final = b"holdfast/tag/"  # the prefix of the tag keys of `Cached`
 
 
-class Storing:
+class Storing(Calls):
     """Turns changes into transactions, for one caller at a time. Database failures raise Unusable.
 
     Attributes:
@@ -48,10 +39,10 @@ class Storing:
     """
 
     def __init__(self, table: Table, copy: str) -> None:
+        super().__init__(table)
         self.table, self.copy = table, copy
         self.is_clear: IsClear = _always_clear
         self._rows_max = ROWS_MAX
-        self._running: asyncio.Future[Any] | None = None
 
     async def store(
         self, changes: Sequence[Change], stages: Mapping[bytes, Stage] | None = None,
@@ -234,28 +225,6 @@ class Storing:
         if self.table.mapping.only_updates:
             return "find" if self._may_be_fill(change) else "update"
         return "add" if self._may_be_fill(change) else "write"
-
-    async def call(self, function: Callable[[], T]) -> T:
-        """Runs a method of the table in a thread."""
-        self._running = running = asyncio.ensure_future(in_new_thread(function))
-        if not (await asyncio.wait([running], timeout=SILENCE_S))[0]:
-            raise Unusable(f"the database has not answered for {SILENCE_S:g} s")
-        return running.result()
-
-    async def close(self) -> None:
-        """Interrupts any running database call, and then closes the connection."""
-        running = self._running
-        if running is None:
-            return
-        if not running.done():
-            self.table.interrupt()
-        running.add_done_callback(self._disconnect)
-        await asyncio.wait([running], timeout=ENDING_S)
-
-    def _disconnect(self, ended: asyncio.Future[Any]) -> None:
-        if not ended.cancelled():  # or its thread may still use the connection
-            ended.exception()  # the next claim discovers the call's outcome
-            self.table.close()
 
 
 def _always_clear(_: Change) -> bool:

@@ -17,9 +17,9 @@ from typing import Any, Final, get_args
 import sqlalchemy as sql
 from holdfast._shared.jobs.entries import decoded
 
-from holdfast_worker.database_urls import url_of
+from holdfast_worker.connections import Unusable, interrupt, supported_url
 from holdfast_worker.write_behind.database import layout, merging, risks
-from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Unusable
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected
 from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.database.postgresql import Postgresql
 from holdfast_worker.write_behind.database.resets import resets
@@ -247,7 +247,7 @@ class Table:
     def interrupt(self) -> None:
         """Tries to interrupt the database call that another thread is running."""
         with contextlib.suppress(Exception):  # it may not be connected yet, or no longer
-            self._dialect.interrupt(self._driver)
+            interrupt(self._driver)
 
     def close(self) -> None:
         if self._connection is not None:
@@ -275,18 +275,6 @@ class Table:
 
 
 def _dialect_of(text: str, mapping: Mapping, creates: bool) -> Dialect:
-    forms = "postgresql://USER@HOST/NAME or sqlite:///FILE"
-    try:
-        url = url_of(text)
-    except ValueError as flaw:
-        raise Unusable(f"the destination cannot be used: {flaw}") from None
-    if "@" in (url.host or ""):  # the driver would show the rest of the password as an unknown host
-        raise Unusable("the destination's URL has an @ in its password: write it as %40")
-    if (backend := url.get_backend_name()) == "sqlite":
+    if (url := supported_url(text, "write-behind")).get_backend_name() == "sqlite":
         return Sqlite(url, mapping.schema, mapping.table, creates=creates)
-    if backend not in ("postgresql", "postgres"):
-        raise Unusable(f"write-behind does not support {backend}; use {forms}")
-    try:
-        return Postgresql(url, mapping.schema, mapping.table)
-    except ImportError:
-        raise Unusable("the worker has no driver for PostgreSQL: pip install 'psycopg[binary]'") from None
+    return Postgresql(url, mapping.schema, mapping.table)

@@ -19,10 +19,6 @@ OF_REMOVAL: Final = "the key's earlier removal must be stored or discarded first
 """The prefix of the reason when a write is refused because of the removal before it."""
 
 
-class Unusable(Exception):
-    """The database or the table cannot accept rows at the moment. The message gives the cause."""
-
-
 class Stage(enum.IntEnum):
     """How far the jobs that a row depends on have got with the changes that precede it."""
 
@@ -226,7 +222,3 @@ class Dialect(abc.ABC):
 
     def check_commit(self) -> None:
         """Raises Unusable if the last commit may have missed the database."""
-
-    @abc.abstractmethod
-    def interrupt(self, connection: Any) -> None:
-        """Interrupts a driver call that is blocking another thread."""

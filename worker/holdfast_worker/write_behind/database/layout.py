@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from holdfast_worker.write_behind.database.dialect import Dialect, Unusable
+from holdfast_worker.connections import Unusable
+from holdfast_worker.write_behind.database.dialect import Dialect
 from holdfast_worker.write_behind.mapping import RISKS, Mapping, Source
 from holdfast_worker.write_behind.values.cells import Column
 

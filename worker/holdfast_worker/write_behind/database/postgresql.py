@@ -8,8 +8,6 @@ one transaction, and nothing is prepared, so a pooler such as PgBouncer may be i
 from __future__ import annotations
 
 import contextlib
-import os
-import socket
 import zlib
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -18,14 +16,14 @@ from typing import Any, ClassVar, Final
 import msgspec
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Unusable, Version
+from holdfast_worker.connections import Unusable, postgresql_engine
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Version
 from holdfast_worker.write_behind.database.links import Event, Link, Name
 from holdfast_worker.write_behind.values import column_types
 from holdfast_worker.write_behind.values.cells import Column
 
 LOCK_MS: Final = 2000
 """How long a transaction waits for its table and its position row."""
-_CONNECTING: Final = {"connect_timeout": "10", "tcp_user_timeout": "20000", "keepalives_idle": "10"}
 _BEGIN: Final = """
     SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     SET LOCAL application_name = '{application}';
@@ -138,7 +136,7 @@ _SOURCES_OF_ROWS: Final = ("exec_stmt_raise", "ExecWithCheckOptions")
 
 
 class Postgresql(Dialect):
-    """A table in PostgreSQL. Creating it raises ImportError if psycopg is missing."""
+    """A table in PostgreSQL. Creating it raises Unusable if psycopg is missing."""
 
     TYPES: ClassVar = {
         "text": "text", "integer": "bigint", "number": "numeric", "boolean": "boolean", "json": "jsonb",
@@ -153,12 +151,7 @@ class Postgresql(Dialect):
 
     def __init__(self, url: sql.URL, schema: str, table: str) -> None:
         super().__init__(schema, table)
-        # Host lists are passed as arguments, because SQLAlchemy would parse them by its own rules.
-        hosts = {name: url.query[name] for name in ("host", "port") if "," in url.query.get(name, "")}
-        url = url.difference_update_query(hosts)
-        url = url.set(drivername="postgresql+psycopg", query={**_CONNECTING, **url.query})
-        options = {"prepare_threshold": None, "client_encoding": "utf8", **hosts}
-        self.engine = sql.create_engine(url, poolclass=sql.NullPool, connect_args=options)
+        self.engine = postgresql_engine(url)
 
     @property
     def _application(self) -> str:
@@ -296,7 +289,3 @@ class Postgresql(Dialect):
     def displace_others(self, connection: sql.Connection) -> None:
         with contextlib.suppress(sql.exc.ProgrammingError), connection.begin_nested():  # it may be forbidden
             connection.exec_driver_sql(_DISPLACE, (self._application,))
-
-    def interrupt(self, connection: Any) -> None:
-        with socket.socket(fileno=os.dup(connection.fileno())) as channel:
-            channel.shutdown(socket.SHUT_RDWR)

@@ -15,7 +15,8 @@ from typing import Any, ClassVar, Final
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Unusable, Version
+from holdfast_worker.connections import Unusable
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Version
 from holdfast_worker.write_behind.database.links import Event, Link, Name
 from holdfast_worker.write_behind.values import column_types
 from holdfast_worker.write_behind.values.cells import Column
@@ -201,6 +202,3 @@ class Sqlite(Dialect):
     def check_commit(self) -> None:
         if not self._path.exists() or self._path.stat().st_ino != self._file:
             raise Unusable(f"the file {self._path} was deleted or replaced")
-
-    def interrupt(self, connection: Any) -> None:
-        connection.interrupt()
