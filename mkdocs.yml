@@ -65,6 +65,7 @@ nav:
       - Devices: guide/devices.md
       - Firmware and MQTT: guide/firmware.md
       - Rollouts: guide/rollouts.md
+      - Follow a table: guide/following.md
       - Caching: guide/caching.md
       - Django: guide/django.md
       - Locks and rate limits: guide/locks.md

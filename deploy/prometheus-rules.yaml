@@ -506,13 +506,38 @@ groups:
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} keeps failing"
           action: "Run holdfast job show to see the cause. The job resumes automatically once it is fixed."
       - alert: HoldfastJobLagging
-        expr: max by (cluster, namespace, name) (holdfast_job_lag_seconds) > 60
+        expr: max by (cluster, namespace, name) (holdfast_job_lag_seconds{kind!="follow"}) > 60
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastjoblagging
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} is more than a minute behind"
           action: "The job's destination or worker is slower than the writers. Check the load on both."
+      - alert: HoldfastTableBehind
+        # The metric comes from the nodes, so the alert also fires for a job that is paused or has no worker.
+        expr: time() - max by (cluster, namespace, name) (holdfast_table_current_timestamp_seconds) > 120
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfasttablebehind
+          summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} is more than two minutes behind its table, and its backlog may be growing"
+          action: "Run holdfast follow status to see the backlog and the cause."
+      - alert: HoldfastTableTriggerMissing
+        expr: max by (cluster, namespace, name) (holdfast_table_trigger_missing) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfasttabletriggermissing
+          summary: "The table of job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} has no working trigger, so its changes do not arrive"
+          action: "Run the SQL that holdfast follow status --sql prints."
+      - alert: HoldfastTableRowsRefused
+        expr: max by (cluster, namespace, name) (holdfast_table_refused_rows) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfasttablerowsrefused
+          summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} cannot store some rows of its table, whose devices keep their earlier settings"
+          action: "Run holdfast follow status to see the rows and the reasons. Correct the rows or the schema."
       - alert: HoldfastRolloutAborted
         expr: max by (cluster, namespace, name) (holdfast_rollout_aborted) == 1
         labels: {severity: critical}

@@ -73,6 +73,7 @@ FEATURES: Final = {
         "a write of a device needs only its own shard, and emptying a namespace keeps its schema",
         "deleting a device that is not cached wakes its watches",
         "namespaces can name paths to index, and a rollout reads only its own devices",
+        "a namespace can follow a table of a database",
     ),
 }
 """The features that each level adds, as `holdfast cluster upgrade` lists them."""
@@ -126,6 +127,7 @@ ANSWERS_LEVEL: Final = 8
 RULES_LEVEL: Final = 8
 INDEX_LEVEL: Final = 8
 DEFAULTS_LEVEL: Final = 8
+TABLES_LEVEL: Final = 8
 
 
 def known(level: int) -> int:

@@ -36,6 +36,7 @@ from holdfast_cli.commands import (
 from holdfast_cli.consumers import command as consumer
 from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast_cli.devices import command as device
+from holdfast_cli.follow import command as follow
 from holdfast_cli.jobs import job, worker
 from holdfast_cli.mirror import command as mirror
 from holdfast_cli.mqtt import command as mqtt
@@ -85,6 +86,7 @@ GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
         "load": (load, "Loads keys from a file or from a running Redis."),
         "warm": (warm, "Warms the cache from a database, a file or a cluster."),
         "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
+        "follow": (follow, "Keeps devices or cached keys in step with a table."),
         "consumer": (consumer, "Manages consumers and reads their change queues."),
         "write-behind": (write_behind, "Stores keys in a database table, in the background."),
         "bench": (bench, "Measures the throughput and latency of the cluster."),

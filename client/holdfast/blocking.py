@@ -132,6 +132,7 @@ class BlockingClient(Adapter[Client]):
     txn = _single(Client.txn)
     scan_page = blocking(Client.scan_page)
     delete_range = blocking(Client.delete_range)
+    wait_for_table = blocking(Client.wait_for_table)
     scan = iterating(Client.scan)
     watch = opening(Client.watch, lambda client, watch: BlockingWatch(client._thread, watch, client))
 

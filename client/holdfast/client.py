@@ -22,7 +22,7 @@ from holdfast._process.home_loop import HomeLoop, running_loop
 from holdfast._session.binding import Binding, Fence
 from holdfast._session.call import WRITE
 from holdfast._shared.protocol import wire
-from holdfast._shared.protocol.argument_types import invalid, octets, whole
+from holdfast._shared.protocol.argument_types import invalid, octets, text, whole
 from holdfast._shared.protocol.arguments import (
     BOUND_MS_MAX,
     SCAN_LIMIT_MAX,
@@ -628,6 +628,28 @@ class Client:
         delete = ranges.delete_atomically if atomic else ranges.delete_in_pages
         with Binding().applied():
             return await delete(self._backend, self.namespace, keys, self._timeout(timeout_s))
+
+    async def wait_for_table(self, job: str = "", *, timeout_s: float | None = None) -> int:
+        """Waits until everything that a followed table's database has committed so far can be read.
+
+        A fake follows no table, and returns at once.
+
+        Args:
+            job: The job that follows the table. By default, all such jobs of the namespace.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The time up to which all commits have arrived, in ms since 1970.
+
+        Raises:
+            DeadlineError: The job is behind, or cannot reach its database.
+            ConditionFailedError: The job is paused or stopped, or the cluster refuses a row.
+            InvalidError: The namespace has no such job.
+        """
+        from holdfast._session.table_wait import wait_for_table  # its stubs load only if they are needed
+
+        self._home.check()
+        return await wait_for_table(self._backend, self.namespace, text(job, "job"), self._timeout(timeout_s))
 
     # ---- transactions ----
 

@@ -17,6 +17,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.Operation answer": 8,
     "messages holdfast.v1.Delete kept_version": 8,
     "messages holdfast.v1.DeviceRules": 8,
+    "messages holdfast.v1.OwningTable": 8,
     "messages holdfast_node.v1.NamespaceMetadata device_rules": 8,
     "messages holdfast_node.v1.PlacementNamespace device_rules": 8,
     "messages holdfast_node.v1.PlacementSetNamespace device_rules": 8,

@@ -28,6 +28,27 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastJobUnheld", alertstate="firing", severity="critical", cluster="blue", namespace="shop", name="a"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastJobStopped", alertstate="firing", severity="critical", cluster="blue", namespace="shop", name="b"}', value: 1}
+  - name: a followed table is current, although a row was refused for a moment
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_table_current_timestamp_seconds{cluster="blue", instance="n1", namespace="fleet", name="a"}', values: "0+60x10"}
+      - {series: 'holdfast_table_trigger_missing{cluster="blue", instance="n1", namespace="fleet", name="a"}', values: "0x10"}
+      - {series: 'holdfast_table_refused_rows{cluster="blue", instance="n1", namespace="fleet", name="a"}', values: "0x9 1"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: []}
+  - name: followed tables with a growing backlog, without a trigger, and with refused rows
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_table_current_timestamp_seconds{cluster="blue", instance="n1", namespace="fleet", name="a"}', values: "0+10x10"}
+      - {series: 'holdfast_table_trigger_missing{cluster="blue", instance="n1", namespace="fleet", name="b"}', values: "1x10"}
+      - {series: 'holdfast_table_refused_rows{cluster="blue", instance="n1", namespace="fleet", name="c"}', values: "2x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastTableBehind", alertstate="firing", severity="warning", cluster="blue", namespace="fleet", name="a"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastTableTriggerMissing", alertstate="firing", severity="critical", cluster="blue", namespace="fleet", name="b"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastTableRowsRefused", alertstate="firing", severity="warning", cluster="blue", namespace="fleet", name="c"}', value: 1}
   - name: a rollout aborts by itself, and an operator undoes it
     interval: 1m
     input_series:

@@ -39,10 +39,16 @@ class ConfigError(Exception):
 
 
 class Binding(NamedTuple):
-    """A destination, and the namespaces whose jobs may use it, or None if all may."""
+    """A destination, and who may use it.
+
+    Attributes:
+        namespaces: The namespaces whose jobs may use it, or None if all may.
+        follow: The tables that each namespace may follow.
+    """
 
     destination: Destination
     namespaces: tuple[str, ...] | None = None
+    follow: dict[str, tuple[str, ...]] = {}  # noqa: RUF012 - it is never changed
 
 
 def flag_table(key: str, given: str) -> tuple[str, dict[str, Any]]:
@@ -52,6 +58,14 @@ def flag_table(key: str, given: str) -> tuple[str, dict[str, Any]]:
     """
     named = _NAMED.fullmatch(given)
     return (named[1], {key: named[2]}) if named else (DEFAULT_DESTINATION, {key: given})
+
+
+def _tables_to_follow(settings: dict[str, Any]) -> dict[str, tuple[str, ...]]:
+    """Takes the setting `follow` out of those of a database."""
+    try:
+        return msgspec.convert(settings.pop("follow", {}), dict[str, tuple[str, ...]])
+    except msgspec.ValidationError:
+        raise ConfigError('follow must list the tables of each namespace: follow.fleet = ["lamps"]') from None
 
 
 class Config:
@@ -118,6 +132,7 @@ class Config:
             raise ConfigError(
                 'namespaces must be a list of names, such as ["shop"]; leave it out to permit all'
             )
+        follow = {} if "broker" in settings or "endpoints" in settings else _tables_to_follow(settings)
         read: Callable[[dict[str, str], Path], Destination]
         if "broker" in settings:
             known, read = _BROKER_KEYS, self._broker
@@ -130,13 +145,13 @@ class Config:
         for key, value in settings.items():
             if key not in known:
                 raise ConfigError(
-                    f"unknown setting {key[:80]!r}: a database has {', '.join(_DATABASE_KEYS)}; a cluster has"
-                    f" {', '.join(_CLUSTER_KEYS)}; a broker has {', '.join(_BROKER_KEYS)};"
+                    f"unknown setting {key[:80]!r}: a database has {', '.join(_DATABASE_KEYS)}, follow;"
+                    f" a cluster has {', '.join(_CLUSTER_KEYS)}; a broker has {', '.join(_BROKER_KEYS)};"
                     " all may have namespaces"
                 )
             if not isinstance(value, str) or not value:
                 raise ConfigError(f"{key} must be text, and not empty")
-        return Binding(read(settings, folder), None if namespaces is None else tuple(namespaces))
+        return Binding(read(settings, folder), None if namespaces is None else tuple(namespaces), follow)
 
     def _database(self, settings: dict[str, str], folder: Path) -> Database:
         # SQLAlchemy takes 20 MB, which a worker without databases does not need.

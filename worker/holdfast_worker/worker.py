@@ -135,7 +135,9 @@ class WorkerProcess:
             self._me,
             kinds={name: kind.format for name, kind in KINDS.items()},
             destinations={
-                name: Offer(type=binding.destination.type, namespaces=binding.namespaces)
+                name: Offer(
+                    type=binding.destination.type, namespaces=binding.namespaces, follow=binding.follow
+                )
                 for name, binding in self._config.bindings.items()
             },
             namespaces=await jobs.namespaces(),

@@ -184,12 +184,11 @@ class BackupService:
             raise from_raft(outcome, shard.entry)
         if not outcome.result:
             raise error(Reason.WRONG_SHARD, f"shard {request.group} has ended")
-        guard, restore = (
-            self._context.range_guards.get(shard.entry.namespace),
-            self._context.authorizer.restore,
-        )
-        if guard and not keys.places and restore and shard.entry.namespace not in restore.staged:
-            guard(shard, shard.entry.range)  # this was the last count before all its keys are replaced
+        restore = self._context.authorizer.restore
+        if not keys.places and restore and shard.entry.namespace not in restore.staged:
+            # This was the last count before all its keys are replaced.
+            for guard in self._context.range_guards:
+                guard(shard, shard.entry.range)
         return pb.WriteRecordsResponse(keys=outcome.result[0][0].number)
 
     def _check_write(self, shard: Shard, request: pb.WriteRecordsRequest, keys: RestoredKeys) -> None:

@@ -23,7 +23,7 @@ from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
-from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.device_rules import DeviceRules, OwningTable
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.store import SCHEMA_KEY, has_mark, schema_in, stored_schema
 from holdfast._shared.job_keys import JOBS_NAMESPACE
@@ -121,7 +121,7 @@ class _Change:
 
 
 class RuleKeeper:
-    """Serves SetSchema and GetSchema, and settles the rules. Its methods raise HoldfastError."""
+    """Changes and settles the rules, and serves GetSchema. Its methods raise HoldfastError."""
 
     def __init__(self, context: NodeContext, core: NodeCore, leader: LeaderCalls, stores: Stores) -> None:
         self._context, self._core, self._leader, self._stores = context, core, leader, stores
@@ -163,9 +163,8 @@ class RuleKeeper:
         store = self._stores.store(request.namespace, leading.call)
         async with self._changing(store) as change:
             rules = change.space.device_rules
-            rules = DeviceRules(
-                request.schema, rules.keeps_versions or await has_mark(store), rules.is_adopted
-            )
+            keeps_versions = rules.keeps_versions or await has_mark(store)
+            rules = rules._replace(schema=request.schema, keeps_versions=keeps_versions)
             await change.propose(rules, dry_run=True)
             response = await methods.set_schema(store, request)
             try:
@@ -174,6 +173,20 @@ class RuleKeeper:
                 raise failure.under(Outcome.UNKNOWN) from None  # the key may yet become the rule
         await confirm_settings(leading, request.namespace, self._context.now)
         return response
+
+    async def set_table(self, leading: Leading, namespace: str, job: str, table: OwningTable | None) -> str:
+        """At the placement leader, sets or removes a job's table as the owner, unless another job's is.
+
+        Returns the job that had the ownership, or "" if none had, once the rule binds every later write.
+        """
+        async with self._changing(self._stores.store(namespace, leading.call)) as change:
+            rules = change.space.device_rules
+            if (earlier := rules.table.job if rules.table else "") not in ("", job):
+                return earlier
+            await change.propose(rules._replace(table=table))
+        if earlier or table:
+            await confirm_settings(leading, namespace, self._context.now)
+        return earlier
 
     @asynccontextmanager
     async def _changing(self, store: ClusterStore) -> AsyncIterator[_Change]:
@@ -239,7 +252,8 @@ class RuleKeeper:
             if (space.home, rules.is_adopted) != (before.home, before.device_rules.is_adopted):
                 return  # it has been restored or recovered meanwhile
             text, keeps_versions = await stored_schema(store), rules.keeps_versions or await has_mark(store)
-            rules = DeviceRules(rules.schema if text is None else text, keeps_versions, is_adopted=True)
+            schema = rules.schema if text is None else text
+            rules = rules._replace(schema=schema, keeps_versions=keeps_versions, is_adopted=True)
             await change.propose(rules)
             for key, value in _keys_of(rules).items() if _has_mirror(space) else ():
                 with suppress(ConditionFailedError):

@@ -73,7 +73,7 @@ class DevicesService:
         routes = Routes(context, gateway, forwarder, self.in_task)
         copies = VersionCopies(core, self.own_store, self.in_task)
         self._shared = Shared(routes, copies.write, asyncio.Lock(), Counter(), WeakValueDictionary(), {})
-        self._rules = RuleKeeper(context, core, LeaderCalls(context, core, forwarder), self)
+        self.rules = RuleKeeper(context, core, LeaderCalls(context, core, forwarder), self)
         self.writer = DeviceWriter(context, self)
         context.start_device_calls = self.writer.start
         self._signals = Signals(context, forwarder)
@@ -205,7 +205,7 @@ class DevicesService:
         self._authorize(call, "SetSchema", request)
         is_recorded = self._context.authorizer.enabled
         with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
-            return await self._rules.set_schema(request, call)
+            return await self.rules.set_schema(request, call)
 
     def _enter_write(self, method: str, request: Any, call: Call, done: Done) -> None:
         finish = partial(repeats.finish, request, call, done)
@@ -318,7 +318,7 @@ class DevicesService:
         if method == "Get" and (request.level or request.bound_ms):
             response = await levels.get(store, request, levels.options_of(request, self._context), mirror)
         elif method == "GetSchema":
-            response = await self._rules.get_schema(store, request)
+            response = await self.rules.get_schema(store, request)
         else:
             response = await methods.UNARY[method](store, request)
         if store.age_ms:

@@ -242,7 +242,7 @@ def check_range(shard: Shard, keys: KeyRange) -> None:
 
     The job's queue would otherwise be left behind, and a rollout could no longer be undone.
     """
-    for entry in entries_of(shard.state._space.pages):
+    for entry in entries_of(shard.state._space.pages) if shard.entry.namespace == JOBS_NAMESPACE else ():
         if any((part + entry.job.path).encode() in keys for part in (DEFINITIONS, STATES)):
             raise in_the_way(f"the range has the job {entry.job.path}", [entry])
 

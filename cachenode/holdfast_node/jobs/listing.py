@@ -8,12 +8,13 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents.store import Store
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, PARTS, WORKERS
+from holdfast._shared.jobs import tables
 from holdfast._shared.jobs.entries import Entry, Workers, decoded, entries_in, workers_of
 from holdfast._shared.jobs.matching import explain
 from holdfast._shared.jobs.records import Progress
 from holdfast._shared.rollouts import KIND, Goal
 from holdfast._shared.status.problems import Problem
-from holdfast._shared.text import age_text, one_line
+from holdfast._shared.text import age_text, count_text, one_line
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Item
 from holdfast.v1 import cache_pb2 as cache
@@ -78,7 +79,7 @@ def entries_of(keys: Pages) -> Iterator[Entry]:
     return entries_in(Item(key, record[HEADER_BYTES:], 0, 0) for key, record in keys.items())
 
 
-def job_samples(keys: Pages) -> Iterator[tuple[str, tuple[str, ...], int]]:
+def job_samples(keys: Pages) -> Iterator[tuple[str, tuple[str, ...], float]]:
     """Yields job metrics computed from the keys of the jobs namespace.
 
     A node reports these metrics because there may be no worker left to do so.
@@ -91,7 +92,27 @@ def job_samples(keys: Pages) -> Iterator[tuple[str, tuple[str, ...], int]]:
             yield "job_unheld", (*labels, entry.phase), 1
         if abort_reason(entry):
             yield "rollout_aborted", labels, 1
+        if entry.job.kind == tables.KIND:
+            yield from ((name, labels, value) for name, value in _table_figures(entry).items())
     yield "jobs_running", (), running
+
+
+def table_state(entry: Entry) -> tables.State:
+    """Returns the state of a job that follows a table."""
+    return decoded(entry.state, tables.State) or tables.State()
+
+
+def _table_figures(entry: Entry) -> dict[str, float]:
+    """A figure that is not known is left out."""
+    state = table_state(entry)
+    figures = {"table_trigger_missing": float(bool(state.install_sql)), "table_refused_rows": state.refused}
+    if state.current_ms:
+        figures["table_current_timestamp_seconds"] = state.current_ms / 1000
+    if entry.phase == "running":
+        figures["table_backlog_changes"] = state.backlog
+    if last := state.last_comparison:
+        figures["table_repaired_rows"] = last.repaired + last.gone
+    return figures
 
 
 def abort_reason(entry: Entry) -> str:
@@ -135,19 +156,22 @@ def _problem_of(entry: Entry, jobs: StoredJobs) -> str:
 
     A mirror also reports problems while it runs, such as an old primary that still accepts writes.
     """
+    if entry.job.kind == tables.KIND and entry.phase == "running" and (count := table_state(entry).refused):
+        return f"it cannot store {count_text(count, 'row')}: see `holdfast follow status {entry.job.path}`"
     reported = entry.progress.details.get("problem") if entry.progress and entry.phase == "running" else ""
     return explain(entry, jobs.workers.running) or one_line(str(reported or ""))
 
 
 def _job_message(entry: Entry, problem: str) -> pb.Job:
     job, status, progress = entry.job, entry.status, entry.progress or Progress()
+    is_following = job.kind == tables.KIND
     return pb.Job(
         namespace=job.namespace, name=job.name, kind=job.kind, destination=job.destination,
         consumer=job.consumer, phase=entry.phase, worker=entry.holder, problem=problem,
         doing=progress.doing, done=_count(progress.done), total=_count(progress.total),
         lag_s=progress.lag_s, set_aside=_count(progress.set_aside), created_ms=job.created_ms,
         since_ms=status.since_ms if status else 0, updated_ms=status.updated_ms if status else 0,
-        risks=map(one_line, entry.risks),
+        risks=map(one_line, entry.risks), current_ms=table_state(entry).current_ms if is_following else 0,
     )  # fmt: skip
 
 

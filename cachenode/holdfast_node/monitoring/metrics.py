@@ -357,6 +357,41 @@ METRICS: tuple[MetricSpec, ...] = (
         " Only one node exports this.",
     ),
     MetricSpec(
+        "holdfast_table_current_timestamp_seconds",
+        "gauge",
+        ("namespace", "name"),
+        "The time up to which all commits of a followed table have arrived. Absent until its first fill ends."
+        " Only one node exports this.",
+    ),
+    MetricSpec(
+        "holdfast_table_backlog_changes",
+        "gauge",
+        ("namespace", "name"),
+        "About how many changes of a followed table wait in its database. Absent unless the job is running."
+        " Only one node exports this.",
+    ),
+    MetricSpec(
+        "holdfast_table_refused_rows",
+        "gauge",
+        ("namespace", "name"),
+        "The rows of a followed table that the cluster refuses, for example because of its schema."
+        " Only one node exports this.",
+    ),
+    MetricSpec(
+        "holdfast_table_repaired_rows",
+        "gauge",
+        ("namespace", "name"),
+        "The devices that the last comparison with a followed table has stored or deleted."
+        " Only one node exports this.",
+    ),
+    MetricSpec(
+        "holdfast_table_trigger_missing",
+        "gauge",
+        ("namespace", "name"),
+        "1 while a job finds the trigger on its followed table missing or disabled."
+        " Only one node exports this.",
+    ),
+    MetricSpec(
         "holdfast_findings",
         "gauge",
         ("kind",),
@@ -494,6 +529,8 @@ _LABELLED = (
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
     *("queue_uncopied_keys", "namespace_shards", "namespace_led_shards", "jobs_running"),
     *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld", "rollout_aborted"),
+    *("table_current_timestamp_seconds", "table_backlog_changes", "table_refused_rows"),
+    *("table_repaired_rows", "table_trigger_missing"),
 )
 
 

@@ -11,7 +11,6 @@ from functools import partial
 
 from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
-from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing
@@ -104,6 +103,7 @@ from holdfast_node.status.events.service import EventsService
 from holdfast_node.status.gathering import Gatherer
 from holdfast_node.status.service import ClusterService
 from holdfast_node.status.slow_operations import TracingService
+from holdfast_node.tables.service import TablesService
 from holdfast_node.tracing import otlp
 from holdfast_node.tracing.slow import SlowOperations
 from holdfast_node.web.api import Api
@@ -512,7 +512,8 @@ class NodeParts:
         events = EventsService(context, self._core, self._forwarder, self._event_store)
         admin = placement.admin.handlers()
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
-        context.range_guards[JOBS_NAMESPACE] = check_range
+        tables = TablesService(context, self._core, leader, devices)
+        context.range_guards += check_range, tables.notice_deletion
         create_namespace = partial(jobs.create, admin["CreateNamespace"])
         self._cache.attach_devices(StreamOperations(context, devices))
         rollouts = RolloutsService(context, self._core, devices.store, create_namespace)
@@ -523,6 +524,7 @@ class NodeParts:
             *devices.history_methods(self._cache.history),
             *ClusterService(context, gatherer, devices.store).methods(events),
             *rollouts.methods(),
+            *tables.methods(),
             *self._cache.methods(),
             *self._loading.methods(),
             *ChangesService(context, queues, self._queue_waits).methods(),
@@ -536,7 +538,8 @@ class NodeParts:
             *TracingService(context, self._core, self._forwarder).methods(),
             *reflection.methods(),
         ]
-        methods = guarded(methods, jobs.guards(), queues.guards(), device_guards(self._core, devices.store))
+        of_devices = device_guards(self._core, devices.store)
+        methods = guarded(methods, jobs.guards(), tables.guards(), queues.guards(), of_devices)
         checks = health_service.methods(self._health, methods)
         main_handlers = Handlers(context, config, methods + checks, leader.check_majority)
         device_handlers = Handlers(context, config, for_devices + checks)

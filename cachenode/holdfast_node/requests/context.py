@@ -62,8 +62,8 @@ class NodeContext:
         incarnation: The cluster's incarnation, or 0 while a new cluster has none yet (see `formed`).
         joined_at: The address that this node gave to the others, if it joined a running cluster.
         stored: The namespace and prefix of each consumer that stores.
-        range_guards: By namespace, a check that raises HoldfastError if a range of a shard must not be
-            deleted.
+        range_guards: The functions that see a range of a shard before it is deleted. Each can refuse that by
+            raising HoldfastError.
         start_device_calls: Passes a batch's device calls to their writer (devices/writer.py). It returns, for
             each shard, what the batch's reads must wait for.
         authorizer: Decides who may do what.
@@ -93,7 +93,7 @@ class NodeContext:
     incarnation: int = FIRST_INCARNATION
     joined_at: str = ""
     stored: tuple[tuple[str, bytes], ...] = ()
-    range_guards: dict[str, Callable[[Shard, KeyRange], None]] = field(default_factory=dict)
+    range_guards: list[Callable[[Shard, KeyRange], None]] = field(default_factory=list)
     start_device_calls: Callable[[Any, dict[Shard, list[Op]]], dict[Shard, PrecedingWrites]] = field(
         init=False
     )

@@ -164,10 +164,10 @@ class Executor:
             return batch.caller.denied(
                 what, {"act": "use a mirror" if op.kind == MIRROR_STEP else "use a queue"}
             )
-        guard = self._context.range_guards.get(batch.namespace)
-        if guard is not None and op.kind == DELETE and isinstance(shard, Shard):
+        if op.kind == DELETE and isinstance(shard, Shard):
             try:
-                guard(shard, op.span())
+                for guard in self._context.range_guards:
+                    guard(shard, op.span())
             except HoldfastError as refusal:
                 return refusal
         return None

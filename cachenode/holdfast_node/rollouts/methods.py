@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Final
 
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
@@ -65,6 +66,7 @@ class Methods:
 
     async def start(self, request: pb.RolloutsStartRequest) -> pb.RolloutsStartResponse:
         _check_start(request)
+        _check_is_standing(request.plan, self._store.rules)
         records, record = self._records, new_record(request, self._store.now_ms, self._home())
         around, is_examined, cleared = await self._around(record), False, set[str]()
         change = around.change_of(record)
@@ -170,6 +172,8 @@ class Methods:
     async def allow(self, request: DeviceStep, inputs: Inputs, rules: str, checked_ms: int) -> Allowed:
         """Reads a rollout for the writer of one of its devices. This is an `Allow`."""
         record = await self._with_step(request)
+        if record.saved["action"] in GIVING:  # it may have begun just as the table was claimed
+            _check_is_standing(record.plan, inputs.rules)
         fleet = fleet_of(record, LookedUp(inputs, self._records, record, rules))
         return Allowed(fleet, Action(record.saved["action"]), checked_ms)
 
@@ -189,6 +193,12 @@ def _check_start(request: pb.RolloutsStartRequest) -> None:
     if len(request.request_id.encode()) > REQUEST_ID_BYTES_MAX:
         raise invalid("request_id", f"has more than {REQUEST_ID_BYTES_MAX} bytes")
     plans.complete(request.plan)
+
+
+def _check_is_standing(plan: pb.RolloutPlan, rules: DeviceRules) -> None:
+    """In a namespace that follows a table, only the defaults of groups can be rolled out."""
+    if rules.table is not None and not plan.standing:
+        raise rules.table.refusal("the settings of its devices, except for the defaults of standing rollouts")
 
 
 def _wanted(record: Record, action: int) -> tuple[str, bool]:

@@ -44,6 +44,7 @@ DATA: Final = frozenset(
         "Changes/Take",
         "Changes/Confirm",
         "Changes/Wait",
+        "Tables/Wait",
         *(f"Cache/{name}" for name in _ON_KEYS),
         *(f"Devices/{name}" for name in (*_ON_DEVICES, *_ON_FLEETS)),
     )
@@ -100,7 +101,7 @@ def _lacking(grants: Grants, method: str, request: Any) -> str:
 
 def _administers(grants: Grants, method: str, request: Any) -> bool:
     """Returns whether the method concerns one namespace, which the caller administers."""
-    if method.startswith(("Mirrors/", "Rollouts/")):
+    if method.startswith(("Mirrors/", "Rollouts/", "Tables/")):
         return grants.administers(request.namespace or DEFAULT_NAMESPACE)
     if method == "Access/ListRevocations":
         return bool(request.namespace) and grants.administers(request.namespace)

@@ -29,6 +29,7 @@ from holdfast.v1 import (
     placement_pb2,
     recovery_pb2,
     rollouts_pb2,
+    tables_pb2,
     tracing_pb2,
 )
 
@@ -61,6 +62,7 @@ def _servicer() -> Any:
         recovery_pb2,
         mirrors_pb2,
         rollouts_pb2,
+        tables_pb2,
         tracing_pb2,
     )
     files = [module.DESCRIPTOR for module in (*ours, health_pb2, reflection_pb2)]

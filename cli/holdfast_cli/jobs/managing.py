@@ -161,10 +161,10 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
         job = entry.job
         if confirm not in {None, job.name, job.path}:
             raise click.UsageError(f"{confirm!r} is not {job.name!r}: nothing was deleted")
-        command = KINDS[job.kind].deleted_by if job.kind in KINDS else ""
-        if command and confirm is None and entry.phase != "done":
+        if (kind := KINDS.get(job.kind)) and kind.deleted_by and confirm is None and entry.phase != "done":
+            command = kind.deleted_by.format(namespace=job.namespace, path=job.path)
             raise click.UsageError(
-                f"job {job.path} has its queue in another cluster: `{command} {job.namespace}` deletes both."
+                f"job {job.path} has {kind.keeps}: `{command}` deletes both."
                 f" To delete only the job, add --confirm {job.name}"
             )
         if confirm is None and job.kind == rollouts.KIND and entry.phase != "done":

@@ -34,7 +34,9 @@ async def open_tracker(options: Options, namespace: str | None = None) -> AsyncI
         except RequestError as error:
             raise click.UsageError(str(error)) from None
         except ProcedureError as error:
-            exit_code = _EXIT_CODES.get(type(error), EXIT_ERROR)
+            exit_code = next(
+                (code for kind, code in _EXIT_CODES.items() if isinstance(error, kind)), EXIT_ERROR
+            )
             raise CommandError(str(error), exit_code, error.cause) from None
 
 

@@ -1747,7 +1747,7 @@ type Job struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The kind of job, such as write-behind, mirror, mqtt or rollout. Empty if its definition cannot be read.
+	// The kind of job, such as write-behind, follow, mirror, mqtt or rollout. Empty if its definition cannot be read.
 	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The name of its destination in the workers' configuration. Empty if it needs none.
 	Destination string `protobuf:"bytes,4,opt,name=destination,proto3" json:"destination,omitempty"`
@@ -1777,7 +1777,10 @@ type Job struct {
 	UpdatedMs uint64 `protobuf:"varint,16,opt,name=updated_ms,json=updatedMs,proto3" json:"updated_ms,omitempty"`
 	// Human-readable descriptions of how the job could store wrong database rows, as in the finding job-unsafe. Empty if
 	// its worker has reported no risk.
-	Risks         []string `protobuf:"bytes,17,rep,name=risks,proto3" json:"risks,omitempty"`
+	Risks []string `protobuf:"bytes,17,rep,name=risks,proto3" json:"risks,omitempty"`
+	// For a job that follows a table: the time up to which all commits have arrived, in ms since 1970. 0 until its first
+	// fill has ended.
+	CurrentMs     uint64 `protobuf:"varint,18,opt,name=current_ms,json=currentMs,proto3" json:"current_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1929,6 +1932,13 @@ func (x *Job) GetRisks() []string {
 		return x.Risks
 	}
 	return nil
+}
+
+func (x *Job) GetCurrentMs() uint64 {
+	if x != nil {
+		return x.CurrentMs
+	}
+	return 0
 }
 
 // A running worker.
@@ -2257,7 +2267,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"g\n" +
 	"\x10ListJobsResponse\x12$\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x10.holdfast.v1.JobR\x04jobs\x12-\n" +
-	"\aworkers\x18\x02 \x03(\v2\x13.holdfast.v1.WorkerR\aworkers\"\xf1\x03\n" +
+	"\aworkers\x18\x02 \x03(\v2\x13.holdfast.v1.WorkerR\aworkers\"\x90\x04\n" +
 	"\x03Job\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2278,7 +2288,9 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\bsince_ms\x18\x0f \x01(\x04R\asinceMs\x12\x1d\n" +
 	"\n" +
 	"updated_ms\x18\x10 \x01(\x04R\tupdatedMs\x12\x14\n" +
-	"\x05risks\x18\x11 \x03(\tR\x05risksB\a\n" +
+	"\x05risks\x18\x11 \x03(\tR\x05risks\x12\x1d\n" +
+	"\n" +
+	"current_ms\x18\x12 \x01(\x04R\tcurrentMsB\a\n" +
 	"\x05_doneB\b\n" +
 	"\x06_totalB\b\n" +
 	"\x06_lag_sB\f\n" +

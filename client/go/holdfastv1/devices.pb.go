@@ -357,7 +357,8 @@ type DevicesUpdateRequest struct {
 	// If true, the response includes the whole document before and after the update, in `previous` and `current`.
 	WithDocuments bool `protobuf:"varint,15,opt,name=with_documents,json=withDocuments,proto3" json:"with_documents,omitempty"`
 	// True if the device itself sent the `desired` patch. If the patch deletes or restates a value that the device has
-	// fetched, it counts only as an acknowledgement, so a rollout keeps ownership of the field.
+	// fetched, it counts only as an acknowledgement, so a rollout keeps ownership of the field. In a namespace that
+	// follows a table, the update succeeds without that patch.
 	FromDevice bool `protobuf:"varint,16,opt,name=from_device,json=fromDevice,proto3" json:"from_device,omitempty"`
 	// True if the report is not a sign of life, for example because it may be an MQTT last will. It then does not update
 	// `heard_ms`, and does not count as the device's answer to a rollout.
@@ -572,7 +573,12 @@ type DeviceRow struct {
 	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
 	// For a database that was restored, so that its versions went back: the row also applies if the document has exactly
 	// this newer version. Needs feature level 8; below it, the row is superseded.
-	Rewinds       *uint64 `protobuf:"varint,4,opt,name=rewinds,proto3,oneof" json:"rewinds,omitempty"`
+	Rewinds *uint64 `protobuf:"varint,4,opt,name=rewinds,proto3,oneof" json:"rewinds,omitempty"`
+	// The id of the job that has read the row. A namespace that follows a table accepts only the rows of its job.
+	JobId string `protobuf:"bytes,5,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	// If true, a document that already equals the row keeps its row version, which saves the write. Nodes below feature
+	// level 8 store the version anyway.
+	IfDifferent   bool `protobuf:"varint,6,opt,name=if_different,json=ifDifferent,proto3" json:"if_different,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -633,6 +639,20 @@ func (x *DeviceRow) GetRewinds() uint64 {
 		return *x.Rewinds
 	}
 	return 0
+}
+
+func (x *DeviceRow) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *DeviceRow) GetIfDifferent() bool {
+	if x != nil {
+		return x.IfDifferent
+	}
+	return false
 }
 
 // What an MQTT bridge has seen of a device's connection. See docs/internals/devices.md.
@@ -3973,12 +3993,14 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\vreset_paths\x18\x15 \x03(\tR\n" +
 	"resetPathsB\x0e\n" +
 	"\f_if_revisionB\r\n" +
-	"\v_if_version\"\x8f\x01\n" +
+	"\v_if_version\"\xc9\x01\n" +
 	"\tDeviceRow\x12\x1d\n" +
 	"\aversion\x18\x01 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x18\n" +
 	"\adesired\x18\x02 \x01(\tR\adesired\x12\x12\n" +
 	"\x04live\x18\x03 \x01(\bR\x04live\x12\x1d\n" +
-	"\arewinds\x18\x04 \x01(\x04H\x01R\arewinds\x88\x01\x01B\n" +
+	"\arewinds\x18\x04 \x01(\x04H\x01R\arewinds\x88\x01\x01\x12\x15\n" +
+	"\x06job_id\x18\x05 \x01(\tR\x05jobId\x12!\n" +
+	"\fif_different\x18\x06 \x01(\bR\vifDifferentB\n" +
 	"\n" +
 	"\b_versionB\n" +
 	"\n" +

@@ -361,7 +361,7 @@ func (x Mirror_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Mirror_Role.Descriptor instead.
 func (Mirror_Role) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{11, 0}
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{12, 0}
 }
 
 // Describes a failed operation. On a stream it is part of the Result. For a failed unary call, it is a detail of the
@@ -1210,7 +1210,9 @@ type DeviceRules struct {
 	// Whether a document that is deleted and created again continues from its version. An MQTT bridge turns this on.
 	KeepsVersions bool `protobuf:"varint,2,opt,name=keeps_versions,json=keepsVersions,proto3" json:"keeps_versions,omitempty"`
 	// Whether the cluster has taken over the keys that hold these rules below level 8, in backups and in mirrors.
-	IsAdopted     bool `protobuf:"varint,3,opt,name=is_adopted,json=isAdopted,proto3" json:"is_adopted,omitempty"`
+	IsAdopted bool `protobuf:"varint,3,opt,name=is_adopted,json=isAdopted,proto3" json:"is_adopted,omitempty"`
+	// The table that owns the devices' own values, if there is one. Tables.Claim sets it.
+	Table         *OwningTable `protobuf:"bytes,4,opt,name=table,proto3" json:"table,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1266,6 +1268,85 @@ func (x *DeviceRules) GetIsAdopted() bool {
 	return false
 }
 
+func (x *DeviceRules) GetTable() *OwningTable {
+	if x != nil {
+		return x.Table
+	}
+	return nil
+}
+
+// A table that a namespace follows. Only its job may change the devices' own values.
+type OwningTable struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The table's name, for messages.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name and the id of the job that follows it.
+	Job   string `protobuf:"bytes,2,opt,name=job,proto3" json:"job,omitempty"`
+	JobId string `protobuf:"bytes,3,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	// Whether it owns the devices' labels too.
+	HasLabels     bool `protobuf:"varint,4,opt,name=has_labels,json=hasLabels,proto3" json:"has_labels,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OwningTable) Reset() {
+	*x = OwningTable{}
+	mi := &file_holdfast_v1_types_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OwningTable) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OwningTable) ProtoMessage() {}
+
+func (x *OwningTable) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_types_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OwningTable.ProtoReflect.Descriptor instead.
+func (*OwningTable) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *OwningTable) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *OwningTable) GetJob() string {
+	if x != nil {
+		return x.Job
+	}
+	return ""
+}
+
+func (x *OwningTable) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *OwningTable) GetHasLabels() bool {
+	if x != nil {
+		return x.HasLabels
+	}
+	return false
+}
+
 // A new value for Namespace.indexed_paths, which may be empty.
 type IndexedPaths struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1276,7 +1357,7 @@ type IndexedPaths struct {
 
 func (x *IndexedPaths) Reset() {
 	*x = IndexedPaths{}
-	mi := &file_holdfast_v1_types_proto_msgTypes[10]
+	mi := &file_holdfast_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1369,7 @@ func (x *IndexedPaths) String() string {
 func (*IndexedPaths) ProtoMessage() {}
 
 func (x *IndexedPaths) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_types_proto_msgTypes[10]
+	mi := &file_holdfast_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1382,7 @@ func (x *IndexedPaths) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexedPaths.ProtoReflect.Descriptor instead.
 func (*IndexedPaths) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *IndexedPaths) GetPaths() []string {
@@ -1333,7 +1414,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_holdfast_v1_types_proto_msgTypes[11]
+	mi := &file_holdfast_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1345,7 +1426,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_types_proto_msgTypes[11]
+	mi := &file_holdfast_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1358,7 +1439,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Mirror) GetRole() Mirror_Role {
@@ -1483,12 +1564,19 @@ const file_holdfast_v1_types_proto_rawDesc = "" +
 	"\bfullness\x18\x05 \x01(\x01R\bfullness\x12#\n" +
 	"\runcopied_keys\x18\x06 \x01(\x04R\funcopiedKeys\x12%\n" +
 	"\x0ecopying_shards\x18\a \x01(\rR\rcopyingShards\x12\x1a\n" +
-	"\bconsumer\x18\b \x01(\x04R\bconsumer\"k\n" +
+	"\bconsumer\x18\b \x01(\x04R\bconsumer\"\x9b\x01\n" +
 	"\vDeviceRules\x12\x16\n" +
 	"\x06schema\x18\x01 \x01(\tR\x06schema\x12%\n" +
 	"\x0ekeeps_versions\x18\x02 \x01(\bR\rkeepsVersions\x12\x1d\n" +
 	"\n" +
-	"is_adopted\x18\x03 \x01(\bR\tisAdopted\"$\n" +
+	"is_adopted\x18\x03 \x01(\bR\tisAdopted\x12.\n" +
+	"\x05table\x18\x04 \x01(\v2\x18.holdfast.v1.OwningTableR\x05table\"i\n" +
+	"\vOwningTable\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\tR\x03job\x12\x15\n" +
+	"\x06job_id\x18\x03 \x01(\tR\x05jobId\x12\x1d\n" +
+	"\n" +
+	"has_labels\x18\x04 \x01(\bR\thasLabels\"$\n" +
 	"\fIndexedPaths\x12\x14\n" +
 	"\x05paths\x18\x01 \x03(\tR\x05paths\"\xc8\x02\n" +
 	"\x06Mirror\x12,\n" +
@@ -1562,7 +1650,7 @@ func file_holdfast_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_holdfast_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_holdfast_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_holdfast_v1_types_proto_goTypes = []any{
 	(Level)(0),              // 0: holdfast.v1.Level
 	(Outcome)(0),            // 1: holdfast.v1.Outcome
@@ -1578,8 +1666,9 @@ var file_holdfast_v1_types_proto_goTypes = []any{
 	(*Consumer)(nil),        // 11: holdfast.v1.Consumer
 	(*QueueFigures)(nil),    // 12: holdfast.v1.QueueFigures
 	(*DeviceRules)(nil),     // 13: holdfast.v1.DeviceRules
-	(*IndexedPaths)(nil),    // 14: holdfast.v1.IndexedPaths
-	(*Mirror)(nil),          // 15: holdfast.v1.Mirror
+	(*OwningTable)(nil),     // 14: holdfast.v1.OwningTable
+	(*IndexedPaths)(nil),    // 15: holdfast.v1.IndexedPaths
+	(*Mirror)(nil),          // 16: holdfast.v1.Mirror
 }
 var file_holdfast_v1_types_proto_depIdxs = []int32{
 	2,  // 0: holdfast.v1.Error.reason:type_name -> holdfast.v1.Reason
@@ -1589,12 +1678,13 @@ var file_holdfast_v1_types_proto_depIdxs = []int32{
 	7,  // 4: holdfast.v1.Shard.replicas:type_name -> holdfast.v1.Replica
 	8,  // 5: holdfast.v1.Shard.units:type_name -> holdfast.v1.Units
 	12, // 6: holdfast.v1.Consumer.figures:type_name -> holdfast.v1.QueueFigures
-	3,  // 7: holdfast.v1.Mirror.role:type_name -> holdfast.v1.Mirror.Role
-	8,  // [8:8] is the sub-list for method output_type
-	8,  // [8:8] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	14, // 7: holdfast.v1.DeviceRules.table:type_name -> holdfast.v1.OwningTable
+	3,  // 8: holdfast.v1.Mirror.role:type_name -> holdfast.v1.Mirror.Role
+	9,  // [9:9] is the sub-list for method output_type
+	9,  // [9:9] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_types_proto_init() }
@@ -1609,7 +1699,7 @@ func file_holdfast_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_types_proto_rawDesc), len(file_holdfast_v1_types_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -17,6 +17,7 @@ from holdfast.v1 import mirrors_pb2 as mirrors
 from holdfast.v1 import placement_pb2 as placement
 from holdfast.v1 import recovery_pb2 as recovery
 from holdfast.v1 import rollouts_pb2 as rollouts
+from holdfast.v1 import tables_pb2 as tables
 from holdfast.v1 import tracing_pb2 as tracing
 
 if TYPE_CHECKING:
@@ -151,6 +152,9 @@ class Admin(ABC):
     rollouts_change = Change(rollouts.RolloutsChangeRequest, rollouts.RolloutsChangeResponse)
     rollouts_survey = Query(rollouts.RolloutsSurveyRequest, rollouts.RolloutsSurveyResponse)
     rollouts_step = DeduplicatedChange(rollouts.RolloutsStepRequest, rollouts.RolloutsStepResponse)
+
+    tables_claim = Change(tables.TablesClaimRequest, tables.TablesClaimResponse)
+    tables_release = Change(tables.TablesReleaseRequest, tables.TablesReleaseResponse)
 
     get_status = Query(cluster.GetStatusRequest, cluster.GetStatusResponse)
     list_jobs = Query(cluster.ListJobsRequest, cluster.ListJobsResponse)

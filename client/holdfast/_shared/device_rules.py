@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import types_pb2
 
 RULES_LEVEL: Final = 8
@@ -12,19 +13,41 @@ DELETED_MS: Final = 48 * 3600_000
 """How long the version of a deleted document is kept, which is the same as at AWS."""
 
 
+class OwningTable(NamedTuple):
+    """The fields match holdfast.v1.OwningTable."""
+
+    name: str
+    job: str
+    job_id: str
+    has_labels: bool
+
+    def refusal(self, what: str) -> HoldfastError:
+        """Returns the error for a write of something that this table owns."""
+        return error(
+            Reason.INVALID,
+            f"the namespace follows the table {self.name}, which owns {what}: change the rows instead. To"
+            f" stop following it, run `holdfast follow delete {self.job}`",
+            field="namespace",
+        )
+
+
 class DeviceRules(NamedTuple):
     """The fields match holdfast.v1.DeviceRules. Until `is_adopted`, a write must read the keys too."""
 
     schema: str = ""
     keeps_versions: bool = False
     is_adopted: bool = False
+    table: OwningTable | None = None
 
     def message(self) -> types_pb2.DeviceRules | None:
-        return types_pb2.DeviceRules(**self._asdict()) if any(self) else None
+        table = self.table and types_pb2.OwningTable(**self.table._asdict())
+        return types_pb2.DeviceRules(**self._asdict() | {"table": table}) if any(self) else None
 
     @classmethod
     def of(cls, message: types_pb2.DeviceRules) -> DeviceRules:
-        return cls(message.schema, message.keeps_versions, message.is_adopted)
+        given = message.table
+        table = OwningTable(given.name, given.job, given.job_id, given.has_labels) if given.job else None
+        return cls(message.schema, message.keeps_versions, message.is_adopted, table)
 
 
 NO_RULES: Final = DeviceRules()

@@ -1066,10 +1066,11 @@ class Job(_message.Message):
     SINCE_MS_FIELD_NUMBER: _builtins.int
     UPDATED_MS_FIELD_NUMBER: _builtins.int
     RISKS_FIELD_NUMBER: _builtins.int
+    CURRENT_MS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     kind: _builtins.str
-    """The kind of job, such as write-behind, mirror, mqtt or rollout. Empty if its definition cannot be read."""
+    """The kind of job, such as write-behind, follow, mirror, mqtt or rollout. Empty if its definition cannot be read."""
     destination: _builtins.str
     """The name of its destination in the workers' configuration. Empty if it needs none."""
     consumer: _builtins.str
@@ -1098,6 +1099,10 @@ class Job(_message.Message):
     """When its last worker began the current phase, in ms since 1970. 0 if none has."""
     updated_ms: _builtins.int
     """When its last worker last reported, in ms since 1970. 0 if none has."""
+    current_ms: _builtins.int
+    """For a job that follows a table: the time up to which all commits have arrived, in ms since 1970. 0 until its first
+    fill has ended.
+    """
     @_builtins.property
     def risks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Human-readable descriptions of how the job could store wrong database rows, as in the finding job-unsafe. Empty if
@@ -1124,10 +1129,11 @@ class Job(_message.Message):
         since_ms: _builtins.int = ...,
         updated_ms: _builtins.int = ...,
         risks: _abc.Iterable[_builtins.str] | None = ...,
+        current_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_done", b"_done", "_lag_s", b"_lag_s", "_set_aside", b"_set_aside", "_total", b"_total", "done", b"done", "lag_s", b"lag_s", "set_aside", b"set_aside", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_done", b"_done", "_lag_s", b"_lag_s", "_set_aside", b"_set_aside", "_total", b"_total", "consumer", b"consumer", "created_ms", b"created_ms", "destination", b"destination", "doing", b"doing", "done", b"done", "kind", b"kind", "lag_s", b"lag_s", "name", b"name", "namespace", b"namespace", "phase", b"phase", "problem", b"problem", "risks", b"risks", "set_aside", b"set_aside", "since_ms", b"since_ms", "total", b"total", "updated_ms", b"updated_ms", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_done", b"_done", "_lag_s", b"_lag_s", "_set_aside", b"_set_aside", "_total", b"_total", "consumer", b"consumer", "created_ms", b"created_ms", "current_ms", b"current_ms", "destination", b"destination", "doing", b"doing", "done", b"done", "kind", b"kind", "lag_s", b"lag_s", "name", b"name", "namespace", b"namespace", "phase", b"phase", "problem", b"problem", "risks", b"risks", "set_aside", b"set_aside", "since_ms", b"since_ms", "total", b"total", "updated_ms", b"updated_ms", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__done: _TypeAlias = _typing.Literal["done"]  # noqa: Y015
     _WhichOneofArgType__done: _TypeAlias = _typing.Literal["_done", b"_done"]  # noqa: Y015

@@ -97,7 +97,8 @@ class DevicesUpdateRequest(_message.Message):
     """The next three fields are for gateways that act on behalf of devices.
 
     True if the device itself sent the `desired` patch. If the patch deletes or restates a value that the device has
-    fetched, it counts only as an acknowledgement, so a rollout keeps ownership of the field.
+    fetched, it counts only as an acknowledgement, so a rollout keeps ownership of the field. In a namespace that
+    follows a table, the update succeeds without that patch.
     """
     unheard: _builtins.bool
     """True if the report is not a sign of life, for example because it may be an MQTT last will. It then does not update
@@ -184,6 +185,8 @@ class DeviceRow(_message.Message):
     DESIRED_FIELD_NUMBER: _builtins.int
     LIVE_FIELD_NUMBER: _builtins.int
     REWINDS_FIELD_NUMBER: _builtins.int
+    JOB_ID_FIELD_NUMBER: _builtins.int
+    IF_DIFFERENT_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """A number that rises with each change of the row, including its deletion and a later insert. Required."""
     desired: _builtins.str
@@ -197,6 +200,12 @@ class DeviceRow(_message.Message):
     """For a database that was restored, so that its versions went back: the row also applies if the document has exactly
     this newer version. Needs feature level 8; below it, the row is superseded.
     """
+    job_id: _builtins.str
+    """The id of the job that has read the row. A namespace that follows a table accepts only the rows of its job."""
+    if_different: _builtins.bool
+    """If true, a document that already equals the row keeps its row version, which saves the write. Nodes below feature
+    level 8 store the version anyway.
+    """
     def __init__(
         self,
         *,
@@ -204,10 +213,12 @@ class DeviceRow(_message.Message):
         desired: _builtins.str = ...,
         live: _builtins.bool = ...,
         rewinds: _builtins.int | None = ...,
+        job_id: _builtins.str = ...,
+        if_different: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rewinds", b"_rewinds", "_version", b"_version", "rewinds", b"rewinds", "version", b"version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rewinds", b"_rewinds", "_version", b"_version", "desired", b"desired", "live", b"live", "rewinds", b"rewinds", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rewinds", b"_rewinds", "_version", b"_version", "desired", b"desired", "if_different", b"if_different", "job_id", b"job_id", "live", b"live", "rewinds", b"rewinds", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rewinds: _TypeAlias = _typing.Literal["rewinds"]  # noqa: Y015
     _WhichOneofArgType__rewinds: _TypeAlias = _typing.Literal["_rewinds", b"_rewinds"]  # noqa: Y015

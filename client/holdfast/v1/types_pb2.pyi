@@ -696,26 +696,65 @@ class DeviceRules(_message.Message):
     SCHEMA_FIELD_NUMBER: _builtins.int
     KEEPS_VERSIONS_FIELD_NUMBER: _builtins.int
     IS_ADOPTED_FIELD_NUMBER: _builtins.int
+    TABLE_FIELD_NUMBER: _builtins.int
     schema: _builtins.str
     """The JSON Schema of `desired`, or empty if there is none. Devices.SetSchema changes it."""
     keeps_versions: _builtins.bool
     """Whether a document that is deleted and created again continues from its version. An MQTT bridge turns this on."""
     is_adopted: _builtins.bool
     """Whether the cluster has taken over the keys that hold these rules below level 8, in backups and in mirrors."""
+    @_builtins.property
+    def table(self) -> Global___OwningTable:
+        """The table that owns the devices' own values, if there is one. Tables.Claim sets it."""
+
     def __init__(
         self,
         *,
         schema: _builtins.str = ...,
         keeps_versions: _builtins.bool = ...,
         is_adopted: _builtins.bool = ...,
+        table: Global___OwningTable | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_adopted", b"is_adopted", "keeps_versions", b"keeps_versions", "schema", b"schema"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_adopted", b"is_adopted", "keeps_versions", b"keeps_versions", "schema", b"schema", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeviceRules: _TypeAlias = DeviceRules  # noqa: Y015
+
+@_typing.final
+class OwningTable(_message.Message):
+    """A table that a namespace follows. Only its job may change the devices' own values."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    JOB_FIELD_NUMBER: _builtins.int
+    JOB_ID_FIELD_NUMBER: _builtins.int
+    HAS_LABELS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The table's name, for messages."""
+    job: _builtins.str
+    """The name and the id of the job that follows it."""
+    job_id: _builtins.str
+    has_labels: _builtins.bool
+    """Whether it owns the devices' labels too."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        job: _builtins.str = ...,
+        job_id: _builtins.str = ...,
+        has_labels: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_labels", b"has_labels", "job", b"job", "job_id", b"job_id", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OwningTable: _TypeAlias = OwningTable  # noqa: Y015
 
 @_typing.final
 class IndexedPaths(_message.Message):

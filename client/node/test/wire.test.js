@@ -99,7 +99,7 @@ test("a write has the canonical bytes, in a frame and as a unary call", () => {
 test("a stub's request gets the namespace only where an absent one means default", () => {
   const named = (namespace) => ({ namespace, key: { namespace, key }, start: { namespace } });
   const namespaceOf = ({ namespace, key, start }) => namespace ?? (key ?? start)?.namespace;
-  for (const service of ["Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts"]) {
+  for (const service of ["Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts", "Tables"]) {
     for (const { path, requestSerialize, requestDeserialize } of Object.values(services[service].service)) {
       const filled = (namespace) => {
         const request = path.endsWith("/Wait") ? { namespace } : named(namespace);

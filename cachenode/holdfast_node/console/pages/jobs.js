@@ -48,12 +48,13 @@ function phaseBadges(job) {
 const unsafe = (risks) =>
   `It can store wrong rows: ${risks.join(". ")}. Run the command that created it again, with \`--replace\`.`;
 
-function progress({ phase, doing, done, total, setAside, problem, risks, sinceMs }) {
+function progress({ phase, doing, done, total, setAside, problem, risks, sinceMs, currentMs }) {
   // What a job has last reported is over once it is done.
   if (phase === "done") return html`<span class="muted">ended <${Time} ms=${sinceMs} /></span>`;
   const share = `${format.count(done)} of ${format.count(total)}`;
   return html`
     ${phase === "running" && doing && text(doing)}
+    ${currentMs > 0 && html`<p class="muted">all commits have arrived up to ${format.time(currentMs)}</p>`}
     ${total > 0 && html`<${Progress} label="Done" value=${done} max=${total}>${share}<//>`}
     ${setAside > 0 && html`<p class="toned tone-warn">${format.plural(setAside, "change")} set aside</p>`}
     ${problem && html`<p class="toned tone-warn"><${Message} value=${problem} /></p>`}
@@ -133,7 +134,7 @@ export function JobsPage() {
     (namespace.consumers ?? []).map((consumer) => ({ ...consumer, namespace: namespace.name })),
   );
   const noJobs = html`<${Empty} icon="jobs" title="No jobs">
-    <p>A rollout, a mirror, a bridge or write-behind starts one.</p>
+    <p>A rollout, a mirror, a bridge, a followed table or write-behind starts one.</p>
     <p>You see the jobs of the namespaces that you administer.</p>
   <//>`;
   const noWorkers = html`<${Empty} title="No workers to show">
@@ -152,7 +153,7 @@ export function JobsPage() {
       <//>`
     }
   `;
-  return html`<${Page} title="Jobs" description="Long work that workers run: write-behind, mirrors, bridges and rollouts.">
+  return html`<${Page} title="Jobs" description="Long work that workers run: followed tables, write-behind, mirrors, bridges and rollouts.">
     <${Loaded} query=${query}>${tables}<//>
     <${Consumers} query=${status} rows=${consumers} />
   <//>`;

@@ -19,7 +19,7 @@ import socket
 from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import holdfast
 import tomlkit
@@ -103,7 +103,7 @@ def add_destination(folder: Path, key: str, address: str) -> str:
         stem = "-".join(re.findall("[a-z0-9]+", last_part.lower()[:50])) or destination.type
         with safe_files.locked(folder):
             known = Config(file).bindings
-            if same := [name for name, binding in known.items() if binding == (destination, None)]:
+            if same := [name for name, binding in known.items() if binding[:2] == (destination, None)]:
                 return same[0]
             names = itertools.chain([stem], (f"{stem}-{number}" for number in itertools.count(2)))
             name = next(name for name in names if name not in known)
@@ -115,6 +115,22 @@ def add_destination(folder: Path, key: str, address: str) -> str:
     except OSError as error:
         raise CommandError(f"cannot write {file}: {error.strerror}") from None
     return name
+
+
+def permit_following(folder: Path, destination: str, namespace: str, table: str) -> None:
+    """Lets a namespace follow a table of a destination, if the worker has that. Raises CommandError."""
+    file = folder / CONFIG_FILE
+    try:
+        with safe_files.locked(folder):
+            if (binding := Config(file).bindings.get(destination)) and isinstance(
+                binding.destination, Database
+            ):
+                permitted = binding.follow | {namespace: sorted({*binding.follow.get(namespace, ()), table})}
+                document: Any = tomlkit.parse(file.read_text(encoding="utf-8"))
+                document["destinations"][destination]["follow"] = permitted
+                safe_files.replace_file(file, tomlkit.dumps(document).encode())
+    except (ConfigError, OSError) as error:
+        raise CommandError(f"cannot change {file}: {error}") from None
 
 
 def write_config(folder: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from holdfast._shared.documents import ownership
 from holdfast._shared.documents.checks import (
     check_revision,
     check_version,
@@ -36,6 +37,10 @@ class Delete(Write):
         if attempt.recorded is not None:
             self._response = attempt.answer or self._response
             return Effect.NONE
+        if (table := attempt.inputs.rules.table) is not None:
+            ownership.check_deletion(table, document.record)
+            if request.uncached or not document.key_revision:  # its row may be on the way
+                return Effect.NONE
         if request.uncached:
             return self._delete_uncached(document, attempt.inputs) if has_tombstones else Effect.NONE
         if not document.key_revision:  # a device that is not cached may have settings and a row

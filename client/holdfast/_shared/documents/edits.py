@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import copy
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 
 from holdfast._shared.documents import confirmation, intents, layers, marks, patches, rows
@@ -37,6 +38,16 @@ class Edit:
         self._reset = _reset_paths(texts) if (texts := request.reset_paths) else []
         if self._resend and not given.get("desired"):
             raise invalid("resend", "needs the desired fields that are to be sent again")
+
+    @property
+    def sections(self) -> Collection[str]:
+        return self._given
+
+    def without_settings(self) -> Edit:
+        """Returns the same edit for all sections but `desired`."""
+        rest = copy.copy(self)
+        rest._given = {name: patch for name, patch in self._given.items() if name != "desired"}
+        return rest
 
     def erased(self) -> Iterator[str]:
         """Yields the JSON Pointers that it deletes or replaces, for write-behind."""

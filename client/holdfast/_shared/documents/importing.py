@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast._shared.documents import intents, schema
+from holdfast._shared.documents import intents, ownership, schema
 from holdfast._shared.documents.checks import unfinished_upgrade
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Imported
@@ -38,6 +38,7 @@ class Import(Write):
                 result=result, version=version_after(earlier, document)
             )
             return Effect.NONE
+        ownership.check_write(attempt.inputs.rules.table, self._imported.values)
         rules = attempt.inputs.schema() if (desired := self._imported.values.get("desired", {})) else ""
         result, has_answers = self._change(document, attempt), attempt.inputs.store.has_answers
         if rules and not self._imported.is_superseded(document):

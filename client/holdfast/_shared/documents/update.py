@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from holdfast._shared.documents import marks, patches, rows, schema
+from holdfast._shared.documents import marks, ownership, patches, rows, schema
 from holdfast._shared.documents.checks import (
     check_revision,
     check_version,
@@ -71,7 +71,8 @@ class Update(Patching):
 
     def change(self, document: Document, inputs: Inputs) -> bool:
         request, row, is_initial = self.request, self._row, False
-        rules, self._has_changed = inputs.schema() if "desired" in self.texts else "", False
+        edit = self._permitted_edit(inputs)
+        rules, self._has_changed = inputs.schema() if "desired" in edit.sections else "", False
         if self._is_conditional:
             check_revision(document, [*self.texts], expected_revision(request))
             check_version(document, request)
@@ -87,18 +88,29 @@ class Update(Patching):
         if row is not None and rows.is_superseded(document.record.row_version, row.version, self._rewinds):
             response.superseded, response.row_version = True, document.record.row_version
             return False
-        self._has_changed = self._edit.apply(document, response.changes)
-        if "desired" not in self.texts:
+        self._has_changed = edit.apply(document, response.changes)
+        if "desired" not in edit.sections:
             response.desired_revision = document.revision("desired")
         is_whole_row = row is not None and bool(row.desired)
-        if row is not None:
+        is_equal = not (self._has_changed or document.must_be_stored)
+        if row is not None and not (
+            row.if_different and is_equal and document.record.HasField("row_version")
+        ):
             document.set_row_version(row.version, is_in_table=is_whole_row, has_labels="labels" in self.texts)
         if not is_whole_row:
-            document.record_intents(self._edit.erased(), is_initial=is_initial)
+            document.record_intents(edit.erased(), is_initial=is_initial)
         # A deleted row has none of the required settings.
         if rules and (not is_whole_row or document.values("desired")):
             schema.check(rules, document.values("desired"))
         return self._has_changed
+
+    def _permitted_edit(self, inputs: Inputs) -> Edit:
+        """Firmware that acknowledges through `desired` must succeed, although a table owns that section."""
+        table, edit = inputs.rules.table, self._edit
+        if table is not None and self.request.from_device:
+            edit = edit.without_settings()
+        ownership.check_write(table, edit.sections, self._row.job_id if self._row else "")
+        return edit
 
     def hear(self, document: Document) -> bool:
         if "reported" not in self.texts or self.request.unheard:

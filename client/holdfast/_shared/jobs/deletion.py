@@ -24,7 +24,7 @@ def check_deletion(namespace: str, entries: Sequence[Entry]) -> None:
     if namespace == JOBS_NAMESPACE:
         if entries:
             raise in_the_way(f"namespace {namespace} stores the job {entries[0].job.path}", entries)
-    elif unfinished := [each for each in entries if not _has_ended(each)]:
+    elif unfinished := [each for each in entries if not has_ended(each)]:
         job = unfinished[0].job
         raise in_the_way(
             f"namespace {namespace} has the {job.kind} job {job.name}, which has not ended", unfinished
@@ -53,7 +53,7 @@ def advising_if_full() -> Iterator[None]:
         raise error(full.reason, message, field=full.field) from None
 
 
-def _has_ended(entry: Entry) -> bool:
+def has_ended(entry: Entry) -> bool:
     """Returns whether a job has ended, or is damaged and so never runs.
 
     For a rollout it also checks the saved state, which shows the end a moment before the status does.
@@ -71,6 +71,6 @@ def _command(entry: Entry) -> str:
     The command needs no worker, and never discards queued changes without asking.
     """
     job, kind = entry.job, KINDS.get(entry.job.kind)
-    if kind is not None and kind.deleted_by and not _has_ended(entry):
-        return f"{kind.deleted_by} {job.namespace}"
+    if kind is not None and kind.deleted_by and not has_ended(entry):
+        return kind.deleted_by.format(namespace=job.namespace, path=job.path)
     return f"holdfast job delete {job.path}" + f" --confirm {job.name}" * (job.kind == rollouts.KIND)

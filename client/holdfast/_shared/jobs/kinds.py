@@ -13,7 +13,9 @@ class Kind(NamedTuple):
         module: The module that defines `async def work(run: Run) -> None`; see run.py.
         destination: The type of destination that its jobs need, if any.
         format: The newest version of its settings that the module understands.
-        deleted_by: The command, if any, that deletes its jobs together with their data in another cluster.
+        deleted_by: The command, if any, that deletes its jobs together with what they keep elsewhere. It is a
+            format for the job's `namespace` and `path`.
+        keeps: What they keep elsewhere, phrased to follow "has".
         consumer: A regular expression for the names of its jobs' consumers, or "" if they have none.
     """
 
@@ -21,6 +23,7 @@ class Kind(NamedTuple):
     destination: str = ""
     format: int = 1
     deleted_by: str = ""
+    keeps: str = ""
     consumer: str = ""
 
 
@@ -28,11 +31,18 @@ KINDS: Final = {
     "write-behind": Kind(
         "holdfast_worker.write_behind.job", "database", format=2, consumer=r"write-behind\..+"
     ),
+    "follow": Kind(
+        "holdfast_worker.follow.job",
+        "database",
+        deleted_by="holdfast follow delete {path}",
+        keeps="a trigger in its database",
+    ),
     "rollout": Kind("holdfast_worker.rollout.job"),
     "mirror": Kind(
         "holdfast_worker.mirror.job",
         "cluster",
-        deleted_by="holdfast mirror delete",
+        deleted_by="holdfast mirror delete {namespace}",
+        keeps="its queue in another cluster",
         consumer="mirror-.*-[0-9a-f]+",
     ),
     "mqtt": Kind("holdfast_worker.mqtt.job", "broker"),

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 
+from holdfast._shared.jobs import tables
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import GIVEN_AS, KINDS
 from holdfast._shared.jobs.records import Job, Worker
@@ -33,6 +35,11 @@ def _destination_obstacle(job: Job, worker: Worker, needed: str) -> str:
         return (
             f"does not permit namespace {job.namespace} to use destination {name!r}: add it to `namespaces`"
         )
+    if job.kind == tables.KIND and (table := job.settings.get("table")) not in offer.follow.get(
+        job.namespace, ()
+    ):
+        setting = f"follow.{json.dumps(job.namespace)} = [{json.dumps(table)[:200]}]"
+        return f"does not permit the namespace to follow this table: add `{setting}` to destination {name!r}"
     return ""
 
 

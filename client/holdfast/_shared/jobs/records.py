@@ -101,11 +101,13 @@ class Status(Struct, frozen=True, kw_only=True):
 class Offer(Struct, frozen=True, kw_only=True):
     """The public description of a worker's destination, without its address or secrets.
 
-    If `namespaces` is None, every namespace may use the destination.
+    If `namespaces` is None, every namespace may use the destination. `follow` has the tables that each
+    namespace may follow.
     """
 
     type: str
     namespaces: tuple[str, ...] | None = None
+    follow: dict[str, tuple[str, ...]] = {}
 
 
 class Worker(Struct, frozen=True, kw_only=True):

@@ -1,0 +1,1 @@
+"""The node's side of following a table. See docs/internals/following.md."""

@@ -1,0 +1,252 @@
+"""Implements the `holdfast follow` subcommands."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any, Final
+
+import click
+import msgspec
+from holdfast._admin.clients import admin_of, client_of, learn_namespace
+from holdfast._shared.jobs import entries
+from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.records import Job, now_ms
+from holdfast._shared.jobs.tables import KIND, Comparison, Order, Settings, State
+from holdfast._shared.network.endpoints import parse_endpoints
+from holdfast_worker import sql_names
+from holdfast_worker.follow import setup
+from holdfast_worker.procedures import Tracker
+
+from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, note
+from holdfast_cli.jobs import tracking
+from holdfast_cli.namespace.command import parse_creation
+from holdfast_cli.output import age_text, count_text, one_line, print_json, print_line, time_text
+from holdfast_cli.tools.dev import worker as dev_worker
+
+COMPARE_EVERY_S: Final = 24 * 3600
+_COLUMN: Final = re.compile(rf"\s*({sql_names.NAME})(?:=([^,\0]+))?(?:,(?=.)|\Z)")
+_LIKE_A_QUERY: Final = re.compile(r'(?is)[^"]*(\bselect\s|\sjoin\s|,).*')
+
+
+@dataclass(frozen=True, kw_only=True)
+class CreateOptions:
+    """The options of `holdfast follow create`."""
+
+    name: str
+    namespace: str
+    destination: str
+    table: str | None
+    query: str | None
+    key: str | None
+    prefix: str
+    devices: bool
+    columns: tuple[str, ...]
+    labels: tuple[str, ...]
+    compare_every_s: float | None
+    rate: int | None
+    install: bool
+    take_over: bool
+    replace: bool
+    no_wait: bool
+
+
+def _settings_of(asked: CreateOptions) -> Settings:
+    """Raises click.UsageError."""
+    table = asked.table or asked.name
+    if asked.query or _LIKE_A_QUERY.fullmatch(table):
+        raise click.UsageError(
+            "a job follows one table, and no query or join, because its trigger sees only that table's"
+            " changes: give --table, and choose from its columns with --column"
+        )
+    if not asked.devices and not asked.prefix:
+        raise click.UsageError(
+            "give --devices, or the --prefix of the cached keys that the table invalidates"
+        )
+    if not asked.devices and (asked.columns or asked.labels or asked.compare_every_s or asked.rate):
+        raise click.UsageError("--column, --label, --compare-every and --rate need --devices")
+    try:
+        sql_names.table_of(table)
+    except ValueError as flaw:
+        raise click.UsageError(str(flaw)) from None
+    if len(keys := _columns_of([asked.key] if asked.key else [], "desired")) > 1:
+        raise click.UsageError("--key must be one column. Add a generated column that joins these")
+    every_s = COMPARE_EVERY_S * asked.devices if asked.compare_every_s is None else asked.compare_every_s
+    return Settings(
+        table=table, key=keys[0][0] if keys else "", prefix=asked.prefix, devices=asked.devices,
+        columns=(*_columns_of(asked.columns, "desired"), *_columns_of(asked.labels, "labels")),
+        rate=asked.rate, compare_every_s=every_s,
+        order=Order(installs=asked.install, takes_over=asked.take_over),
+    )  # fmt: skip
+
+
+def _columns_of(texts: Any, section: str) -> list[tuple[str, str]]:
+    """Parses lists of COLUMN[=FIELD]. A field lies in `section`, unless it begins with a section's name."""
+    columns = []
+    for text in texts:
+        at = 0
+        while at < len(text) or not at:
+            if not (match := _COLUMN.match(text, at)):
+                raise click.UsageError(f"{text!r} is not COLUMN[=FIELD]; {sql_names.QUOTING}")
+            (name,), at = sql_names.names_of(match[1]), match.end()
+            field = match[2] or name.replace("~", "~0").replace("/", "~1")
+            is_whole = field.partition("/")[0] in ("desired", "labels")
+            columns.append((name, field if is_whole else f"{section}/{field}"))
+    return columns
+
+
+async def create(options: Options, asked: CreateOptions) -> None:
+    settings = _settings_of(asked)
+    entries.check(job := Job(namespace=asked.namespace, name=asked.name, kind=KIND))
+    destination = tracking.destination_name(options, asked.destination, "database")
+    if folder := dev_worker.folder_of(parse_endpoints(options.endpoints)):
+        dev_worker.permit_following(folder, destination, job.namespace, settings.table)
+    job = msgspec.structs.replace(job, destination=destination)
+    options.announce_cluster()
+    async with tracking.open_tracker(options, job.namespace) as tracker:
+        await _ensure_namespace(tracker, job.namespace, for_devices=settings.devices)
+        try:
+            entry = await setup.create(tracker, job, settings, replace=asked.replace, waits=not asked.no_wait)
+        except setup.MissingTriggerError as missing:
+            print_line(options, {"sql": missing.sql}, missing.sql.rstrip("\n"))
+            raise
+        await _end_with_comparison(options, tracker, entry, waits=not asked.no_wait)
+
+
+async def _ensure_namespace(tracker: Tracker, name: str, *, for_devices: bool) -> None:
+    if await tracker.jobs.home_of(name) is None:
+        if not for_devices:
+            raise CommandError(f"there is no namespace {name}: create it, or name the cache's with -n")
+        await admin_of(tracker.client).create_namespace(
+            parse_creation([name, "--hashed", "--noevict", "--shards", "auto"])
+        )
+        await learn_namespace(tracker.client, name)
+        note(f"namespace {name} is created")
+
+
+async def compare(
+    options: Options, name: str, *, install: bool, take_over: bool, confirm: str | None, no_wait: bool
+) -> None:
+    async with tracking.open_tracker(options) as tracker:
+        job = (await tracker.find(name, kind=KIND)).job
+        if confirm not in (None, job.name, job.path):
+            raise click.UsageError(f"{confirm!r} is not {job.name!r}: nothing was changed")
+        options.announce_cluster()
+        order = Order(installs=install, takes_over=take_over, confirms=confirm is not None)
+        await _end_with_comparison(
+            options, tracker, await setup.give_order(tracker, job, order), waits=not no_wait
+        )
+
+
+async def _end_with_comparison(options: Options, tracker: Tracker, entry: Entry, *, waits: bool) -> None:
+    job, settings = entry.job, setup.settings_of(entry.job)
+    if not waits:
+        print_line(options, _fields(entry, "", State()), f"job {job.path} is {entry.phase}")
+        return
+    state = await setup.compared(tracker, job, lambda it: _comparison_text(it.comparison, settings))
+    outcome = _comparison_text(state.last_comparison, settings)
+    print_line(
+        options, _fields(entry, "", state), one_line(f"job {job.path} follows {settings.table}: {outcome}")
+    )
+    if state.refused:
+        note(f"{count_text(state.refused, 'row')} cannot be stored: see `holdfast follow status {job.path}`")
+        click.get_current_context().exit(EXIT_ERROR)
+
+
+async def status(options: Options, name: str, *, only_sql: bool) -> None:
+    async with tracking.open_tracker(options) as tracker:
+        entry = await tracker.find(name, kind=KIND)
+        problem, state = await tracker.problem_of(entry), await setup.state_of(tracker, entry.job)
+    if only_sql:
+        if not state.install_sql:
+            raise CommandError(f"job {entry.job.path} has not found its trigger missing")
+        print_line(options, {"sql": state.install_sql}, state.install_sql.rstrip("\n"))
+        return
+    fields, settings = _fields(entry, problem, state), setup.settings_of(entry.job)
+    if options.is_json:
+        print_json(fields)
+        return
+    running, last, current_ms = state.comparison, state.last_comparison, state.current_ms
+    age = age_text(max(0, now_ms() - current_ms) / 1000)
+    lines = {
+        "job": entry.job.path,
+        "table": settings.table,
+        "phase": entry.phase,
+        "problem": fields["problem"],
+        "current": f"up to {time_text(current_ms)}, {age} ago" if current_ms else "not yet",
+        "backlog": count_text(state.backlog, "change") if entry.phase == "running" else "not known",
+        "columns": ", ".join(f"{column}={field}" for column, field in fields["fields"].items()),
+        "comparing": running and f"{_comparison_text(running, settings)}, because {running.reason}",
+        "compared": last and f"{time_text(last.ended_ms)}: {_comparison_text(last, settings)}",
+        "refused": state.refused and count_text(state.refused, "row"),
+    }
+    for label, text in (
+        *lines.items(),
+        *(("", f"{key}: {why}") for key, why in fields["refused_rows"].items()),
+    ):
+        if text:
+            click.echo(f"{label:<10} {one_line(str(text))}")
+
+
+def _fields(entry: Entry, problem: str, state: State) -> dict[str, Any]:
+    details = entry.progress.details if entry.progress else {}
+    is_running = entry.phase == "running"
+    return tracking.fields_of(entry, problem or (details.get("problem", "") if is_running else "")) | {
+        "current_ms": state.current_ms or None,
+        "backlog": state.backlog if is_running else None,
+        "fields": details.get("fields", {}),
+        "refused": state.refused,
+        "refused_rows": details.get("refused", {}) if state.refused else {},
+        "comparison": _comparison_fields(state.comparison),
+        "last_comparison": _comparison_fields(state.last_comparison),
+    }
+
+
+def _comparison_fields(comparison: Comparison | None) -> dict[str, Any] | None:
+    names = ("reason", "rows", "repaired", "gone", "ended_ms")
+    return {name: getattr(comparison, name) for name in names} if comparison else None
+
+
+def _comparison_text(comparison: Comparison | None, settings: Settings) -> str:
+    if comparison is None:
+        return ""
+    if not settings.devices:
+        return f"{count_text(comparison.repaired, 'cached key')} invalidated"
+    if comparison.step == "count":
+        return f"{count_text(comparison.devices, 'device')} checked for a row"
+    stored = f"{count_text(comparison.rows, 'row')} compared, {comparison.repaired} stored"
+    return stored + f", {count_text(comparison.gone, 'device')} without a row deleted" * bool(comparison.gone)
+
+
+async def wait(options: Options, name: str, wait_s: float) -> None:
+    async with tracking.open_tracker(options) as tracker:
+        path = name if "/" in name else (await tracker.find(name, kind=KIND)).job.path
+        namespace, _, name = path.partition("/")
+        current_ms = await client_of(tracker.client, namespace).wait_for_table(name, timeout_s=wait_s)
+    text = f"all commits up to {time_text(current_ms)} have arrived"
+    print_line(options, {"namespace": namespace, "name": name, "current_ms": current_ms}, text)
+
+
+async def delete(options: Options, name: str, *, uninstall: bool) -> None:
+    """A restored namespace can have an owner without a job, so the job need not exist."""
+    async with tracking.open_tracker(options) as tracker:
+        namespace, _, short = name.rpartition("/")
+        entry, sql = await tracker.jobs.get(namespace, short) if namespace else None, ""
+        if entry or uninstall or not namespace:
+            entry = await tracker.find(name, kind=KIND)
+            namespace, sql = (
+                entry.job.namespace,
+                str((await tracker.jobs.state(entry.job)).get("removal_sql", "")),
+            )
+        options.announce_cluster()
+        if entry and uninstall and entry.phase != "done":
+            await setup.uninstall(tracker, entry.job)
+        if not await setup.delete(tracker, namespace, short):
+            raise CommandError(f"namespace {namespace} has no job {short} that follows a table")
+    sql = "" if uninstall else sql
+    document = {"namespace": namespace, "name": short, "deleted": True, "sql": sql or None}
+    if sql:
+        note(
+            f"job {namespace}/{short} is deleted. Unless another cluster follows it now, remove the trigger:"
+        )
+    print_line(options, document, sql.rstrip("\n") or f"job {namespace}/{short} is deleted")

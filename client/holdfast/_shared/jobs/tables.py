@@ -1,0 +1,116 @@
+"""The settings and the state of a job that follows a table. See docs/internals/following.md."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from holdfast._shared.device_prefixes import DELETED_PREFIX
+
+KIND: Final = "follow"
+MARKER_KEY: Final = DELETED_PREFIX + b"\xfftable"
+"""A key whose revision tells the job that its namespace was neither emptied nor restored.
+
+It uses this prefix because programs already skip it.
+"""
+
+# Checked when a record is decoded, because any administrator of a namespace can write one.
+Count = Annotated[int, Meta(ge=0, le=1 << 53)]
+
+
+class Order(Struct, frozen=True, kw_only=True):
+    """An operator's request, which the job carries out once. Each begins a comparison, unless it uninstalls.
+
+    Attributes:
+        incarnation: That of the cluster where it was given. A restored copy of the job ignores it.
+        installs: Whether to create the trigger if it is missing.
+        takes_over: Whether to take the notes even if the database records another reader.
+        confirms: Whether the comparison may delete any number of devices.
+    """
+
+    id: str = ""
+    incarnation: int = 0
+    installs: bool = False
+    uninstalls: bool = False
+    takes_over: bool = False
+    confirms: bool = False
+
+
+class Settings(Struct, frozen=True, kw_only=True):
+    """The options of `holdfast follow create`.
+
+    Attributes:
+        table: The table as the user has spelled it, which is how a worker must permit it.
+        key: The key column, or "" for the primary key.
+        columns: Pairs of a column and its field. If none is a setting, all other columns are.
+        rate: The most rows that a comparison reads in a second, or None for the default.
+        compare_every_s: The time between comparisons, or 0 for none.
+    """
+
+    table: str
+    key: str = ""
+    prefix: str = ""
+    devices: bool = False
+    columns: tuple[tuple[str, str], ...] = ()
+    rate: Annotated[int, Meta(ge=1)] | None = None
+    compare_every_s: float = 0
+    order: Order = Order()
+
+
+class Comparison(Struct, kw_only=True):
+    """One pass over the documents and the table.
+
+    Attributes:
+        is_needed: Whether changes may have been missed, so that the job is not current until it has ended.
+        step: It counts the devices whose rows are gone, removes them, and then stores the rows.
+        after: Where the step continues, or None at its start.
+        devices: The documents that had a row.
+        gone: Those of them whose rows are gone.
+        repaired: The rows whose documents were different or missing.
+    """
+
+    reason: str
+    is_needed: bool
+    is_confirmed: bool = False
+    step: Literal["count", "remove", "rows"] = "count"
+    after: str | None = None
+    devices: Count = 0
+    gone: Count = 0
+    rows: Count = 0
+    repaired: Count = 0
+    ended_ms: Count = 0
+
+
+class State(Struct, kw_only=True):
+    """What the job has saved.
+
+    Attributes:
+        version: The row version of its latest page.
+        serial: The number of this save.
+        proven: The number of a save before which all commits have arrived, except those of refused rows.
+        current_ms: The time up to which all commits have arrived, or 0 before the first fill has ended.
+        backlog: About how many notes wait in the database.
+        refused: The number of rows that the cluster refuses.
+        basis: What must stay the same for the notes to be complete, by the reason that a change gives.
+        order: The id of the latest order that it has carried out.
+        install_sql: What creates the trigger, while that is missing.
+        removal_sql: What removes it.
+    """
+
+    version: int = 0
+    serial: Count = 0
+    proven: Count = 0
+    current_ms: Count = 0
+    backlog: Count = 0
+    refused: Count = 0
+    basis: dict[str, str] = {}
+    order: str = ""
+    comparison: Comparison | None = None
+    last_comparison: Comparison | None = None
+    install_sql: str = ""
+    removal_sql: str = ""
+
+    @property
+    def has_gap(self) -> bool:
+        return self.comparison is not None and self.comparison.is_needed

@@ -1,0 +1,79 @@
+"""Compares the documents with the table, one page at a time, and repairs what differs. The first fill is one.
+
+Invariant: no device is deleted for a missing row before all missing rows have been counted.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from holdfast._shared.jobs.records import Job, now_ms
+from holdfast._shared.jobs.tables import Comparison
+
+from holdfast_worker.follow.pages import Pages
+from holdfast_worker.follow.targets import Devices, Keys
+from holdfast_worker.run import StoppedError
+
+SCAN_KEYS: Final = 1000
+GONE_MIN: Final = 10
+"""Deleting up to this many devices needs no confirmation, unless they are most of the fleet."""
+
+
+async def advance(pages: Pages, comparison: Comparison, job: Job, limit: int) -> int:
+    """Compares up to `limit` rows or documents, and returns how many. The caller saves the state."""
+    if isinstance(target := pages.target, Keys):  # nobody knows how the application makes a value of a row
+        comparison.repaired = await target.clear()
+        _end(pages, comparison)
+        return 0
+    if comparison.step == "rows":
+        return await _store_rows(pages, comparison, min(limit, pages.size))
+    count = await _find_gone(pages, target, comparison, min(limit, SCAN_KEYS))
+    if comparison.after is None and comparison.step == "count" and comparison.gone:
+        await _check_is_plausible(pages, comparison, job)
+        comparison.step = "remove"
+    elif comparison.after is None:
+        comparison.step = "rows"
+    return count
+
+
+async def _find_gone(pages: Pages, devices: Devices, comparison: Comparison, limit: int) -> int:
+    keys, count, after = await devices.with_rows(comparison.after, limit)
+    gone = await pages.call(partial(pages.table.gone, keys)) if keys else []
+    if comparison.step == "count":
+        comparison.devices += len(keys)
+        comparison.gone += len(gone)
+    elif gone:
+        await pages.carry(partial(pages.table.of_keys, gone, set(gone)))
+    comparison.after = after
+    return count
+
+
+async def _check_is_plausible(pages: Pages, comparison: Comparison, job: Job) -> None:
+    gone, devices = comparison.gone, comparison.devices
+    if gone > min(devices // 2, max(GONE_MIN, devices // 10)) and not comparison.is_confirmed:
+        pages.state.comparison = Comparison(reason=comparison.reason, is_needed=True)
+        await pages.save()
+        raise StoppedError(
+            f"the rows of {gone} of {devices} devices are gone without a DELETE, as after a TRUNCATE or in"
+            " the wrong database. The devices keep their settings. Bring the rows back and run `holdfast job"
+            f" resume {job.path}`, or delete those settings with `holdfast follow compare {job.path}"
+            f" --confirm {job.name}`"
+        )
+
+
+async def _store_rows(pages: Pages, comparison: Comparison, limit: int) -> int:
+    read = partial(pages.table.following, comparison.after, limit)
+    page, stored = await pages.carry(read, is_routine=not comparison.is_needed)
+    comparison.rows += len(page.keys)
+    comparison.repaired += sum(key not in page.noted for key in stored.changed)
+    if len(page.keys) < limit:
+        _end(pages, comparison)
+    else:
+        comparison.after = page.keys[-1]
+    return len(page.keys)
+
+
+def _end(pages: Pages, comparison: Comparison) -> None:
+    comparison.after, comparison.ended_ms = None, now_ms()
+    pages.state.comparison, pages.state.last_comparison = None, comparison

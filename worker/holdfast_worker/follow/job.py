@@ -1,0 +1,128 @@
+"""Runs a job that follows a table, in rounds: each carries over the waiting notes, and compares a little.
+
+Invariant: the job is current up to the start of a round only if the round has answered every note that was
+committed by then, while no comparison was needed and no row was refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from functools import partial
+from typing import Final
+
+from holdfast._shared.jobs.records import now_ms
+from holdfast._shared.jobs.tables import Comparison, Settings
+
+from holdfast_worker.connections import Unusable
+from holdfast_worker.destinations import Database
+from holdfast_worker.follow import comparing
+from holdfast_worker.follow.opening import EMPTIED, Opening, marker_of
+from holdfast_worker.follow.pages import Pages
+from holdfast_worker.follow.table import Changed
+from holdfast_worker.run import RetryError, Run
+
+BUSY_PAUSE_S, IDLE_PAUSE_S = 0.04, 0.25
+BUSY_S: Final = 2.0
+"""How long after a change the rounds follow each other closely."""
+RETRY_S: Final = 1.0
+"""The time between two attempts to store refused rows."""
+ROUTINE_RATE: Final = 2000
+"""The default pace of a comparison that nothing waits for, in rows per second. A needed one has no limit."""
+CALL_TIMEOUT_S: Final = 30.0
+
+
+async def work(run: Run) -> None:
+    """Runs one attempt of the job, under the contract in run.py."""
+    assert isinstance(run.destination, Database), "checked by kinds.py"
+    settings, run.client.timeout_s = run.settings(Settings), max(run.client.timeout_s, CALL_TIMEOUT_S)
+    while True:
+        try:
+            pages = Pages(run, run.destination.url, settings)
+            try:
+                if not await Opening(run, settings, pages).open():
+                    return
+                await Rounds(run, settings, pages).run()
+            finally:
+                await pages.close()
+        except Unusable as error:
+            raise RetryError(str(error)) from None
+        except Changed:
+            await asyncio.sleep(BUSY_PAUSE_S)
+
+
+class Rounds:
+    def __init__(self, run: Run, settings: Settings, pages: Pages) -> None:
+        self._run, self._settings, self._pages = run, settings, pages
+        self._table, self._state = pages.table, pages.state
+        self._changed_at = self._retried_at = self._compare_at = -math.inf
+        self._refusals: dict[str, str] = {}
+
+    async def run(self) -> None:
+        """Ends only by an exception."""
+        while True:
+            began = time.monotonic()
+            await self._round()
+            pause_s = BUSY_PAUSE_S if began < self._changed_at + BUSY_S else IDLE_PAUSE_S
+            wake_at = min(began + pause_s, self._compare_at if self._state.comparison else math.inf)
+            await asyncio.sleep(max(0, wake_at - time.monotonic()))
+
+    async def _round(self) -> None:
+        table, state = self._table, self._state
+        serial, began_ms = state.serial, now_ms()
+        if await marker_of(self._run, self._settings) != state.basis[EMPTIED]:
+            raise Changed
+        await self._pages.call(table.look)
+        await self._answer_notes(table.newest)
+        await self._compare()
+        has_retried = await self._retry_refused()
+        if not state.has_gap and (has_retried or not table.refused):
+            state.proven = serial
+            state.current_ms = state.current_ms if table.refused else began_ms
+        await self._pages.save()
+        self._report()
+
+    async def _answer_notes(self, until: int) -> None:
+        """Every round begins with the oldest note, because ids are not committed in their order."""
+        after = 0
+        while after < until:
+            page, _ = await self._pages.carry(partial(self._table.noted, after, until, self._pages.size))
+            after, self._changed_at = page.notes[-1] if page.notes else until, time.monotonic()
+            self._run.count(len(page.keys))
+            self._report()
+
+    async def _retry_refused(self) -> bool:
+        """The namespace's schema may have changed. Returns whether it was time for another attempt."""
+        if not self._table.refused:
+            self._refusals = {}
+        elif time.monotonic() >= self._retried_at + RETRY_S:
+            _, stored = await self._pages.carry(self._table.oldest_refused)
+            self._refusals, self._retried_at = stored.refusals, time.monotonic()
+            return True
+        return False
+
+    async def _compare(self) -> None:
+        state, settings, began = self._state, self._settings, time.monotonic()
+        last, every_ms = state.last_comparison, 1000 * settings.compare_every_s
+        if state.comparison is None and last and every_ms and now_ms() >= last.ended_ms + every_ms:
+            state.comparison = Comparison(reason="its interval has passed", is_needed=False)
+        if state.comparison is not None and began >= self._compare_at:
+            rate = settings.rate or (math.inf if state.has_gap else ROUTINE_RATE)
+            limit = math.ceil(min(rate * IDLE_PAUSE_S, self._pages.size))
+            count = await comparing.advance(self._pages, state.comparison, self._run.job, limit)
+            self._compare_at = began + count / rate
+
+    def _report(self) -> None:
+        state, table = self._state, self._table
+        doing, comparison = f"following {self._settings.table}", state.comparison
+        if comparison is not None:
+            doing = f"comparing {self._settings.table}, because {comparison.reason}"
+        details = {
+            "fields": table.mapping.fields, "problem": table.layout.weakness,
+            "refused": {key[:200]: reason for key, reason in self._refusals.items()},
+        }  # fmt: skip
+        lag_s = round((now_ms() - state.current_ms) / 1000, 1) if state.current_ms else None
+        self._run.report(
+            doing=doing, done=comparison.rows if comparison else None, lag_s=lag_s, details=details
+        )

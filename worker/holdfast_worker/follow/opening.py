@@ -1,0 +1,127 @@
+"""Begins an attempt: carries out the operator's order, becomes the notes' reader, and looks for gaps.
+
+Invariants:
+- The database's schema changes only by an order.
+- Notes are read only by the job that the database records, or after an order to take them over.
+- A gap is saved before the evidence for it is overwritten.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from functools import partial
+from typing import Final
+
+from holdfast._admin.clients import admin_of, connected_cluster
+from holdfast._shared.jobs.tables import MARKER_KEY, Comparison, Order, Settings
+from holdfast.errors import ConditionFailedError
+from holdfast.v1.tables_pb2 import TablesClaimRequest
+
+from holdfast_worker.follow.pages import Pages
+from holdfast_worker.follow.table import Reader
+from holdfast_worker.follow.targets import Keys
+from holdfast_worker.run import RetryError, Run, StoppedError
+
+EMPTIED: Final = "the namespace was emptied or restored"
+
+
+class Opening:
+    def __init__(self, run: Run, settings: Settings, pages: Pages) -> None:
+        self._run, self._settings, self._pages = run, settings, pages
+        self._table, self._state = pages.table, pages.state
+
+    async def open(self) -> bool:
+        """Returns False if the job has removed its trigger, and so is done."""
+        pages, table, state = self._pages, self._table, self._state
+        cluster, order = await connected_cluster(self._run.client), self._settings.order
+        if order.id == state.order or order.incarnation != cluster.incarnation:
+            order = Order()
+        me = f"job {self._run.job.path} of cluster {cluster.id}, incarnation {cluster.incarnation}"
+        await pages.call(table.find_reader)
+        if table.reader is not None and table.reader.job != me and not order.takes_over:
+            raise self._needs_handover(f"the table's notes belong to {table.reader.job[:200]}")
+        if order.uninstalls:
+            await pages.call(table.uninstall)
+            return False
+        await self._ensure_trigger(order)
+        if table.reader is None and state.basis and not (order.takes_over or order.installs):
+            raise self._needs_handover("the database has no record of this job, so it may be another one")
+        await self._plan_comparison(order, me)
+        await pages.save()
+        await pages.call(partial(table.adopt, Reader(me, state.version)))
+        state.order = order.id or state.order
+        return True
+
+    def _needs_handover(self, why: str) -> StoppedError:
+        path = self._run.job.path
+        command = (
+            f"run `holdfast follow compare {path} --take-over`" if self._state.basis else "add --take-over"
+        )
+        return StoppedError(f"{why}. If this job is to read them from now on, {command}")
+
+    async def _ensure_trigger(self, order: Order) -> None:
+        pages, table, state = self._pages, self._table, self._state
+        install_sql = await pages.call(table.inspect)
+        if install_sql and order.installs:
+            await self._claim()  # a job that is refused must leave no trigger behind
+            await pages.call(table.install)
+            install_sql = await pages.call(table.inspect)
+        is_news = install_sql != state.install_sql
+        state.install_sql, state.removal_sql = install_sql, table.removal_sql
+        if install_sql:
+            if is_news:
+                await pages.save()
+            path = self._run.job.path
+            raise RetryError(
+                f"the trigger on table {self._settings.table} is missing or disabled. Run the SQL of"
+                f" `holdfast follow status {path} --sql`, or `holdfast follow compare {path} --install`"
+            )
+
+    async def _claim(self) -> None:
+        job = self._run.job
+        if isinstance(self._pages.target, Keys):
+            await self._pages.target.check()
+        request = TablesClaimRequest(
+            namespace=job.namespace, name=job.name, job_id=job.id, has_labels=self._table.mapping.has_labels
+        )
+        await admin_of(self._run.client).tables_claim(request)
+
+    async def _plan_comparison(self, order: Order, me: str) -> None:
+        table, state = self._table, self._state
+        basis = {
+            "the job was handed over": _digest(me),
+            "the columns have changed": _digest(table.mapping.fingerprint),
+            "the table or its trigger has changed": _digest(table.layout.fingerprint),
+            EMPTIED: await self._ensure_marker(),
+        }
+        gaps = [reason for reason, value in basis.items() if state.basis.get(reason) != value]
+        version = table.reader.version if table.reader and table.reader.job == me else -1
+        if version not in (state.version, state.version + 1):  # the save of the latest page may have failed
+            gaps.append("the database or the cluster was restored")
+        if gaps:
+            await self._claim()
+            state.comparison = Comparison(reason=gaps[0] if state.basis else "the job is new", is_needed=True)
+        elif order.id:
+            reason = state.comparison.reason if state.comparison and state.has_gap else "it was asked to"
+            state.comparison = Comparison(reason=reason, is_needed=state.has_gap)
+        if order.confirms and state.comparison:
+            state.comparison.is_confirmed = True
+        state.basis, state.version = basis, max(state.version, table.reader.version if table.reader else 0)
+
+    async def _ensure_marker(self) -> str:
+        if self._settings.devices and await marker_of(self._run, self._settings) == "0":
+            with contextlib.suppress(ConditionFailedError):
+                await self._run.client.put(MARKER_KEY, b"", if_absent=True)
+        if (marker := await marker_of(self._run, self._settings)) == "0":
+            raise RetryError("the namespace is being emptied")
+        return marker
+
+
+async def marker_of(run: Run, settings: Settings) -> str:
+    """Returns the revision of the namespace's marker. Cached keys need none, because they may be lost."""
+    return str((await run.client.get(MARKER_KEY)).revision) if settings.devices else ""
+
+
+def _digest(text: str) -> str:
+    return hashlib.blake2s(text.encode(), digest_size=8).hexdigest()

@@ -1,0 +1,226 @@
+"""Following a table of PostgreSQL 12 or later. Everything that the job adds lies in a schema of its own."""
+# ruff: noqa: S608 - names are quoted
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+import sqlalchemy as sql
+from holdfast._shared.documents.patches import BYTES_MAX
+from holdfast._shared.jobs.records import Job
+from holdfast._shared.jobs.tables import Settings
+
+from holdfast_worker.connections import Unusable, postgresql_engine
+from holdfast_worker.follow.dialect import PARAMETER, Column, Dialect, Layout, Query, not_a_table, quoted
+from holdfast_worker.run import StoppedError
+
+CELL_CHARS_MAX: Final = 4 * BYTES_MAX
+"""The length at which the database cuts a cell off. No document could hold it, even without its spaces."""
+# Without row_security, a query fails rather than leave rows out. The last three fix the text of values.
+_BEGIN: Final = """
+    BEGIN ISOLATION LEVEL READ COMMITTED;
+    SET LOCAL application_name = 'holdfast follow';
+    SET LOCAL lock_timeout = '2s';
+    SET LOCAL statement_timeout = '20s';
+    SET LOCAL idle_in_transaction_session_timeout = '5s';
+    SET LOCAL jit = off;
+    SET LOCAL row_security = off;
+    SET LOCAL TimeZone = UTC;
+    SET LOCAL IntervalStyle = iso_8601;
+    SET LOCAL extra_float_digits = 3
+"""
+# A TRUNCATE changes relfilenode. A trigger's xmin changes even if one transaction disables and enables it.
+_LAYOUT: Final = f"""
+    SELECT nspname, relname, relkind, pg_is_in_recovery(), row_security_active(c.oid),
+        relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid),
+        (SELECT json_agg(json_build_array(
+            attname, format_type(coalesce(nullif(typbasetype, 0), atttypid), -1), attnum, a.xmin,
+            EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p'
+                AND attnum = ANY(conkey)),
+            EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique AND indisvalid
+                AND indpred IS NULL AND indnkeyatts = 1 AND indkey[0] = attnum)) ORDER BY attnum)
+        FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid
+        WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
+        (WITH RECURSIVE parts(id) AS (
+            SELECT c.oid UNION SELECT inhrelid FROM pg_inherits, parts WHERE inhparent = id)
+        SELECT json_agg(json_build_array(tgenabled, encode(tgargs, 'hex'), p.oid, relfilenode, t.xmin,
+            (SELECT xmin FROM pg_proc WHERE oid = tgfoid)) ORDER BY p.oid)
+        FROM parts JOIN pg_class p ON p.oid = id
+            LEFT JOIN pg_trigger t ON tgrelid = id AND tgname = {PARAMETER} AND tgtype = 29),
+        (SELECT relfilenode FROM pg_class WHERE oid = to_regclass({PARAMETER}))
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass({PARAMETER})
+"""
+# The handler keeps the application's writes working after the key column was renamed or changed its type. It
+# writes nothing, so it costs no transaction id.
+_FUNCTION: Final = """
+DECLARE
+    old_key text;
+    new_key text;
+BEGIN
+    BEGIN
+        old_key := CAST(OLD.{key} AS text);
+        new_key := CAST(NEW.{key} AS text);
+    EXCEPTION WHEN undefined_column OR datatype_mismatch THEN
+        old_key := to_jsonb(OLD) ->> {name};
+        new_key := to_jsonb(NEW) ->> {name};
+    END;
+    IF old_key IS DISTINCT FROM new_key AND old_key IS NOT NULL THEN
+        INSERT INTO {notes} (key, is_deleted) VALUES (old_key, true);
+    END IF;
+    IF new_key IS NOT NULL THEN
+        INSERT INTO {notes} (key, is_deleted) VALUES (new_key, false);
+    END IF;
+    RETURN NULL;
+END
+"""
+_INSTALLATION: Final = """
+CREATE SCHEMA IF NOT EXISTS {own};
+CREATE TABLE IF NOT EXISTS {own}.notes (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, key text NOT NULL, is_deleted boolean NOT NULL
+) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, vacuum_truncate = off);
+CREATE TABLE IF NOT EXISTS {own}.refused (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, key text NOT NULL, reason text NOT NULL
+);
+CREATE INDEX IF NOT EXISTS refused_key ON {own}.refused USING hash (key);
+CREATE TABLE IF NOT EXISTS {own}.reader (id int PRIMARY KEY, job text NOT NULL, version text NOT NULL);
+CREATE OR REPLACE FUNCTION {own}.note() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {body};
+REVOKE ALL ON SCHEMA {own} FROM PUBLIC;
+REVOKE ALL ON FUNCTION {own}.note() FROM PUBLIC;
+GRANT USAGE ON SCHEMA {own} TO {role};
+GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {own} TO {role};
+DROP TRIGGER IF EXISTS {own} ON {table};
+-- The condition is always true. It keeps the notes from being dropped without the trigger.
+CREATE TRIGGER {own} AFTER INSERT OR UPDATE OR DELETE ON {table} FOR EACH ROW
+WHEN ({notes}::regclass IS NOT NULL) EXECUTE FUNCTION {own}.note({name});
+ALTER TABLE {table} ENABLE ALWAYS TRIGGER {own}
+""".strip().split(";\n")
+_INTEGERS: Final = ("smallint", "integer", "bigint")
+_TEXTS: Final = ("text", "character varying", "citext")
+_NATIVE: Final = (*_INTEGERS, "boolean", "real", "double precision", "numeric", "bpchar")
+_KEY_FORMS: Final = {
+    **dict.fromkeys(_INTEGERS, re.compile(r"-?[0-9]{1,19}")),
+    **dict.fromkeys((*_TEXTS, "bpchar"), re.compile(r"[^\0]*")),
+    "numeric": re.compile(r"-?[0-9]+(\.[0-9]+)?"),
+    "uuid": re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"),
+    "macaddr": re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}"),
+    "macaddr8": re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){7}"),
+}
+"""The types whose text depends on no setting of a session, with the form of that text."""
+
+
+class Postgresql(Dialect):
+    def __init__(self, url: sql.URL, job: Job, settings: Settings) -> None:
+        super().__init__(job, settings)
+        self._engine = postgresql_engine(url)
+        self.errors = (self._engine.dialect.loaded_dbapi.Error, sql.exc.DBAPIError)
+        self._own = quoted(self.stem)
+        self.notes, self.refused, self.reader = (f"{self._own}.{it}" for it in ("notes", "refused", "reader"))
+
+    def connect(self) -> Any:
+        (pooled := self._engine.raw_connection()).detach()
+        connection: Any = pooled.dbapi_connection
+        connection.autocommit = True
+        return connection
+
+    def run(self, connection: Any, statement: str, parameters: Sequence[Any]) -> Any:
+        if parameters:
+            statement = statement.replace("%", "%%").replace(PARAMETER, "%s")
+        return connection.execute(statement, parameters or None)
+
+    def begin(self, query: Query, *, writes: bool) -> None:  # noqa: ARG002
+        query(_BEGIN)
+
+    def cause(self, error: Any) -> str:
+        error = getattr(error, "orig", error)
+        if self.is_lock(error):
+            return "another transaction keeps a table locked"
+        return error.diag.message_primary or " ".join(str(error).split())
+
+    def is_lock(self, error: Any) -> bool:
+        return error.sqlstate in ("55P03", "40P01")  # a lock timeout, or a deadlock
+
+    def exists(self, query: Query) -> bool:
+        return bool(query(f"SELECT to_regclass({PARAMETER}) IS NOT NULL", self.reader)[0][0])
+
+    def layout(self, query: Query) -> Layout:
+        label, name = self._settings.table, ".".join(map(quoted, filter(None, (self._schema, self._table))))
+        found = query(_LAYOUT, self.stem, self.notes, name)
+        if not (found := found or query(_LAYOUT, self.stem, self.notes, name.lower())):
+            raise Unusable(f"the database has no table {label}")
+        schema, table, kind, is_standby, has_policies, has_heirs, described, parts, notes = found[0]
+        if is_standby:
+            raise Unusable("the database is a standby, which may be behind: give the worker the primary")
+        if kind not in "rp":
+            raise not_a_table(label)
+        if has_heirs:
+            raise StoppedError(f"other tables inherit from {label}, and its trigger would miss their rows")
+        if has_policies and self._settings.devices:
+            why = f"row-level security can hide rows of {label}, whose devices would count as deleted"
+            raise StoppedError(f"{why}: give the worker's role BYPASSRLS, and resume the job")
+        columns = tuple(_column_of(*each) for each in described)
+        if (key := self._key_among(columns)).type.rpartition(".")[2] not in _KEY_FORMS:
+            advice = "name a --key of text, integer, numeric, uuid or macaddr"
+            raise StoppedError(f"column {key.name} has the type {key.type}, which names no key: {advice}")
+        argument = (key.name + "\0").encode().hex()
+        has_trigger = notes is not None and all(it[0] in ("O", "A") and it[1] == argument for it in parts)
+        table, weakness = f"{quoted(schema)}.{quoted(table)}", ""
+        if any(it[0] == "O" for it in parts):
+            advice = f"ALTER TABLE {table} ENABLE ALWAYS TRIGGER {self._own}"
+            weakness = f"its trigger misses replication and sessions in the role replica: run {advice}"
+        key_version = described[columns.index(key)][3]
+        return Layout(table, key, columns, has_trigger, repr((parts, notes, key_version)), weakness)
+
+    def installation(self, query: Query, layout: Layout) -> list[str]:
+        key, name, role = (
+            quoted(layout.key.name),
+            _literal(layout.key.name),
+            query("SELECT current_user")[0][0],
+        )
+        body = _FUNCTION.format(key=key, name=name, notes=self.notes)
+        quote = next(tag for size in range(64) if (tag := f"${'f' * size}$") not in body)
+        statements = [*_INSTALLATION, *["GRANT SELECT ON {table} TO {role}"] * self._settings.devices]
+        names = {"own": self._own, "table": layout.table, "role": quoted(role), "notes": _literal(self.notes)}
+        return [each.format(**names, body=quote + body + quote, name=name) for each in statements]
+
+    def removal(self) -> list[str]:
+        return [f"DROP SCHEMA IF EXISTS {self._own} CASCADE"]
+
+    def one_of(self, value_type: str) -> str:
+        return f"= ANY(CAST(CAST({PARAMETER} AS text[]) AS {_widest(value_type)}[]))"
+
+    def given(self, value_type: str) -> str:
+        return f"CAST(CAST({PARAMETER} AS text) AS {_widest(value_type)})"
+
+    def may_be_key(self, text: str, value_type: str) -> bool:
+        has_form = bool(_KEY_FORMS[value_type.rpartition(".")[2]].fullmatch(text))
+        return has_form and (value_type not in _INTEGERS or -(2**63) <= int(text) < 2**63)
+
+
+def _widest(value_type: str) -> str:
+    return "bigint" if value_type in _INTEGERS else value_type
+
+
+def _literal(text: str) -> str:
+    return ("E" if "\\" in text else "") + "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def _column_of(
+    name: str, value_type: str, number: int, _xmin: str, is_primary: bool, is_unique: bool
+) -> Column:
+    """Types that JSON lacks, such as dates, are spelled as PostgreSQL does in JSON."""
+    selected, decode = quoted(name), None
+    if value_type in _TEXTS:
+        selected = f"left({selected}, {CELL_CHARS_MAX})"
+    elif value_type not in _NATIVE:
+        selected, decode = f"left(CAST(to_json({selected}) AS text), {CELL_CHARS_MAX})", _parsed
+    return Column(name, value_type, selected, decode, is_primary, is_unique, number)
+
+
+def _parsed(text: str) -> Any:
+    if len(text) == CELL_CHARS_MAX:
+        raise ValueError(f"it has far more than {BYTES_MAX} bytes")
+    return json.loads(text)

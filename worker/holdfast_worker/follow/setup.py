@@ -1,0 +1,145 @@
+"""Creates a job that follows a table, gives it orders, and deletes it. See procedures.py."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import msgspec
+from holdfast._admin.clients import admin_of, connected_cluster
+from holdfast._admin.jobs import POLL_S
+from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.records import Job
+from holdfast._shared.jobs.tables import Order, Settings, State
+from holdfast.v1.tables_pb2 import TablesReleaseRequest
+
+from holdfast_worker.procedures import ObstacleError, ProcedureError, RequestError, Tracker
+
+Record = TypeVar("Record")
+
+LEVEL: Final = 8
+RELEASE_S: Final = 20.0
+PATIENCE_S: Final = 30.0
+"""How long a comparison may fail or lack a worker before its command gives up waiting."""
+NOTE_EVERY_S: Final = 10.0
+_FIXED: Final = ("table", "key", "prefix", "devices")
+
+
+class MissingTriggerError(ObstacleError):
+    """The table has no trigger yet. `sql` installs it."""
+
+    def __init__(self, table: str, sql: str) -> None:
+        super().__init__(
+            f"table {table} needs a trigger. Run the SQL above in your own migration and repeat this command,"
+            " or add --install. No job was created"
+        )
+        self.sql = sql
+
+
+async def create(tracker: Tracker, job: Job, settings: Settings, *, replace: bool, waits: bool) -> Entry:
+    """Creates or changes the job. A new one that fails before it has begun to compare is deleted again."""
+    if (await connected_cluster(tracker.client)).feature_level < LEVEL:
+        raise ObstacleError(f"following a table needs feature level {LEVEL}: see `holdfast cluster upgrade`")
+    settings = await _with_new_order(tracker, settings, settings.order)
+    job = msgspec.structs.replace(job, settings=msgspec.to_builtins(settings))
+    existing = await tracker.predecessor(job, replace=replace)
+    if existing and (changed := [it for it in _FIXED if existing.settings.get(it) != job.settings[it]]):
+        raise RequestError(f"--{changed[0]} of job {job.path} cannot change: delete the job first")
+    if waits:
+        await tracker.check_can_run(job)
+    if existing:
+        entry = await tracker.jobs.change(
+            existing, settings=job.settings, destination=job.destination, paused=False
+        )
+    else:
+        entry = await tracker.jobs.create(job)
+    if waits and (problem := await tracker.problem_of(entry := await tracker.settled(entry.job))):
+        state = await state_of(tracker, job)
+        if existing or state.basis:
+            raise ProcedureError(f"job {job.path} is saved, but is {entry.phase}: {problem}")
+        await delete(tracker, job.namespace, job.name)
+        if state.install_sql:
+            raise MissingTriggerError(settings.table, state.install_sql)
+        raise ProcedureError(f"{problem}. No job was created")
+    return entry
+
+
+async def give_order(tracker: Tracker, job: Job, order: Order) -> Entry:
+    """Gives the job an order, which also resumes it. Raises ProcedureError if it then fails."""
+    settings = await _with_new_order(tracker, settings_of(job), order)
+    await tracker.jobs.change(job, settings=msgspec.to_builtins(settings), paused=False)
+    if problem := await tracker.problem_of(entry := await tracker.settled(job)):
+        raise ProcedureError(f"job {job.path} is {entry.phase}: {problem}")
+    return entry
+
+
+async def uninstall(tracker: Tracker, job: Job) -> None:
+    """Has the job remove its trigger, and end. If it cannot, the order is taken back."""
+    try:
+        if (entry := await give_order(tracker, job, Order(uninstalls=True))).phase != "done":
+            raise ProcedureError(f"job {job.path} is still {entry.phase}")  # noqa: TRY301
+    except ProcedureError as failure:
+        await tracker.jobs.change(job, settings=job.settings, paused=job.paused)
+        raise ProcedureError(
+            f"{failure}. The job stays: to delete only that, leave out --uninstall"
+        ) from None
+
+
+async def _with_new_order(tracker: Tracker, settings: Settings, order: Order) -> Settings:
+    incarnation = (await connected_cluster(tracker.client)).incarnation
+    order = msgspec.structs.replace(order, id=secrets.token_hex(8), incarnation=incarnation)
+    return msgspec.structs.replace(settings, order=order)
+
+
+async def compared(tracker: Tracker, job: Job, describe: Callable[[State], str]) -> State:
+    """Waits for the end of the comparison that the job's order has begun, and notes its progress."""
+    clock, order = asyncio.get_running_loop().time, settings_of(job).order.id
+    noted_at = worked_at = clock()
+    while (state := await state_of(tracker, job)).order != order or state.comparison:
+        entry = await tracker.jobs.get(job.namespace, job.name)
+        if entry is None or settings_of(entry.job).order.id != order:
+            raise ProcedureError(f"job {job.path} was changed or deleted in the meantime")
+        if entry.phase == "running":
+            worked_at = clock()
+        elif entry.phase in ("stopped", "paused") or clock() > worked_at + PATIENCE_S:
+            raise ProcedureError(
+                f"job {job.path} is {entry.phase}: {await tracker.problem_of(entry)}".rstrip(": ")
+            )
+        if clock() >= noted_at + NOTE_EVERY_S and state.comparison:
+            noted_at = clock()
+            tracker.note(describe(state))
+        await asyncio.sleep(POLL_S)
+    return state
+
+
+async def delete(tracker: Tracker, namespace: str, name: str) -> bool:
+    """Deletes the job, and ends its table's ownership. Returns whether there was either.
+
+    The job comes to rest first, or it would claim the namespace again.
+    """
+    if (entry := await tracker.jobs.get(namespace, name)) and not entry.flaw:
+        await tracker.pause(entry.job, RELEASE_S)
+    was_owner = False
+    if await tracker.jobs.home_of(namespace) is not None:
+        request = TablesReleaseRequest(namespace=namespace, name=name)
+        was_owner = (await admin_of(tracker.client).tables_release(request)).released
+    if entry:
+        await tracker.jobs.delete(entry.job)
+    return was_owner or entry is not None
+
+
+def settings_of(job: Job) -> Settings:
+    return _decoded(job, job.settings, Settings)
+
+
+async def state_of(tracker: Tracker, job: Job) -> State:
+    return _decoded(job, await tracker.jobs.state(job), State)
+
+
+def _decoded(job: Job, stored: dict[str, Any], form: type[Record]) -> Record:
+    try:
+        return msgspec.convert(stored, form)
+    except msgspec.ValidationError as flaw:
+        raise ProcedureError(f"job {job.path} is damaged: {flaw}. Delete it") from None
