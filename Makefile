@@ -148,6 +148,8 @@ chaos.unary = $(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),re
 chaos.recover = $(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
 #- SCENARIO=write-behind: kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min
 chaos.write-behind = $(PY) -m holdfast_chaos write-behind --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+#- SCENARIO=follow: change followed tables with plain SQL under the same faults: SEEDS=100, OUT=a folder to resume in
+chaos.follow = $(PY) -m holdfast_chaos follow --seeds $(or $(SEEDS),100) $(if $(OUT),--out $(OUT)) $(ARGS)
 #- SCENARIO=rollout: check that a bad rollout to 10 000 devices stops by itself, and that a good one reaches 100 000 despite kills
 chaos.rollout = $(PY) -m holdfast_chaos rollout $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 #- SCENARIO=mqtt: measure delta latency with 1000 MQTT devices, then restart the broker, bridge and nodes (needs Mosquitto)

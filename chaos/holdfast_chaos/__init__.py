@@ -8,6 +8,7 @@ docs/internals/testing.md.
 `plan/`, `history/`, `checkers/`, `linearizability/` and `reporting/` are pure: they have no clock and no
 network, and they receive randomness as a seeded generator. The other parts act on the world: `cluster/` (node
 processes and the network between them), `workloads/` (clients), `nemesis/` (faults), `node/` (a node on a
-disk that the harness controls), `runner.py` and the command line. Four folders have runs of other kinds,
-with their own judges: `recovery/` (a majority is lost for good), `write_behind/`, `regions/` and `fleets/`.
+disk that the harness controls), `runner.py` and the command line. Five folders have runs of other kinds,
+with their own judges: `recovery/` (a majority is lost for good), `write_behind/`, `following/`, `regions/`
+and `fleets/`.
 """

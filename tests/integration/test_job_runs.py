@@ -35,6 +35,17 @@ def test_no_row_is_lost_when_a_worker_a_node_and_the_database_fail(tmp_path):
     assert min(figures[name] for name in ("rows_written", "waits", "splits", "merges")) > 0
 
 
+@pytest.mark.extended
+def test_devices_match_their_rows_when_workers_nodes_and_the_database_are_killed_and_frozen(tmp_path):
+    if not postgres.IS_INSTALLED:
+        pytest.skip("PostgreSQL is not installed: apt-get install postgresql")
+    words = [sys.executable, "-m", "holdfast_chaos", "follow", "--seeds", "2", "--out", tmp_path]
+
+    ended = subprocess.run(words, check=False, capture_output=True, text=True, cwd=ROOT)
+
+    assert "2 of 2 seeds are valid" in ended.stdout, ended.stdout + ended.stderr
+
+
 def test_a_bad_rollout_stops_and_a_good_one_reaches_each_device_once(tmp_path):
     """Both are undone. A worker and a node are killed between the writes of each."""
     figures = figures_of_valid_run(tmp_path / "run", "rollout --bad 500 --good 300 --kills 2 --seed 1")

@@ -15,7 +15,7 @@ from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.found_bugs import FOUND_BUGS
 from tests.planted.get_bugs import GET_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
-from tests.planted.job_bugs import MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
+from tests.planted.job_bugs import FOLLOW_BUGS, MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
 from tests.planted.lease_bugs import LEASE_BUGS
 from tests.planted.put_bugs import PUT_BUGS, PUT_QUEUE_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS, READER_BUGS
@@ -48,6 +48,7 @@ EVERY_BUG = BUGS | {
         *DEVICE_BUGS,
         *ROLLOUT_BUGS,
         *MQTT_BUGS,
+        *FOLLOW_BUGS,
         *RACE_BUGS,
     )
 }

@@ -165,6 +165,13 @@ FINDERS = {
         },
     ),
     **_in_file(
+        "integration/test_following.py",
+        {
+            "test_a_note_that_is_committed_after_a_later_one_is_not_lost": ["follow-cursor"],
+            "test_a_worker_that_has_lost_its_lease_writes_no_page_and_deletes_no_note": ["follow-not-fenced"],
+        },
+    ),
+    **_in_file(
         "unit/holdfast_worker/mqtt/test_notices.py",
         {"test_a_bridge_that_starts_sends_the_delta_that_a_device_has_missed": ["mqtt-resends-nothing"]},
     ),

@@ -82,6 +82,39 @@ WRITE_BEHIND_BUGS = (
     ),
 )
 
+_FOLLOW = "holdfast_worker.follow.job"
+FOLLOW_BUGS = (
+    Bug(
+        "follow-cursor",
+        "A job reads only the notes after the last one that it has read.",
+        "docs/internals/following.md",
+        "A long transaction commits after a later one. `python -m holdfast_chaos follow` finds it.",
+        (
+            Edit(_FOLLOW, "        after = 0\n", "        after = getattr(self, 'cursor', 0)\n"),
+            Edit(_FOLLOW, "self._run.count(len(page.keys))", "self.cursor = after"),
+        ),
+    ),
+    Bug(
+        "follow-not-fenced",
+        "A worker writes its page without the lease, with a version from the time of the write.",
+        "docs/internals/following.md",
+        "A frozen worker wakes up after its successor has stored a newer row. The same run finds it.",
+        (
+            Edit(
+                "holdfast_worker.follow.pages",
+                "        await self.save()\n        return",
+                "        await __import__('asyncio').gather(self.save(), return_exceptions=True)\n"
+                "        page.version = __import__('time').time_ns()\n        return",
+            ),
+            Edit(
+                "holdfast_worker.holder",
+                "working.cancel()",
+                "await asyncio.wait([working], timeout=1); working.cancel()",
+            ),
+        ),
+    ),
+)
+
 MQTT_BUGS = (
     Bug(
         "mqtt-resends-nothing",

@@ -24,6 +24,7 @@ _VERBS = (
     campaigns.rollout_command,
     campaigns.mqtt_command,
     campaigns.zoo_command,
+    campaigns.follow_command,
 )
 
 

@@ -1,4 +1,4 @@
-"""Subcommands with their own judge: recover, write-behind, regions, rollout, mqtt and zoo."""
+"""Subcommands with their own judge: recover, write-behind, follow, regions, rollout, mqtt and zoo."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Callable
+from functools import reduce
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Final, NoReturn
 
 import click
@@ -138,18 +140,11 @@ def write_behind_command(
       # Run with a planted bug in the nodes
       python -m holdfast_chaos write-behind --faults 20 --program "tests.planted NAME holdfast_node"
     """  # noqa: D301 - \b is click's, not Python's
-    try:  # only this subcommand needs the examples and a database driver
-        from examples.settings_service import postgres
-        from holdfast_chaos.write_behind import judge, run
-    except ModuleNotFoundError as error:
-        raise click.UsageError(f"{error}: run it in the root of a checkout, after `make setup`") from None
-    if not postgres.IS_INSTALLED:
-        raise click.UsageError("PostgreSQL is not installed: apt-get install postgresql")
+    _prepare_for_postgresql()
+    from holdfast_chaos.write_behind import judge, run
+
     folder = new_folder(out)
     options = run.Options(seed, faults, rate, ("-m", *program.split()), ("-m", *worker_program.split()))
-    # PostgreSQL is not a child of the harness, so it would keep running if the harness exited abruptly.
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job ignores it
-    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     click.echo(f"seed {seed}; the logs are in {folder}", err=True)
     try:
         seen = uvloop.run(run.run(options, folder.resolve(), lambda line: click.echo(line, err=True)))
@@ -284,37 +279,38 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
     _end_with(mqtt_judge.judge(seen, math.inf if patient else mqtt_judge.P99_MS), folder)
 
 
+def _wave_options(name: str, seeds: int) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Returns the options of a command whose seeds run in waves, each on one cluster."""
+    options = (
+        click.option(
+            "--seeds", type=click.IntRange(0), default=seeds, show_default=True,
+            help="Number of runs, each with its own seed.",
+        ),
+        click.option("--first-seed", type=click.IntRange(1), default=1, show_default=True),
+        click.option(
+            "--out", type=click.Path(path_type=Path, file_okay=False), default=f"chaos-runs/{name}",
+            show_default=True,
+            help="Folder for results.jsonl and the logs. Seeds that already have a result are skipped.",
+        ),
+        click.option(
+            "--program", default="holdfast_node",
+            help="The program that runs a node, as the arguments after `python -m`.",
+        ),
+        click.option(
+            "--worker-program", default="holdfast.cli",
+            help="The program that runs a worker, as the arguments after `python -m`.",
+        ),
+    )  # fmt: skip
+    return lambda function: reduce(lambda inner, option: option(inner), reversed(options), function)
+
+
 @click.command("zoo")
-@click.option(
-    "--seeds",
-    type=click.IntRange(0),
-    default=200,
-    show_default=True,
-    help="Number of runs, each with its own seed.",
-)
-@click.option("--first-seed", type=click.IntRange(1), default=1, show_default=True)
 @click.option(
     "--log",
     type=click.Choice(["shown", "hidden"]),
     help="Whether the bridge receives the broker's log. [default: varies with the seed]",
 )
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path, file_okay=False),
-    default="chaos-runs/zoo",
-    show_default=True,
-    help="Folder for results.jsonl and the logs. Seeds that already have a result are skipped.",
-)
-@click.option(
-    "--program",
-    default="holdfast_node",
-    help="The program that runs a node, as the arguments after `python -m`.",
-)
-@click.option(
-    "--worker-program",
-    default="holdfast.cli",
-    help="The program that runs a worker, as the arguments after `python -m`.",
-)
+@_wave_options("zoo", 200)
 def zoo_command(
     seeds: int, first_seed: int, log: str | None, out: Path, program: str, worker_program: str
 ) -> None:
@@ -329,22 +325,71 @@ def zoo_command(
     """  # noqa: D301 - \b is click's, not Python's
     if mosquitto.PROGRAM is None:
         raise click.UsageError(mosquitto.MISSING)
-    results, commit = out / "results.jsonl", current_commit()
 
-    def finished(seen: zoo_judge.Observed) -> None:
-        result = zoo_judge.judge(seen)
-        (checked,) = as_json([result])["checkers"]
-        with results.open("a", encoding="utf-8") as file:
-            file.write(json.dumps({"seed": seen.plan.seed, "commit": commit, **checked}) + "\n")
-        click.echo(f"seed {seen.plan.seed}: {result.verdict}; {result.checked}")
-        print_findings(result)
+    def options_of(members: list[int], wave: int) -> zoo_run.Options:
+        shows_log = log == "shown" if log else wave % 2 == 0
+        return zoo_run.Options(
+            members, shows_log, lambda seen: _record(out, seen.plan.seed, zoo_judge.judge(seen))
+        )
 
-    left = set(range(first_seed, first_seed + seeds)) - {line["seed"] for line in lines(results)}
-    for wave, members in itertools.groupby(sorted(left), zoo_run.wave_of):
-        options = zoo_run.Options(list(members), log == "shown" if log else wave % 2 == 0, finished)
+    _run_waves(zoo_run, options_of, range(first_seed, first_seed + seeds), out, program, worker_program)
+
+
+@click.command("follow")
+@_wave_options("follow", 100)
+def follow_command(seeds: int, first_seed: int, out: Path, program: str, worker_program: str) -> None:
+    """Changes followed tables with plain SQL while workers, nodes and PostgreSQL are killed and frozen.
+
+    \b
+    Examples:
+      # Run 100 seeds; run the command again to continue
+      python -m holdfast_chaos follow
+      # Run with a planted bug in the workers
+      python -m holdfast_chaos follow --seeds 10 --worker-program "tests.planted follow-cursor holdfast.cli"
+    """  # noqa: D301 - \b is click's, not Python's
+    _prepare_for_postgresql()
+    from holdfast_chaos.following import judge, run
+
+    def options_of(members: list[int], _wave: int) -> run.Options:
+        return run.Options(members, lambda seen: _record(out, seen.seed, judge.judge(seen)))
+
+    _run_waves(run, options_of, range(first_seed, first_seed + seeds), out, program, worker_program)
+
+
+def _prepare_for_postgresql() -> None:
+    """Only the subcommands that call this need the examples and a database driver."""
+    try:
+        import psycopg  # noqa: F401 - the runs import it
+
+        from examples.settings_service import postgres
+    except ModuleNotFoundError as error:
+        raise click.UsageError(f"{error}: run it in the root of a checkout, after `make setup`") from None
+    if not postgres.IS_INSTALLED:
+        raise click.UsageError("PostgreSQL is not installed: apt-get install postgresql")
+    # PostgreSQL is not a child of the harness, so it would keep running if the harness exited abruptly.
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job ignores it
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+
+
+def _record(out: Path, seed: int, result: CheckResult) -> None:
+    (checked,) = as_json([result])["checkers"]
+    with (out / "results.jsonl").open("a", encoding="utf-8") as file:
+        file.write(json.dumps({"seed": seed, "commit": current_commit(), **checked}) + "\n")
+    click.echo(f"seed {seed}: {result.verdict}; {result.checked}")
+    print_findings(result)
+
+
+def _run_waves(
+    module: ModuleType, options_of: Callable[[list[int], int], Any], seeds: range, out: Path, *programs: str
+) -> NoReturn:
+    """Runs the seeds that have no result yet with the module's `run`, and exits with the worst status."""
+    results = out / "results.jsonl"
+    left = set(seeds) - {line["seed"] for line in lines(results)}
+    for wave, members in itertools.groupby(sorted(left), module.wave_of):
+        options = options_of(list(members), wave)
         folder = out / f"from-seed-{options.seed}"
         shutil.rmtree(folder, ignore_errors=True)  # left over from an interrupted run
-        _run_fleet(zoo_run.run, options, folder, program, worker_program)
+        _run_fleet(module.run, options, folder, *programs)
         for data in list(folder.glob("node-*/data")):
             shutil.rmtree(data)
     known = lines(results)

@@ -21,7 +21,7 @@ class WorkerProcess(NodeProcess):
         self,
         number: int,
         home: Path,
-        destinations: Mapping[str, Mapping[str, str]],
+        destinations: Mapping[str, Mapping[str, object]],
         environment: Mapping[str, str],
         *,
         command: tuple[str, ...] = PLAIN_COMMAND,

@@ -60,12 +60,12 @@ class Stage(NamedTuple):
         where = ("-n", NAMESPACE, "--endpoints", self.cluster.endpoints, "--timeout", "30s")
         return (await checked_cli(*words, *where)).stdout
 
-    async def holder(self, job: str) -> WorkerProcess | None:
+    async def holder(self, job: str, namespace: str = NAMESPACE) -> WorkerProcess | None:
         """Waits until a worker runs the job and returns that worker, or None if the job is done."""
         async with asyncio.timeout(STALL_S_MAX):
             while True:
                 # The client may not know the namespace of jobs yet, and then finds no job.
-                if entry := await patiently(lambda: Jobs(self.client).get(NAMESPACE, job)):
+                if entry := await patiently(lambda: Jobs(self.client).get(namespace, job)):
                     holding = (each for each in self.workers if entry.holder.endswith(f":{each.pid}"))
                     if (worker := next(holding, None)) or entry.phase == "done":
                         return worker
@@ -83,7 +83,7 @@ async def staged(
     failures: list[str],
     *,
     workers: int,
-    destinations: Mapping[str, Mapping[str, str]],
+    destinations: Mapping[str, Mapping[str, object]],
     release: str = "",
 ) -> AsyncIterator[Stage]:
     """Starts a cluster with workers and a client, and stops them when the block ends.
