@@ -27,6 +27,7 @@ from holdfast.v1 import (
     placement_pb2,
     recovery_pb2,
     rollouts_pb2,
+    tables_pb2,
     tracing_pb2,
 )
 from holdfast.v1 import cache_pb2 as pb
@@ -35,6 +36,7 @@ from holdfast.v1.changes_pb2_grpc import ChangesStub
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
+from holdfast.v1.tables_pb2_grpc import TablesStub
 from holdfast.v1.tracing_pb2_grpc import TracingStub
 
 from tests.integration.http_channel import HttpChannel
@@ -327,6 +329,7 @@ def test_the_matrix_has_every_path(cluster):
         f"Cache/{name}" for name in (*kinds, "GetMany", "PutMany", "History", "GetTime", "Load", "Fill")
     }
     by_name |= {"Watch/WatchPrefix", "Changes/Take", "Changes/Confirm", "Changes/Wait"}
+    by_name |= {"Tables/Wait", "Tables/Claim", "Tables/Release"}
     whole = {method for module in (*OTHERS, *COMPARED) for method in methods_of(module)}
     covered = {path_of(method) for method in whole} | {f"/holdfast.v1.{name}" for name in by_name}
 
@@ -488,6 +491,20 @@ def test_all_other_methods_and_pages(cluster, caller):
     assert [cluster.nodes[2].ask(path, token)[0] for path in ("/metrics", "/healthz")] == [page, 200]
     if page == 200:
         assert 'token_expiry_timestamp_seconds{of="users"}' in cluster.nodes[2].ask("/metrics", token)[1]
+
+
+@pytest.mark.parametrize("caller", list(MAY)[1:])
+def test_any_user_of_a_namespace_may_wait_for_its_table_and_only_its_admin_may_claim_it(cluster, caller):
+    """There is no such job, which only a permitted caller learns."""
+    uses_keys = any((MAY[caller] or {}).values())
+    for channel, options in ways(cluster, caller):
+        stub = TablesStub(channel)
+        answers = [
+            status(stub.Wait, tables_pb2.TablesWaitRequest(), **options),
+            status(stub.Claim, tables_pb2.TablesClaimRequest(name="none"), **options),
+            status(stub.Release, tables_pb2.TablesReleaseRequest(name="none"), **options),
+        ]
+        assert [each not in REFUSALS for each in answers] == [uses_keys, *[caller == "owner"] * 2]
 
 
 def test_slow_operations_need_the_role_monitor_or_the_right_to_read_a_whole_namespace(cluster):

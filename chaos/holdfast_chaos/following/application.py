@@ -28,7 +28,7 @@ _SCHEMA: Final = """
     END $$;
     CREATE TRIGGER remember AFTER INSERT OR UPDATE OR DELETE ON {0}
         FOR EACH ROW EXECUTE FUNCTION {0}_remember();
-    INSERT INTO {0} (id, site) SELECT 'd' || n, 'oslo' FROM generate_series(0, {1}, 2) n
+    INSERT INTO {0} (id, site) SELECT 'd' || n, 'oslo' FROM generate_series(0, {1} - 1, 2) n
 """
 _LARGE: Final = """
     UPDATE {0} SET stamp = DEFAULT, more = jsonb_build_object('list', jsonb_build_array(1, 2.5), 'text',

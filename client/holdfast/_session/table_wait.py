@@ -8,6 +8,8 @@ from typing import Final
 from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared import system
+from holdfast._shared.protocol.rpcs import rpc_of
+from holdfast._shared.retry import is_transient
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1.tables_pb2 import TablesWaitRequest, TablesWaitResponse
 
@@ -29,11 +31,13 @@ async def wait_for_table(session: object, namespace: str, name: str, timeout_s: 
         is_last = (left_s := deadline - clock()) < 2 * attempt_s
         limit_s = left_s if is_last else attempt_s
         try:
-            answer = await unary.call(session, "/holdfast.v1.Tables/Wait", request, limit_s, waits_s=limit_s)
+            answer = await unary.call(
+                session, rpc_of(TablesWaitRequest).path, request, limit_s, waits_s=limit_s
+            )
             return TablesWaitResponse.FromString(answer).current_ms
         except HoldfastError as failure:
-            if failure.reason not in (Reason.LAGGING, Reason.DEADLINE):
-                raise
-            if is_last:
+            if is_last and failure.reason is Reason.LAGGING:
                 raise error(Reason.DEADLINE, failure.message) from None
+            if is_last or not is_transient(failure.reason):
+                raise
         attempt_s *= 2

@@ -35,7 +35,7 @@ def test_secrets_come_from_files_and_variables_and_are_hidden(tmp_path, monkeypa
 
     shop, file, eu = config.bindings.values()
     assert (make_url(shop.destination.url).password, shop.namespaces) == (password, ("orders",))
-    assert file == (type(file.destination)(f"sqlite:///{tmp_path}/shop.db"), None)
+    assert file == (type(file.destination)(f"sqlite:///{tmp_path}/shop.db"), None, {})
     assert (eu.destination.api_token, eu.destination.tls.ca) == (token, Path(ca))
     assert config.hide(f"{password}, {token}") == "***, ***"
     assert "p%40ss" not in config.hide(shop.destination.url) + repr(shop)

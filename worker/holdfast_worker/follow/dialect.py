@@ -112,9 +112,8 @@ class Dialect(abc.ABC):
     def cause(self, error: Any) -> str:
         """Describes one of `errors` in a line."""
 
-    def is_lock(self, _error: Any, /) -> bool:
-        """Returns whether the error has ended a transaction that may succeed when others have ended."""
-        return False
+    @abc.abstractmethod
+    def is_lock(self, error: Any) -> bool: ...
 
     @abc.abstractmethod
     def exists(self, query: Query) -> bool:

@@ -8,8 +8,11 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
+import time
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -19,10 +22,11 @@ from holdfast.errors import ConditionFailedError
 from holdfast.v1.tables_pb2 import TablesClaimRequest
 
 from holdfast_worker.follow.pages import Pages
-from holdfast_worker.follow.table import Reader
+from holdfast_worker.follow.table import Locked, Reader
 from holdfast_worker.follow.targets import Keys
 from holdfast_worker.run import RetryError, Run, StoppedError
 
+MIGRATION_S, MIGRATION_PAUSE_S = 20.0, 0.5
 EMPTIED: Final = "the namespace was emptied or restored"
 
 
@@ -42,7 +46,7 @@ class Opening:
         if table.reader is not None and table.reader.job != me and not order.takes_over:
             raise self._needs_handover(f"the table's notes belong to {table.reader.job[:200]}")
         if order.uninstalls:
-            await pages.call(table.uninstall)
+            await self._migrate(table.uninstall)
             return False
         await self._ensure_trigger(order)
         if table.reader is None and state.basis and not (order.takes_over or order.installs):
@@ -65,7 +69,7 @@ class Opening:
         install_sql = await pages.call(table.inspect)
         if install_sql and order.installs:
             await self._claim()  # a job that is refused must leave no trigger behind
-            await pages.call(table.install)
+            await self._migrate(table.install)
             install_sql = await pages.call(table.inspect)
         is_news = install_sql != state.install_sql
         state.install_sql, state.removal_sql = install_sql, table.removal_sql
@@ -77,6 +81,15 @@ class Opening:
                 f"the trigger on table {self._settings.table} is missing or disabled. Run the SQL of"
                 f" `holdfast follow status {path} --sql`, or `holdfast follow compare {path} --install`"
             )
+
+    async def _migrate(self, change: Callable[[], None]) -> None:
+        """The application queues behind a waiting lock, so each attempt is brief, and lets it catch up."""
+        until = time.monotonic() + MIGRATION_S
+        while time.monotonic() < until:
+            with contextlib.suppress(Locked):
+                return await self._pages.call(change)
+            await asyncio.sleep(MIGRATION_PAUSE_S)
+        return await self._pages.call(change)
 
     async def _claim(self) -> None:
         job = self._run.job

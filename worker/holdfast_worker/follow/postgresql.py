@@ -136,8 +136,6 @@ class Postgresql(Dialect):
 
     def cause(self, error: Any) -> str:
         error = getattr(error, "orig", error)
-        if self.is_lock(error):
-            return "another transaction keeps a table locked"
         return error.diag.message_primary or " ".join(str(error).split())
 
     def is_lock(self, error: Any) -> bool:

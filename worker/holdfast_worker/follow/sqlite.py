@@ -64,6 +64,9 @@ class Sqlite(Dialect):
     def cause(self, error: Any) -> str:
         return " ".join(str(error).split())
 
+    def is_lock(self, error: Any) -> bool:
+        return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY
+
     def exists(self, query: Query) -> bool:
         return bool(query(f"SELECT 1 FROM sqlite_master WHERE name = {PARAMETER}", f"{self.stem}_reader"))
 

@@ -6,14 +6,13 @@ Invariants:
   has seen has lost that version too.
 - Only notes that a page has read are deleted, by their ids. A note with a lower id can still be committed.
 - A missing row counts as deleted only if a note says so, or the caller has confirmed it.
-- After an error the object is not used again.
+- After an error other than Locked, the object is not used again.
 """
 # ruff: noqa: S608 - names are quoted
 
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -27,13 +26,16 @@ from holdfast_worker.follow.dialect import PARAMETER, Dialect, quoted
 from holdfast_worker.follow.postgresql import Postgresql
 from holdfast_worker.follow.sqlite import Sqlite
 
-MIGRATION_ATTEMPTS, MIGRATION_PAUSE_S = 8, 0.5
 REFUSED_SHOWN: Final = 100
 """How many refused rows are retried at once, and listed."""
 
 
 class Changed(Exception):
     """The table, its trigger or the reader's row is no longer as the job has found it."""
+
+
+class Locked(Unusable):
+    """A transaction has waited for a lock in vain. It can be repeated."""
 
 
 class Reader(NamedTuple):
@@ -100,26 +102,14 @@ class Table:
             return "" if layout.has_trigger else _script(self._dialect.installation(self._query, layout))
 
     def install(self) -> None:
-        with self._transaction(writes=False):
-            statements = self._dialect.installation(self._query, self.layout)
-        self._migrate(statements, "cannot install the trigger")
+        with self._transaction(what="cannot install the trigger"):
+            for statement in self._dialect.installation(self._query, self.layout):
+                self._query(statement)
 
     def uninstall(self) -> None:
-        self._migrate(self._dialect.removal(), "cannot remove the trigger")
-
-    def _migrate(self, statements: list[str], what: str) -> None:
-        """The application queues behind a waiting lock, so each attempt waits only briefly."""
-        for attempts_left in reversed(range(MIGRATION_ATTEMPTS)):
-            with self._transaction(what=what):
-                try:
-                    for statement in statements:
-                        self._query(statement)
-                except self._dialect.errors as error:
-                    if not (attempts_left and self._dialect.is_lock(error)):
-                        raise
-                else:
-                    return
-            time.sleep(MIGRATION_PAUSE_S)  # committing a transaction that has failed rolls it back
+        with self._transaction(what="cannot remove the trigger"):
+            for statement in self._dialect.removal():
+                self._query(statement)
 
     def adopt(self, reader: Reader) -> None:
         """Records the reader, in place of the one that was found."""
@@ -276,9 +266,13 @@ class Table:
             yield
             self._query("COMMIT")
         except self._dialect.errors as error:
+            if self._connection is None:
+                raise Unusable(f"cannot connect to the database: {self._dialect.cause(error)}") from None
             what = what or f"cannot follow table {self._settings.table}"
-            what = "cannot connect to the database" if self._connection is None else what
-            raise Unusable(f"{what}: {self._dialect.cause(error)}") from None
+            if not self._dialect.is_lock(error):
+                raise Unusable(f"{what}: {self._dialect.cause(error)}") from None
+            self.close()
+            raise Locked(f"{what}: another transaction keeps a table locked") from None
 
     def interrupt(self) -> None:
         with contextlib.suppress(Exception):  # it may not be connected yet, or no longer
@@ -287,6 +281,7 @@ class Table:
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
+            self._connection = None
 
 
 def _script(statements: list[str]) -> str:
