@@ -33,9 +33,11 @@ LAMPS = "CREATE TABLE T (id text PRIMARY KEY, level integer, site text)"
 
 @contextmanager
 def region(home, urls, program=("-c", EAGER_WORKER)):
-    """Yields a node whose worker lets each of NAMES follow the table of that name, and ODD_TABLE."""
+    """Yields a node whose worker lets each of NAMES follow the table of that name, and two others."""
     home.mkdir(exist_ok=True)
-    permitted = "".join(f"follow.{name} = {json.dumps([name, ODD_TABLE])}\n" for name in NAMES)
+    permitted = "".join(
+        f"follow.{name} = {json.dumps([name, ODD_TABLE, 'hidden.lamps'])}\n" for name in NAMES
+    )
     config = home / "worker.toml"
     config.write_text(
         "".join(f'[destinations.{name}]\nurl = "{url}"\n{permitted}' for name, url in urls.items())
@@ -105,7 +107,7 @@ class Followed:
             stack.push_async_callback(pages.close)
             await Opening(run, settings, pages).open()
             rounds = Rounds(run, settings, pages)
-            return SimpleNamespace(run=run, round=lambda: in_loop(rounds._round()))
+            return SimpleNamespace(run=run, pages=pages, round=lambda: in_loop(rounds._round()))
 
         def in_loop(work):
             return asyncio.run_coroutine_threadsafe(work, loop).result(120)

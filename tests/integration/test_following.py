@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import shlex
 import shutil
@@ -11,11 +12,12 @@ from pathlib import Path
 import holdfast
 import psycopg
 import pytest
+from holdfast._shared.jobs.tables import Comparison
 from holdfast.patterns import BlockingCached
 from holdfast.v1.devices_pb2 import DeviceRow, DevicesUpdateRequest, DevicesUpdateResponse
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast_worker.follow.table import Changed
-from holdfast_worker.run import RetryError
+from holdfast_worker.run import RetryError, StoppedError
 
 from tests.integration.following import LAMPS, NAMES, ODD_TABLE, Followed, invoke, region
 from tests.integration.process_cluster import eventually
@@ -270,11 +272,15 @@ def test_a_trigger_that_was_disabled_for_a_moment_causes_a_comparison(table):
         "BEGIN", "ALTER TABLE T DISABLE TRIGGER ALL", "UPDATE T SET level = 6 WHERE id = 'l0'",
         "DELETE FROM T WHERE id = 'l1'", "ALTER TABLE T ENABLE TRIGGER ALL", "COMMIT",
     )  # fmt: skip
-
-    assert table.levels() == {"l0": 6, "l2": 2}
-    last = table.status()["last_comparison"]
-    assert (last["repaired"], last["gone"], metric(table, "repaired_rows")) == (1, 1, 2)
     table.until("running", "ENABLE ALWAYS")
+    eventually(lambda: table.stored() == {"l0": {"level": 6}, "l2": {"level": 2}}, "the comparison")
+    table.sql("SET session_replication_role = replica", "UPDATE T SET level = 7 WHERE id = 'l0'")
+    with pytest.raises(holdfast.DeadlineError):
+        table.client.wait_for_table(timeout_s=1)
+
+    table.sql(f"ALTER TABLE T ENABLE ALWAYS TRIGGER {table.own}")
+    assert table.levels() == {"l0": 7, "l2": 2}
+    assert (table.status()["last_comparison"]["repaired"], metric(table, "repaired_rows")) == (1, 1)
 
 
 def test_a_missing_trigger_is_reported_and_installed_only_when_told_to(table):
@@ -328,7 +334,11 @@ def test_a_paced_fill_lets_changes_pass_and_resumes(table):
 
 def test_a_truncate_deletes_no_device_until_that_is_confirmed(table):
     table.begin()
-    table.sql("BEGIN", "UPDATE T SET level = 9", "TRUNCATE T", "COMMIT")
+    table("follow compare JOB --confirm JOB")
+    again = "INSERT INTO T VALUES ('l0'), ('l1')"
+    table.sql(
+        "BEGIN", "UPDATE T SET level = 9", "DELETE FROM T WHERE id < 'l2'", again, "TRUNCATE T", "COMMIT"
+    )
     table.until("stopped", "3 of 3 devices")
     with pytest.raises(holdfast.ConditionFailedError, match="stopped"):
         table.client.wait_for_table()
@@ -338,6 +348,41 @@ def test_a_truncate_deletes_no_device_until_that_is_confirmed(table):
     table("follow compare JOB --confirm JOB")
 
     assert table.settings() == {}
+
+
+def test_an_order_whose_command_has_failed_is_not_carried_out_later(table):
+    table.begin()
+    table.sql(f"DROP TRIGGER {table.own} ON T", "ALTER TABLE T RENAME TO away")
+    assert "no table" in table("follow compare JOB --install", status=1).output
+    table.sql("ALTER TABLE away RENAME TO T")
+    table.until("retrying", "missing or disabled")
+
+
+def test_a_comparison_deletes_no_more_devices_than_it_has_counted(table):
+    table.begin(30)
+    table("job pause JOB")
+    table.sql("DELETE FROM T WHERE id = 'l0'", f"DELETE FROM {table.own}.notes")
+    with table.own_worker() as worker:
+        worker.pages.state.comparison = Comparison(reason="", is_needed=False)
+        while worker.pages.state.comparison.step == "count":
+            worker.round()
+        table.sql("DELETE FROM T", f"DELETE FROM {table.own}.notes")
+        with pytest.raises(StoppedError, match="30 of 30"):
+            [worker.round() for _ in itertools.count()]
+    assert len(table.stored()) == 30
+
+
+def test_a_table_that_was_swapped_away_no_longer_changes_the_devices(table):
+    table.begin()
+    old = f"{table.name}_old"
+    table.sql(
+        "BEGIN", f"ALTER TABLE T RENAME TO {old}", f"CREATE TABLE T (LIKE {old} INCLUDING ALL)", "COMMIT"
+    )
+    table.until("retrying", "missing or disabled")
+    table.sql(f"DELETE FROM {old}")
+    assert "3 of 3" in table("follow compare JOB --install", status=1).output
+    table.sql(f"INSERT INTO {old} VALUES ('ghost')")
+    assert (table.sql(f"SELECT * FROM {table.own}.notes"), len(table.stored())) == ([], 3)
 
 
 def test_another_database_and_row_level_security_delete_no_device(table, urls):
@@ -383,6 +428,18 @@ def test_a_refused_row_is_listed_holds_up_no_other_and_keeps_the_job_from_being_
     assert table.status()["current_ms"] > current_ms
 
 
+@sqlite
+def test_a_key_that_is_not_utf8_is_refused_and_one_with_a_nul_is_followed(table):
+    odd = "(CAST(x'ff' AS text), 1, NULL), (CAST(x'610062' AS text), 1, NULL)"
+    table.sql(LAMPS, f"INSERT INTO T VALUES {odd}")
+    table.create(status=1)
+    table.sql("UPDATE T SET level = 2")
+    with pytest.raises(holdfast.ConditionFailedError, match="cannot store 1 row"):
+        table.client.wait_for_table()
+    table.sql("DELETE FROM T WHERE id > 'z'")
+    assert table.levels() == {"a\0b": 2}
+
+
 # ---- the trigger and the application ----
 
 
@@ -403,6 +460,23 @@ def test_the_printed_sql_is_all_that_changes_a_database_and_other_roles_cannot_t
             table.sql("SET ROLE app", statement)
     table.sql(table("follow delete JOB").stdout, "DELETE FROM T")
     assert table.sql(f"SELECT to_regnamespace('{table.own}')") == [(None,)]
+
+
+def test_the_sql_serves_a_partitioned_table_in_a_schema_that_the_worker_cannot_use_yet(table):
+    table.sql(
+        "CREATE SCHEMA hidden AUTHORIZATION app",
+        "SET ROLE app",
+        "CREATE TABLE hidden.lamps (id int PRIMARY KEY, level int) PARTITION BY RANGE (id)",
+    )
+    table.destination = "limited"
+    table.sql(table.create("--devices --table hidden.lamps", status=REFUSED).stdout)
+    table.create("--devices --table hidden.lamps")
+    table.sql(
+        "SET ROLE app",
+        "CREATE TABLE hidden.all PARTITION OF hidden.lamps DEFAULT",
+        "INSERT INTO hidden.lamps VALUES (1, 1)",
+    )
+    assert table.levels() == {"1": 1}
 
 
 def test_migrations_do_not_break_the_writes_of_an_open_session(table):
@@ -449,12 +523,16 @@ def test_a_table_that_cannot_be_followed_is_refused_with_the_reason(table, defin
     output = table.create(status=1).output
     assert reason in output
     assert "No job was created" in output
+    assert table.name not in invoke(table.cluster, "namespace list").stdout.split()
 
 
 def test_only_what_the_worker_permits_can_be_followed(table):
     table.sql(LAMPS)
     assert "does not permit" in table.create("--devices --table pg_authid", status=REFUSED).output
     assert "no query or join" in table.create("--devices --table 'a JOIN b'", status=USAGE).output
+    table.sql("ALTER TABLE T SET UNLOGGED")
+    assert "UNLOGGED" in table.create(status=1).output
+    table.sql("ALTER TABLE T SET LOGGED")
     assert "no unique index" in table.create("--devices --key site", status=1).output
     table.destination = "mysql"
     assert "does not support mysql" in table.create(status=1).output
@@ -562,6 +640,9 @@ def test_a_change_invalidates_a_cached_key_and_defeats_a_load_in_progress(table)
     cached = BlockingCached(table.client, load=load, prefix="lamp/", ttl=600)
     assert (cached.get("a"), cached.get("b")) == (1, 1)
     assert (cached.get("a"), cached.get("b")) == (2, 2)
+    table.sql("ALTER TABLE T DROP level", "ALTER TABLE T ADD level int DEFAULT 7")
+    table.client.wait_for_table()
+    assert cached.get("a") == 7
 
 
 def test_a_job_for_cached_keys_deletes_no_devices(table):
@@ -570,3 +651,8 @@ def test_a_job_for_cached_keys_deletes_no_devices(table):
     table.devices.update("lamp-1", {"level": 1})
     assert "add --devices" in table.create("--prefix lamp- --install", status=1).output
     assert table.stored() == {"lamp-1": {"level": 1}}
+    table.create("--prefix other- --install")
+    assert (
+        "separate namespaces"
+        in table("follow create lamps --table JOB --to postgresql --devices --install", 1).output
+    )

@@ -53,6 +53,18 @@ async def test_the_write_that_removes_an_own_value_gives_the_default(world):
     assert (world.history["d"], world.writes["d"]) == ([own, default, {"dim": 1}, default], 4)
 
 
+@in_world
+async def test_a_row_that_moves_a_device_and_drops_its_value_gives_it_no_default_of_the_old_group(world):
+    """No worker runs meanwhile. Firmware that merges deltas would keep such a value."""
+    await row(world, "d", 1, {"tz": "own"}, IN_OSLO)
+    await group(world, tz="oslo")
+
+    await row(world, "d", 2, {"dim": 1}, {"site": "rome"})
+    await world.update("d", labels=IN_OSLO)
+
+    assert world.history["d"] == [{"tz": "own"}, {"dim": 1}, {"dim": 1, "tz": "oslo"}]
+
+
 @pytest.mark.parametrize("order", [("oslo", "rome"), ("rome", "oslo")])
 @pytest.mark.parametrize("required", [[], ["tz"]])
 @in_world

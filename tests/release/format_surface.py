@@ -33,7 +33,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.DeviceSearch rollout": 8,
     **{
         f"messages holdfast.v1.DeviceRecord.Mark {name}": 8
-        for name in ("covered", "has_refused", "is_suspect", "knows_unsets", "owed_ms", "unproven")
+        for name in ("covered", "has_refused", "is_suspect", "knows_unsets", "labels", "owed_ms", "unproven")
     },
     "messages holdfast.v1.DeviceRecord row_deleted": 8,
     "messages holdfast.v1.DeviceRecord row_has_labels": 8,

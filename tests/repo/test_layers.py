@@ -228,6 +228,7 @@ STOPS_AT = {
         "holdfast_cli.devices.exporting",
         "holdfast_cli.devices.importing",
         "holdfast_cli.devices.merging",
+        "holdfast_cli.follow.managing",
         "holdfast_cli.warm.device_rows",
         "holdfast_cli.warm.device_warming",
         "holdfast._near.session",

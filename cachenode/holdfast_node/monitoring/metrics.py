@@ -388,7 +388,7 @@ METRICS: tuple[MetricSpec, ...] = (
         "holdfast_table_trigger_missing",
         "gauge",
         ("namespace", "name"),
-        "1 while a job finds the trigger on its followed table missing or disabled."
+        "1 while a job finds the trigger on its followed table missing, disabled or not ALWAYS enabled."
         " Only one node exports this.",
     ),
     MetricSpec(

@@ -154,6 +154,7 @@ class Change:
             fields += [Field(path, len(path), None, Holder.OWN) for path in self.values if path not in known]
             mark.covered = patches.dumps([(path, self.values[path]) for path in covered]) if covered else ""
             mark.knows_unsets = True
+            mark.labels.extend(sorted(marks.checksums_of(plan.selection.labels)))
         mark.has_refused = earlier is not None and earlier.has_refused
         if earlier is not None and earlier.HasField("owed_ms"):
             mark.owed_ms = earlier.owed_ms

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 from holdfast._shared import rollouts
+from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.device_rules import OwningTable
 from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS
 from holdfast._shared.jobs import tables
@@ -24,6 +26,7 @@ from holdfast_node.devices.service import DevicesService
 from holdfast_node.feature_levels import TABLES_LEVEL
 from holdfast_node.jobs.listing import read_jobs
 from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.cluster import Namespace
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -82,20 +85,13 @@ class TablesService:
             raise self._context.routing.unknown_namespace(name)
         if space.mirror.is_copy:
             raise error(Reason.READ_ONLY, space.mirror.refusal_text())
-        for consumer in space.consumers:
-            if consumer.stores and _overlaps(job, consumer.prefix):
-                why = f"consumer {consumer.name} writes the same keys to a database, as write-behind does"
-                raise error(Reason.CONDITION_FAILED, f"{why}: delete its job first")
+        _check_is_only_writer(job, space, entries)
         if job.settings.get("devices"):
             self._devices.check_namespace(name)
-            if ordinary := [each for each in entries if _is_ordinary_rollout(each)]:
-                why = f"rollout {ordinary[0].job.name} gives the devices values of their own"
-                raise error(Reason.CONDITION_FAILED, f"{why}: let it end, or abort it")
-            table = OwningTable(str(job.settings.get("table"))[:200], job.name, job.id, request.has_labels)
-            if (owner := await self._devices.rules.set_table(leading, name, job.name, table)) not in (
-                "",
-                job.name,
-            ):
+            label, prefix = (str(job.settings.get(it, ""))[:DEVICE_BYTES_MAX] for it in ("table", "prefix"))
+            table = OwningTable(label, job.name, job.id, request.has_labels, prefix)
+            owner = await self._devices.rules.set_table(leading, name, job.name, table)
+            if owner not in ("", job.name):
                 advice = f"use another namespace, or run `holdfast follow delete {name}/{owner}`"
                 raise error(Reason.CONDITION_FAILED, f"namespace {name} already follows a table: {advice}")
         return pb.TablesClaimResponse()
@@ -156,6 +152,22 @@ class TablesService:
                 if not entry.job.settings.get("devices"):
                     raise in_the_way(f"job {entry.job.path} would not notice the restored keys", [entry])
         return await proceed(request, call)
+
+
+def _check_is_only_writer(job: Job, space: Namespace, entries: Sequence[Entry]) -> None:
+    """Raises CONDITION_FAILED. Several jobs may invalidate the same cached keys."""
+    is_for_devices = bool(job.settings.get("devices"))
+    for consumer in space.consumers:
+        if consumer.stores and _overlaps(job, consumer.prefix):
+            why = f"consumer {consumer.name} writes the same keys to a database, as write-behind does"
+            raise error(Reason.CONDITION_FAILED, f"{why}: delete its job first")
+    for other in entries:
+        if is_for_devices and _is_ordinary_rollout(other):
+            why = f"rollout {other.job.name} gives the devices values of their own"
+            raise error(Reason.CONDITION_FAILED, f"{why}: let it end, or abort it")
+        if other.job.kind == tables.KIND and bool(other.job.settings.get("devices")) != is_for_devices:
+            why = f"job {other.job.path} follows a table too, and one would delete the other's devices"
+            raise error(Reason.CONDITION_FAILED, f"{why}: give devices and cached keys separate namespaces")
 
 
 def _overlaps(job: Job, prefix: bytes) -> bool:

@@ -57,7 +57,7 @@ class TableWaits:
                         raise invalid("name", "the job was deleted during the wait")
         except TimeoutError:
             if not why:
-                raise error(Reason.DEADLINE, "the deadline passed before the jobs could be read") from None
+                raise error(Reason.DEADLINE, "no time was left to read the jobs") from None
             raise error(Reason.LAGGING, f"some commits may not have arrived yet: {why}") from None
         return min(table_state(each).current_ms for each in entries)
 

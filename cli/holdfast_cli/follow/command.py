@@ -132,7 +132,7 @@ def wait(options: Options, name: str, wait_s: float, namespace: str | None) -> N
 @click.option(
     "--confirm",
     metavar="NAME",
-    help="The job's name, to confirm that devices without rows lose their settings.",
+    help="The job's name, to delete the settings of the devices for which it has stopped.",
 )
 @_no_wait_option
 @job_options

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -14,9 +16,11 @@ from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job, now_ms
 from holdfast._shared.jobs.tables import KIND, Comparison, Order, Settings, State
 from holdfast._shared.network.endpoints import parse_endpoints
+from holdfast.errors import HoldfastError
+from holdfast.v1.placement_pb2 import DeleteNamespaceRequest
 from holdfast_worker import sql_names
 from holdfast_worker.follow import setup
-from holdfast_worker.procedures import Tracker
+from holdfast_worker.procedures import ProcedureError, Tracker
 
 from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, note
 from holdfast_cli.jobs import tracking
@@ -80,7 +84,7 @@ def _settings_of(asked: CreateOptions) -> Settings:
     )  # fmt: skip
 
 
-def _columns_of(texts: Any, section: str) -> list[tuple[str, str]]:
+def _columns_of(texts: Iterable[str], section: str) -> list[tuple[str, str]]:
     """Parses lists of COLUMN[=FIELD]. A field lies in `section`, unless it begins with a section's name."""
     columns = []
     for text in texts:
@@ -104,24 +108,36 @@ async def create(options: Options, asked: CreateOptions) -> None:
     job = msgspec.structs.replace(job, destination=destination)
     options.announce_cluster()
     async with tracking.open_tracker(options, job.namespace) as tracker:
-        await _ensure_namespace(tracker, job.namespace, for_devices=settings.devices)
         try:
-            entry = await setup.create(tracker, job, settings, replace=asked.replace, waits=not asked.no_wait)
+            async with _namespace_for(tracker, job, for_devices=settings.devices):
+                entry = await setup.create(
+                    tracker, job, settings, replace=asked.replace, waits=not asked.no_wait
+                )
         except setup.MissingTriggerError as missing:
             print_line(options, {"sql": missing.sql}, missing.sql.rstrip("\n"))
             raise
         await _end_with_comparison(options, tracker, entry, waits=not asked.no_wait)
 
 
-async def _ensure_namespace(tracker: Tracker, name: str, *, for_devices: bool) -> None:
-    if await tracker.jobs.home_of(name) is None:
-        if not for_devices:
-            raise CommandError(f"there is no namespace {name}: create it, or name the cache's with -n")
-        await admin_of(tracker.client).create_namespace(
-            parse_creation([name, "--hashed", "--noevict", "--shards", "auto"])
-        )
-        await learn_namespace(tracker.client, name)
-        note(f"namespace {name} is created")
+@asynccontextmanager
+async def _namespace_for(tracker: Tracker, job: Job, *, for_devices: bool) -> AsyncIterator[None]:
+    """Creates a missing namespace for devices, and deletes it again if it gets neither the job nor a key."""
+    name, admin = job.namespace, admin_of(tracker.client)
+    if await tracker.jobs.home_of(name) is not None:
+        yield
+        return
+    if not for_devices:
+        raise CommandError(f"there is no namespace {name}: create it, or name the cache's with -n")
+    await admin.create_namespace(parse_creation([name, "--hashed", "--noevict", "--shards", "auto"]))
+    await learn_namespace(tracker.client, name)
+    try:
+        yield
+    except ProcedureError:
+        with suppress(HoldfastError):  # the nodes refuse it if the job exists
+            if not [each async for each in tracker.client.scan(limit=1, keys_only=True)]:
+                await admin.delete_namespace(DeleteNamespaceRequest(name=name, confirm=name))
+        raise
+    note(f"namespace {name} is created")
 
 
 async def compare(
@@ -132,7 +148,8 @@ async def compare(
         if confirm not in (None, job.name, job.path):
             raise click.UsageError(f"{confirm!r} is not {job.name!r}: nothing was changed")
         options.announce_cluster()
-        order = Order(installs=install, takes_over=take_over, confirms=confirm is not None)
+        confirmed = (await setup.state_of(tracker, job)).unconfirmed if confirm else 0
+        order = Order(installs=install, takes_over=take_over, confirmed=confirmed)
         await _end_with_comparison(
             options, tracker, await setup.give_order(tracker, job, order), waits=not no_wait
         )
@@ -220,6 +237,8 @@ def _comparison_text(comparison: Comparison | None, settings: Settings) -> str:
 
 async def wait(options: Options, name: str, wait_s: float) -> None:
     async with tracking.open_tracker(options) as tracker:
+        if "/" not in name and await tracker.jobs.namespaces(to_read=True) == ():
+            raise click.UsageError("you may not list jobs, so name this one's namespace with -n")
         path = name if "/" in name else (await tracker.find(name, kind=KIND)).job.path
         namespace, _, name = path.partition("/")
         current_ms = await client_of(tracker.client, namespace).wait_for_table(name, timeout_s=wait_s)

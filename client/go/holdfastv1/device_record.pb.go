@@ -604,7 +604,9 @@ type DeviceRecord_Mark struct {
 	// Level 8. The device has answered a value with one of its own, whoever has decided the field since.
 	HasRefused bool `protobuf:"varint,20,opt,name=has_refused,json=hasRefused,proto3" json:"has_refused,omitempty"`
 	// Level 8. The rollout was aborted while the device was not good, so a default that it loses must not return.
-	IsSuspect     bool `protobuf:"varint,21,opt,name=is_suspect,json=isSuspect,proto3" json:"is_suspect,omitempty"`
+	IsSuspect bool `protobuf:"varint,21,opt,name=is_suspect,json=isSuspect,proto3" json:"is_suspect,omitempty"`
+	// Level 8. A checksum of each label that its group selects by. A device that lacks one gets no covered default.
+	Labels        []uint32 `protobuf:"fixed32,22,rep,packed,name=labels,proto3" json:"labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -784,6 +786,13 @@ func (x *DeviceRecord_Mark) GetIsSuspect() bool {
 		return x.IsSuspect
 	}
 	return false
+}
+
+func (x *DeviceRecord_Mark) GetLabels() []uint32 {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
 }
 
 // What an MQTT bridge has seen of a device since it was sent the values of a mark. See crash_signals.py.
@@ -1127,7 +1136,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x9a\x16\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xb2\x16\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1175,7 +1184,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
 	"\acreated\x18\x05 \x01(\bR\acreated\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\rR\aversion\x12\x18\n" +
-	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xae\x05\n" +
+	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xc6\x05\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1202,7 +1211,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\vhas_refused\x18\x14 \x01(\bR\n" +
 	"hasRefused\x12\x1d\n" +
 	"\n" +
-	"is_suspect\x18\x15 \x01(\bR\tisSuspectB\v\n" +
+	"is_suspect\x18\x15 \x01(\bR\tisSuspect\x12\x16\n" +
+	"\x06labels\x18\x16 \x03(\aR\x06labelsB\v\n" +
 	"\t_given_msB\r\n" +
 	"\v_fetched_msB\n" +
 	"\n" +

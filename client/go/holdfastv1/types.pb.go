@@ -1284,7 +1284,9 @@ type OwningTable struct {
 	Job   string `protobuf:"bytes,2,opt,name=job,proto3" json:"job,omitempty"`
 	JobId string `protobuf:"bytes,3,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
 	// Whether it owns the devices' labels too.
-	HasLabels     bool `protobuf:"varint,4,opt,name=has_labels,json=hasLabels,proto3" json:"has_labels,omitempty"`
+	HasLabels bool `protobuf:"varint,4,opt,name=has_labels,json=hasLabels,proto3" json:"has_labels,omitempty"`
+	// What precedes a row's key in the name of its device.
+	Prefix        string `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1345,6 +1347,13 @@ func (x *OwningTable) GetHasLabels() bool {
 		return x.HasLabels
 	}
 	return false
+}
+
+func (x *OwningTable) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
 }
 
 // A new value for Namespace.indexed_paths, which may be empty.
@@ -1570,13 +1579,14 @@ const file_holdfast_v1_types_proto_rawDesc = "" +
 	"\x0ekeeps_versions\x18\x02 \x01(\bR\rkeepsVersions\x12\x1d\n" +
 	"\n" +
 	"is_adopted\x18\x03 \x01(\bR\tisAdopted\x12.\n" +
-	"\x05table\x18\x04 \x01(\v2\x18.holdfast.v1.OwningTableR\x05table\"i\n" +
+	"\x05table\x18\x04 \x01(\v2\x18.holdfast.v1.OwningTableR\x05table\"\x81\x01\n" +
 	"\vOwningTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\tR\x03job\x12\x15\n" +
 	"\x06job_id\x18\x03 \x01(\tR\x05jobId\x12\x1d\n" +
 	"\n" +
-	"has_labels\x18\x04 \x01(\bR\thasLabels\"$\n" +
+	"has_labels\x18\x04 \x01(\bR\thasLabels\x12\x16\n" +
+	"\x06prefix\x18\x05 \x01(\tR\x06prefix\"$\n" +
 	"\fIndexedPaths\x12\x14\n" +
 	"\x05paths\x18\x01 \x03(\tR\x05paths\"\xc8\x02\n" +
 	"\x06Mirror\x12,\n" +

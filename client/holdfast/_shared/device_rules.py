@@ -20,6 +20,7 @@ class OwningTable(NamedTuple):
     job: str
     job_id: str
     has_labels: bool
+    prefix: str
 
     def refusal(self, what: str) -> HoldfastError:
         """Returns the error for a write of something that this table owns."""
@@ -46,7 +47,7 @@ class DeviceRules(NamedTuple):
     @classmethod
     def of(cls, message: types_pb2.DeviceRules) -> DeviceRules:
         given = message.table
-        table = OwningTable(given.name, given.job, given.job_id, given.has_labels) if given.job else None
+        table = OwningTable(*(getattr(given, name) for name in OwningTable._fields)) if given.job else None
         return cls(message.schema, message.keeps_versions, message.is_adopted, table)
 
 

@@ -142,6 +142,7 @@ class DeviceRecord(_message.Message):
         UNPROVEN_FIELD_NUMBER: _builtins.int
         HAS_REFUSED_FIELD_NUMBER: _builtins.int
         IS_SUSPECT_FIELD_NUMBER: _builtins.int
+        LABELS_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """A hash of the job's id."""
         name: _builtins.str
@@ -188,6 +189,10 @@ class DeviceRecord(_message.Message):
             feature level 6.
             """
 
+        @_builtins.property
+        def labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Level 8. A checksum of each label that its group selects by. A device that lacks one gets no covered default."""
+
         def __init__(
             self,
             *,
@@ -212,10 +217,11 @@ class DeviceRecord(_message.Message):
             unproven: _builtins.str | None = ...,
             has_refused: _builtins.bool = ...,
             is_suspect: _builtins.bool = ...,
+            labels: _abc.Iterable[_builtins.int] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "owed_ms", b"owed_ms", "trial", b"trial", "unproven", b"unproven"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "answered", b"answered", "covered", b"covered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "has_refused", b"has_refused", "id", b"id", "is_suspect", b"is_suspect", "knows_unsets", b"knows_unsets", "listen_ms", b"listen_ms", "name", b"name", "owed_ms", b"owed_ms", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "unproven", b"unproven", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "answered", b"answered", "covered", b"covered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "has_refused", b"has_refused", "id", b"id", "is_suspect", b"is_suspect", "knows_unsets", b"knows_unsets", "labels", b"labels", "listen_ms", b"listen_ms", "name", b"name", "owed_ms", b"owed_ms", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "unproven", b"unproven", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
         _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015

@@ -733,6 +733,7 @@ class OwningTable(_message.Message):
     JOB_FIELD_NUMBER: _builtins.int
     JOB_ID_FIELD_NUMBER: _builtins.int
     HAS_LABELS_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The table's name, for messages."""
     job: _builtins.str
@@ -740,6 +741,8 @@ class OwningTable(_message.Message):
     job_id: _builtins.str
     has_labels: _builtins.bool
     """Whether it owns the devices' labels too."""
+    prefix: _builtins.str
+    """What precedes a row's key in the name of its device."""
     def __init__(
         self,
         *,
@@ -747,10 +750,11 @@ class OwningTable(_message.Message):
         job: _builtins.str = ...,
         job_id: _builtins.str = ...,
         has_labels: _builtins.bool = ...,
+        prefix: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_labels", b"has_labels", "job", b"job", "job_id", b"job_id", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_labels", b"has_labels", "job", b"job", "job_id", b"job_id", "name", b"name", "prefix", b"prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,10 +1,11 @@
 """Compares the documents with the table, one page at a time, and repairs what differs. The first fill is one.
 
-Invariant: no device is deleted for a missing row before all missing rows have been counted.
+Invariant: devices are deleted for missing rows only after those were counted, and never more than that.
 """
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from typing import Final
 
@@ -29,9 +30,9 @@ async def advance(pages: Pages, comparison: Comparison, job: Job, limit: int) ->
     if comparison.step == "rows":
         return await _store_rows(pages, comparison, min(limit, pages.size))
     count = await _find_gone(pages, target, comparison, min(limit, SCAN_KEYS))
-    if comparison.after is None and comparison.step == "count" and comparison.gone:
+    if comparison.after is None and comparison.step == "count":
         await _check_is_plausible(pages, comparison, job)
-        comparison.step = "remove"
+        comparison.step = "remove" if comparison.gone else "rows"
     elif comparison.after is None:
         comparison.step = "rows"
     return count
@@ -43,16 +44,25 @@ async def _find_gone(pages: Pages, devices: Devices, comparison: Comparison, lim
     if comparison.step == "count":
         comparison.devices += len(keys)
         comparison.gone += len(gone)
+    elif comparison.removed + len(gone) > comparison.gone:
+        _begin_again(pages, comparison)
     elif gone:
         await pages.carry(partial(pages.table.of_keys, gone, set(gone)))
+        comparison.removed += len(gone)
     comparison.after = after
     return count
 
 
+def _begin_again(pages: Pages, comparison: Comparison) -> None:
+    pages.state.comparison = Comparison(reason=comparison.reason, is_needed=True)
+
+
 async def _check_is_plausible(pages: Pages, comparison: Comparison, job: Job) -> None:
     gone, devices = comparison.gone, comparison.devices
-    if gone > min(devices // 2, max(GONE_MIN, devices // 10)) and not comparison.is_confirmed:
-        pages.state.comparison = Comparison(reason=comparison.reason, is_needed=True)
+    is_plausible = gone <= max(comparison.confirmed, min(devices // 2, max(GONE_MIN, devices // 10)))
+    pages.state.unconfirmed = 0 if is_plausible else gone
+    if not is_plausible:
+        _begin_again(pages, comparison)
         await pages.save()
         raise StoppedError(
             f"the rows of {gone} of {devices} devices are gone without a DELETE, as after a TRUNCATE or in"
@@ -63,14 +73,14 @@ async def _check_is_plausible(pages: Pages, comparison: Comparison, job: Job) ->
 
 
 async def _store_rows(pages: Pages, comparison: Comparison, limit: int) -> int:
-    read = partial(pages.table.following, comparison.after, limit)
+    read = partial(pages.table.following, comparison.after and json.loads(comparison.after), limit)
     page, stored = await pages.carry(read, is_routine=not comparison.is_needed)
     comparison.rows += len(page.keys)
     comparison.repaired += sum(key not in page.noted for key in stored.changed)
     if len(page.keys) < limit:
         _end(pages, comparison)
     else:
-        comparison.after = page.keys[-1]
+        comparison.after = json.dumps(page.keys[-1])  # it may be empty, or not UTF-8
     return len(page.keys)
 
 

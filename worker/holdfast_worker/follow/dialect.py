@@ -91,7 +91,7 @@ class Dialect(abc.ABC):
             key = primary[0]
         else:
             has = "a primary key of several columns" if primary else "no primary key"
-            raise StoppedError(f"table {table} has {has}: name one unique column with --key")
+            raise StoppedError(f"table {table} has {has}: add one of a single column, or name a --key")
         if self._settings.devices and not key.is_unique:
             flaw = "has no unique index of its own that covers all rows"
             raise StoppedError(f"column {key.name} of table {table} {flaw}: add one, or name another --key")

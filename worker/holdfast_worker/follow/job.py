@@ -1,7 +1,7 @@
 """Runs a job that follows a table, in rounds: each carries over the waiting notes, and compares a little.
 
 Invariant: the job is current up to the start of a round only if the round has answered every note that was
-committed by then, while no comparison was needed and no row was refused.
+committed by then, while the trigger missed nothing, no comparison was needed and no row was refused.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ from typing import Final
 
 from holdfast._shared.jobs.records import now_ms
 from holdfast._shared.jobs.tables import Comparison, Settings
+from holdfast._shared.text import one_line
 
 from holdfast_worker.connections import Unusable
 from holdfast_worker.destinations import Database
 from holdfast_worker.follow import comparing
-from holdfast_worker.follow.opening import EMPTIED, Opening, marker_of
+from holdfast_worker.follow.opening import Opening, marker_of
 from holdfast_worker.follow.pages import Pages
 from holdfast_worker.follow.table import Changed
 from holdfast_worker.run import RetryError, Run
@@ -71,13 +72,13 @@ class Rounds:
     async def _round(self) -> None:
         table, state = self._table, self._state
         serial, began_ms = state.serial, now_ms()
-        if await marker_of(self._run, self._settings) != state.basis[EMPTIED]:
+        if await marker_of(self._run, self._settings) != state.basis["marker"]:
             raise Changed
         await self._pages.call(table.look)
         await self._answer_notes(table.newest)
         await self._compare()
-        has_retried = await self._retry_refused()
-        if not state.has_gap and (has_retried or not table.refused):
+        is_refusal_fresh = await self._retry_refused()
+        if not (state.has_gap or table.layout.weakness) and (is_refusal_fresh or not table.refused):
             state.proven = serial
             state.current_ms = state.current_ms if table.refused else began_ms
         await self._pages.save()
@@ -87,19 +88,24 @@ class Rounds:
         """Every round begins with the oldest note, because ids are not committed in their order."""
         after = 0
         while after < until:
-            page, _ = await self._pages.carry(partial(self._table.noted, after, until, self._pages.size))
+            read = partial(self._table.noted, after, until, self._pages.size, has_gap=self._state.has_gap)
+            page, _ = await self._pages.carry(read)
             after, self._changed_at = page.notes[-1] if page.notes else until, time.monotonic()
             self._run.count(len(page.keys))
             self._report()
 
     async def _retry_refused(self) -> bool:
-        """The namespace's schema may have changed. Returns whether it was time for another attempt."""
+        """The namespace's schema may have changed. Returns whether an attempt has just been in vain."""
         if not self._table.refused:
             self._refusals = {}
         elif time.monotonic() >= self._retried_at + RETRY_S:
-            _, stored = await self._pages.carry(self._table.oldest_refused)
-            self._refusals, self._retried_at = stored.refusals, time.monotonic()
-            return True
+            page, stored = await self._pages.carry(self._table.oldest_refused)
+            self._refusals = stored.refusals
+            if len(stored.refusals) == len(page.keys):
+                self._retried_at = time.monotonic()
+            else:  # the next ones may succeed too
+                self._changed_at = time.monotonic()
+            return len(stored.refusals) == len(page.keys)
         return False
 
     async def _compare(self) -> None:
@@ -120,7 +126,7 @@ class Rounds:
             doing = f"comparing {self._settings.table}, because {comparison.reason}"
         details = {
             "fields": table.mapping.fields, "problem": table.layout.weakness,
-            "refused": {key[:200]: reason for key, reason in self._refusals.items()},
+            "refused": {one_line(key[:200]): reason for key, reason in self._refusals.items()},
         }  # fmt: skip
         lag_s = round((now_ms() - state.current_ms) / 1000, 1) if state.current_ms else None
         self._run.report(

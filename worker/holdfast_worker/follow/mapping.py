@@ -34,7 +34,9 @@ class Mapping:
                 ]
         self.columns = [column for column, _ in chosen]
         self.fields = {column.name: field for column, field in chosen}
-        self.fingerprint = repr([(it.name, it.type, it.number, field) for it, field in chosen])
+        # A cached value may be made of any column.
+        matter = chosen if settings.devices else [(column, "") for column in layout.columns]
+        self.fingerprint = repr([(it.name, it.type, it.number, field) for it, field in matter])
         self._decoded = [(at, it) for at, it in enumerate(self.columns) if it.decode]
         self._reader = columns.RowReader([
             columns.Column(at, "labels", ()) if field == "labels"

@@ -27,7 +27,13 @@ from holdfast_worker.follow.targets import Keys
 from holdfast_worker.run import RetryError, Run, StoppedError
 
 MIGRATION_S, MIGRATION_PAUSE_S = 20.0, 0.5
-EMPTIED: Final = "the namespace was emptied or restored"
+_GAPS: Final = {
+    "reader": "the job was handed over",
+    "columns": "the columns have changed",
+    "table": "the table or its trigger has changed",
+    "marker": "the namespace was emptied or restored",
+}
+"""The parts of a job's basis, and what a change of each means."""
 
 
 class Opening:
@@ -54,7 +60,9 @@ class Opening:
         await self._plan_comparison(order, me)
         await pages.save()
         await pages.call(partial(table.adopt, Reader(me, state.version)))
-        state.order = order.id or state.order
+        if order.id:
+            state.order = order.id
+            await pages.save()
         return True
 
     def _needs_handover(self, why: str) -> StoppedError:
@@ -73,23 +81,27 @@ class Opening:
             install_sql = await pages.call(table.inspect)
         is_news = install_sql != state.install_sql
         state.install_sql, state.removal_sql = install_sql, table.removal_sql
-        if install_sql:
+        if not table.layout.has_trigger:
             if is_news:
                 await pages.save()
             path = self._run.job.path
             raise RetryError(
-                f"the trigger on table {self._settings.table} is missing or disabled. Run the SQL of"
-                f" `holdfast follow status {path} --sql`, or `holdfast follow compare {path} --install`"
+                f"the trigger on table {self._settings.table} is missing or disabled, or is for another key."
+                f" Run the SQL of `holdfast follow status {path} --sql`, or `holdfast follow compare {path}"
+                " --install`"
             )
 
     async def _migrate(self, change: Callable[[], None]) -> None:
         """The application queues behind a waiting lock, so each attempt is brief, and lets it catch up."""
         until = time.monotonic() + MIGRATION_S
-        while time.monotonic() < until:
-            with contextlib.suppress(Locked):
+        while True:
+            self._run.check_held()
+            try:
                 return await self._pages.call(change)
+            except Locked:
+                if time.monotonic() > until:
+                    raise
             await asyncio.sleep(MIGRATION_PAUSE_S)
-        return await self._pages.call(change)
 
     async def _claim(self) -> None:
         job = self._run.job
@@ -102,13 +114,11 @@ class Opening:
 
     async def _plan_comparison(self, order: Order, me: str) -> None:
         table, state = self._table, self._state
-        basis = {
-            "the job was handed over": _digest(me),
-            "the columns have changed": _digest(table.mapping.fingerprint),
-            "the table or its trigger has changed": _digest(table.layout.fingerprint),
-            EMPTIED: await self._ensure_marker(),
+        texts = {"reader": me, "columns": table.mapping.fingerprint, "table": table.layout.fingerprint}
+        basis = {name: _digest(text) for name, text in texts.items()} | {
+            "marker": await self._ensure_marker()
         }
-        gaps = [reason for reason, value in basis.items() if state.basis.get(reason) != value]
+        gaps = [reason for name, reason in _GAPS.items() if state.basis.get(name) != basis[name]]
         version = table.reader.version if table.reader and table.reader.job == me else -1
         if version not in (state.version, state.version + 1):  # the save of the latest page may have failed
             gaps.append("the database or the cluster was restored")
@@ -118,8 +128,8 @@ class Opening:
         elif order.id:
             reason = state.comparison.reason if state.comparison and state.has_gap else "it was asked to"
             state.comparison = Comparison(reason=reason, is_needed=state.has_gap)
-        if order.confirms and state.comparison:
-            state.comparison.is_confirmed = True
+        if order.id and state.comparison:
+            state.comparison.confirmed = order.confirmed
         state.basis, state.version = basis, max(state.version, table.reader.version if table.reader else 0)
 
     async def _ensure_marker(self) -> str:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sql
 from holdfast._shared.documents.patches import BYTES_MAX
@@ -17,7 +17,7 @@ from holdfast_worker.connections import Unusable, postgresql_engine
 from holdfast_worker.follow.dialect import PARAMETER, Column, Dialect, Layout, Query, not_a_table, quoted
 from holdfast_worker.run import StoppedError
 
-CELL_CHARS_MAX: Final = 4 * BYTES_MAX
+CELL_CHARS_MAX: Final = 2 * BYTES_MAX
 """The length at which the database cuts a cell off. No document could hold it, even without its spaces."""
 # Without row_security, a query fails rather than leave rows out. The last three fix the text of values.
 _BEGIN: Final = """
@@ -34,8 +34,16 @@ _BEGIN: Final = """
 """
 # A TRUNCATE changes relfilenode. A trigger's xmin changes even if one transaction disables and enables it.
 _LAYOUT: Final = f"""
+    WITH RECURSIVE c AS (
+        SELECT c.oid, nspname, relname, relkind, relpersistence
+        FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE relname = {PARAMETER}
+            AND coalesce(nspname = nullif({PARAMETER}, ''), pg_table_is_visible(c.oid))
+    ), parts(id, link) AS (
+        SELECT oid, '' FROM c
+        UNION SELECT inhrelid, CAST(i.xmin AS text) FROM pg_inherits i JOIN parts ON inhparent = id
+    )
     SELECT nspname, relname, relkind, pg_is_in_recovery(), row_security_active(c.oid),
-        relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid),
         (SELECT json_agg(json_build_array(
             attname, format_type(coalesce(nullif(typbasetype, 0), atttypid), -1), attnum, a.xmin,
             EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p'
@@ -44,14 +52,20 @@ _LAYOUT: Final = f"""
                 AND indpred IS NULL AND indnkeyatts = 1 AND indkey[0] = attnum)) ORDER BY attnum)
         FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid
         WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
-        (WITH RECURSIVE parts(id) AS (
-            SELECT c.oid UNION SELECT inhrelid FROM pg_inherits, parts WHERE inhparent = id)
-        SELECT json_agg(json_build_array(tgenabled, encode(tgargs, 'hex'), p.oid, relfilenode, t.xmin,
-            (SELECT xmin FROM pg_proc WHERE oid = tgfoid)) ORDER BY p.oid)
+        (SELECT json_agg(json_build_array(
+            tgenabled, encode(tgargs, 'hex'), relpersistence, p.oid, relfilenode, link, t.xmin
+        ) ORDER BY p.oid)
         FROM parts JOIN pg_class p ON p.oid = id
-            LEFT JOIN pg_trigger t ON tgrelid = id AND tgname = {PARAMETER} AND tgtype = 29),
-        (SELECT relfilenode FROM pg_class WHERE oid = to_regclass({PARAMETER}))
-    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass({PARAMETER})
+            LEFT JOIN pg_trigger t ON tgrelid = id AND tgfoid = f.oid AND tgtype = 29),
+        (SELECT count(*) FROM pg_depend WHERE refclassid = CAST('pg_proc' AS regclass) AND refobjid = f.oid),
+        (SELECT (relfilenode, f.xmin) FROM pg_class WHERE oid = to_regclass({PARAMETER})),
+        pg_postmaster_start_time()
+    FROM c LEFT JOIN pg_proc f ON f.oid = to_regprocedure({PARAMETER})
+"""
+_ROLES: Final = f"""
+    SELECT current_user, pg_get_userbyid(relowner), relkind, nspname, has_schema_privilege(n.oid, 'USAGE')
+    FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE '"' || replace(nspname, '"', '""') || '"."' || replace(relname, '"', '""') || '"' = {PARAMETER}
 """
 # The handler keeps the application's writes working after the key column was renamed or changed its type. It
 # writes nothing, so it costs no transaction id.
@@ -76,23 +90,26 @@ BEGIN
     RETURN NULL;
 END
 """
+# The time is part of a note's key, so that the notes of a logical replica do not collide with those it gets.
 _INSTALLATION: Final = """
 CREATE SCHEMA IF NOT EXISTS {own};
 CREATE TABLE IF NOT EXISTS {own}.notes (
-    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, key text NOT NULL, is_deleted boolean NOT NULL
+    id bigint GENERATED ALWAYS AS IDENTITY, key text NOT NULL, is_deleted boolean NOT NULL,
+    noted_at timestamptz DEFAULT clock_timestamp(), PRIMARY KEY (id, noted_at)
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, vacuum_truncate = off);
 CREATE TABLE IF NOT EXISTS {own}.refused (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, key text NOT NULL, reason text NOT NULL
 );
 CREATE INDEX IF NOT EXISTS refused_key ON {own}.refused USING hash (key);
 CREATE TABLE IF NOT EXISTS {own}.reader (id int PRIMARY KEY, job text NOT NULL, version text NOT NULL);
-CREATE OR REPLACE FUNCTION {own}.note() RETURNS trigger LANGUAGE plpgsql
+DROP FUNCTION IF EXISTS {own}.note() CASCADE;
+TRUNCATE {own}.notes;
+CREATE FUNCTION {own}.note() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {body};
 REVOKE ALL ON SCHEMA {own} FROM PUBLIC;
 REVOKE ALL ON FUNCTION {own}.note() FROM PUBLIC;
 GRANT USAGE ON SCHEMA {own} TO {role};
 GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {own} TO {role};
-DROP TRIGGER IF EXISTS {own} ON {table};
 -- The condition is always true. It keeps the notes from being dropped without the trigger.
 CREATE TRIGGER {own} AFTER INSERT OR UPDATE OR DELETE ON {table} FOR EACH ROW
 WHEN ({notes}::regclass IS NOT NULL) EXECUTE FUNCTION {own}.note({name});
@@ -104,12 +121,20 @@ _NATIVE: Final = (*_INTEGERS, "boolean", "real", "double precision", "numeric", 
 _KEY_FORMS: Final = {
     **dict.fromkeys(_INTEGERS, re.compile(r"-?[0-9]{1,19}")),
     **dict.fromkeys((*_TEXTS, "bpchar"), re.compile(r"[^\0]*")),
-    "numeric": re.compile(r"-?[0-9]+(\.[0-9]+)?"),
+    "numeric": re.compile(r"-?[0-9]+(\.[0-9]+)?|NaN|-?Infinity"),
     "uuid": re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"),
     "macaddr": re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}"),
     "macaddr8": re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){7}"),
 }
 """The types whose text depends on no setting of a session, with the form of that text."""
+
+
+class _Part(NamedTuple):
+    """The table or one of its partitions, in the catalog's terms. Without a trigger, it has no state."""
+
+    trigger_state: str | None
+    trigger_argument: str | None
+    persistence: str
 
 
 class Postgresql(Dialect):
@@ -145,44 +170,63 @@ class Postgresql(Dialect):
         return bool(query(f"SELECT to_regclass({PARAMETER}) IS NOT NULL", self.reader)[0][0])
 
     def layout(self, query: Query) -> Layout:
-        label, name = self._settings.table, ".".join(map(quoted, filter(None, (self._schema, self._table))))
-        found = query(_LAYOUT, self.stem, self.notes, name)
-        if not (found := found or query(_LAYOUT, self.stem, self.notes, name.lower())):
-            raise Unusable(f"the database has no table {label}")
-        schema, table, kind, is_standby, has_policies, has_heirs, described, parts, notes = found[0]
+        label, own = self._settings.table, (self.notes, f"{self._own}.note()")
+        found = query(_LAYOUT, self._table, self._schema, *own)
+        if not (found := found or query(_LAYOUT, self._table.lower(), self._schema.lower(), *own)):
+            raise Unusable(f"the database has no table {label} that the worker's role can see")
+        schema, name, kind, is_standby, has_policies, described, rows, triggers, notes, started = found[0]
         if is_standby:
             raise Unusable("the database is a standby, which may be behind: give the worker the primary")
-        if kind not in "rp":
-            raise not_a_table(label)
-        if has_heirs:
-            raise StoppedError(f"other tables inherit from {label}, and its trigger would miss their rows")
-        if has_policies and self._settings.devices:
-            why = f"row-level security can hide rows of {label}, whose devices would count as deleted"
-            raise StoppedError(f"{why}: give the worker's role BYPASSRLS, and resume the job")
+        self._check_can_follow(kind, parts := [_Part(*each[:3]) for each in rows], has_policies=has_policies)
         columns = tuple(_column_of(*each) for each in described)
         if (key := self._key_among(columns)).type.rpartition(".")[2] not in _KEY_FORMS:
             advice = "name a --key of text, integer, numeric, uuid or macaddr"
             raise StoppedError(f"column {key.name} has the type {key.type}, which names no key: {advice}")
         argument = (key.name + "\0").encode().hex()
-        has_trigger = notes is not None and all(it[0] in ("O", "A") and it[1] == argument for it in parts)
-        table, weakness = f"{quoted(schema)}.{quoted(table)}", ""
-        if any(it[0] == "O" for it in parts):
-            advice = f"ALTER TABLE {table} ENABLE ALWAYS TRIGGER {self._own}"
-            weakness = f"its trigger misses replication and sessions in the role replica: run {advice}"
-        key_version = described[columns.index(key)][3]
-        return Layout(table, key, columns, has_trigger, repr((parts, notes, key_version)), weakness)
+        is_complete = all(it.trigger_state in ("O", "A") and it.trigger_argument == argument for it in parts)
+        # A further trigger is on a table that has been renamed, and would send its keys.
+        has_trigger = notes is not None and is_complete and triggers == len(parts)
+        table, weakness = f"{quoted(schema)}.{quoted(name)}", ""
+        if any(it.trigger_state == "O" for it in parts):
+            advice = f"run ALTER TABLE {table} ENABLE ALWAYS TRIGGER {self._own}"
+            weakness = (
+                f"it is not current, because replication and the role replica skip its trigger: {advice}"
+            )
+        # A cache may have loaded a commit that a failover has lost before the job could see it.
+        evidence = rows, notes, described[columns.index(key)][3], "" if self._settings.devices else started
+        return Layout(table, key, columns, has_trigger, repr(evidence), weakness)
+
+    def _check_can_follow(self, kind: str, parts: Sequence[_Part], *, has_policies: bool) -> None:
+        label = self._settings.table
+        if kind not in "rp":
+            raise not_a_table(label)
+        if kind == "r" and len(parts) > 1:
+            raise StoppedError(f"other tables inherit from {label}, and its trigger would miss their rows")
+        if any(each.persistence != "p" for each in parts):
+            raise StoppedError(f"table {label} is UNLOGGED, so a crash would empty it without a trace")
+        if has_policies and self._settings.devices:
+            why = f"row-level security can hide rows of {label}, whose devices would count as deleted"
+            raise StoppedError(f"{why}: give the worker's role BYPASSRLS, and resume the job")
 
     def installation(self, query: Query, layout: Layout) -> list[str]:
-        key, name, role = (
-            quoted(layout.key.name),
-            _literal(layout.key.name),
-            query("SELECT current_user")[0][0],
-        )
-        body = _FUNCTION.format(key=key, name=name, notes=self.notes)
+        ((role, owner, kind, schema, sees_schema),) = query(_ROLES, layout.table)
+        name = _literal(layout.key.name)
+        body = _FUNCTION.format(key=quoted(layout.key.name), name=name, notes=self.notes)
         quote = next(tag for size in range(64) if (tag := f"${'f' * size}$") not in body)
-        statements = [*_INSTALLATION, *["GRANT SELECT ON {table} TO {role}"] * self._settings.devices]
-        names = {"own": self._own, "table": layout.table, "role": quoted(role), "notes": _literal(self.notes)}
-        return [each.format(**names, body=quote + body + quote, name=name) for each in statements]
+        statements = [*_INSTALLATION]
+        if kind == "p":  # a new partition gets a copy of the trigger
+            statements.append("GRANT EXECUTE ON FUNCTION {own}.note() TO {owner}")
+        if self._settings.devices:
+            statements += ["GRANT USAGE ON SCHEMA {schema} TO {role}"] * (not sees_schema)
+            statements.append("GRANT SELECT ON {table} TO {role}")
+        names = {"role": quoted(role), "owner": quoted(owner), "schema": quoted(schema), "own": self._own}
+        texts = {
+            "table": layout.table,
+            "notes": _literal(self.notes),
+            "body": quote + body + quote,
+            "name": name,
+        }
+        return [each.format(**names, **texts) for each in statements]
 
     def removal(self) -> list[str]:
         return [f"DROP SCHEMA IF EXISTS {self._own} CASCADE"]

@@ -15,7 +15,7 @@ from holdfast._shared.jobs.records import Job
 from holdfast._shared.jobs.tables import Order, Settings, State
 from holdfast.v1.tables_pb2 import TablesReleaseRequest
 
-from holdfast_worker.procedures import ObstacleError, ProcedureError, RequestError, Tracker
+from holdfast_worker.procedures import ObstacleError, ProcedureError, RequestError, Tracker, UnfinishedError
 
 Record = TypeVar("Record")
 
@@ -58,9 +58,10 @@ async def create(tracker: Tracker, job: Job, settings: Settings, *, replace: boo
     if waits and (problem := await tracker.problem_of(entry := await tracker.settled(entry.job))):
         state = await state_of(tracker, job)
         if existing or state.basis:
+            await _take_order_back(tracker, entry.job)
             raise ProcedureError(f"job {job.path} is saved, but is {entry.phase}: {problem}")
         await delete(tracker, job.namespace, job.name)
-        if state.install_sql:
+        if state.install_sql and not settings.order.installs:
             raise MissingTriggerError(settings.table, state.install_sql)
         raise ProcedureError(f"{problem}. No job was created")
     return entry
@@ -69,22 +70,31 @@ async def create(tracker: Tracker, job: Job, settings: Settings, *, replace: boo
 async def give_order(tracker: Tracker, job: Job, order: Order) -> Entry:
     """Gives the job an order, which also resumes it. Raises ProcedureError if it then fails."""
     settings = await _with_new_order(tracker, settings_of(job), order)
-    await tracker.jobs.change(job, settings=msgspec.to_builtins(settings), paused=False)
+    changed = await tracker.jobs.change(job, settings=msgspec.to_builtins(settings), paused=False)
     if problem := await tracker.problem_of(entry := await tracker.settled(job)):
+        await _take_order_back(tracker, changed.job)
         raise ProcedureError(f"job {job.path} is {entry.phase}: {problem}")
     return entry
 
 
+async def _take_order_back(tracker: Tracker, job: Job) -> None:
+    """An order whose command has failed must not take effect later."""
+    settings = settings_of(job)
+    if (await state_of(tracker, job)).order != settings.order.id:
+        without = msgspec.structs.replace(settings, order=Order())
+        await tracker.jobs.change(job, settings=msgspec.to_builtins(without))
+
+
 async def uninstall(tracker: Tracker, job: Job) -> None:
-    """Has the job remove its trigger, and end. If it cannot, the order is taken back."""
+    """Has the job remove its trigger, and end."""
     try:
-        if (entry := await give_order(tracker, job, Order(uninstalls=True))).phase != "done":
-            raise ProcedureError(f"job {job.path} is still {entry.phase}")  # noqa: TRY301
+        entry = await give_order(tracker, job, Order(uninstalls=True))
     except ProcedureError as failure:
-        await tracker.jobs.change(job, settings=job.settings, paused=job.paused)
         raise ProcedureError(
             f"{failure}. The job stays: to delete only that, leave out --uninstall"
         ) from None
+    if entry.phase != "done":
+        raise UnfinishedError(f"job {job.path} has yet to remove its trigger: run the command again")
 
 
 async def _with_new_order(tracker: Tracker, settings: Settings, order: Order) -> Settings:

@@ -12,6 +12,7 @@ from typing import Any, Final
 import sqlalchemy as sql
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.jobs.tables import Settings
+from holdfast._shared.text import text_of
 
 from holdfast_worker.connections import Unusable
 from holdfast_worker.follow.dialect import PARAMETER, Column, Dialect, Layout, Query, not_a_table, quoted
@@ -50,10 +51,11 @@ class Sqlite(Dialect):
         connection.text_factory = lambda data: data.decode(
             errors="surrogateescape"
         )  # only its row is refused
+        connection.create_function("holdfast_text", 1, lambda text: _bindable(json.loads(text)))
         return connection
 
     def run(self, connection: Any, statement: str, parameters: Sequence[Any]) -> Any:
-        given = [json.dumps(each) if isinstance(each, list) else each for each in parameters]
+        given = [*map(_bindable, parameters)]
         return connection.execute(statement.replace(PARAMETER, "?"), given)
 
     def begin(self, query: Query, *, writes: bool) -> None:
@@ -98,7 +100,9 @@ class Sqlite(Dialect):
             and (kind == "table" or (of == table and quoted(key.name) in (text or "")))
         }
         has_trigger = present >= {*_EVENTS, *_TABLES}
-        return Layout(quoted(table), key, columns, has_trigger, str(query("PRAGMA schema_version")))
+        return Layout(
+            quoted(table), key, columns, has_trigger, repr((self._file, query("PRAGMA schema_version")))
+        )
 
     def installation(self, query: Query, layout: Layout) -> list[str]:  # noqa: ARG002
         old, new = (f"CAST({row}.{quoted(layout.key.name)} AS text)" for row in ("OLD", "NEW"))
@@ -109,6 +113,7 @@ class Sqlite(Dialect):
         )
         moved = f"{deleted} AND {old} IS NOT {new} COLLATE BINARY;\n{written}"
         statements = [f"CREATE TABLE IF NOT EXISTS {self._own(name)} ({it})" for name, it in _TABLES.items()]
+        statements.append(f"DELETE FROM {self.notes}")
         for event, body in zip(_EVENTS, (written, moved, deleted), strict=True):
             name = self._own(event)
             statements += [
@@ -122,13 +127,22 @@ class Sqlite(Dialect):
         return triggers + [f"DROP TABLE IF EXISTS {name}" for name in (self.notes, self.refused, self.reader)]
 
     def one_of(self, value_type: str) -> str:  # noqa: ARG002
-        return f"IN (SELECT value FROM json_each({PARAMETER}))"
+        return f"IN (SELECT CAST(holdfast_text(value) AS text) FROM json_each({PARAMETER}))"
 
     def given(self, value_type: str) -> str:  # noqa: ARG002 - the column's affinity converts it
-        return PARAMETER
+        return f"CAST({PARAMETER} AS text)"
 
     def may_be_key(self, text: str, value_type: str) -> bool:  # noqa: ARG002
         return True
+
+
+def _bindable(value: Any) -> Any:
+    """Lets any stored text be looked up again, although SQLite's JSON ends at a NUL, and needs UTF-8."""
+    if isinstance(value, list):
+        return json.dumps([*map(json.dumps, value)])
+    if isinstance(value, str) and text_of(data := value.encode(errors="surrogateescape")) is None:
+        return data
+    return value
 
 
 def _boolean(stored: object) -> bool:

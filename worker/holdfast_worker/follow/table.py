@@ -5,7 +5,7 @@ Invariants:
   object knows. So a higher version has a later snapshot, and a database that has lost a commit which a page
   has seen has lost that version too.
 - Only notes that a page has read are deleted, by their ids. A note with a lower id can still be committed.
-- A missing row counts as deleted only if a note says so, or the caller has confirmed it.
+- A missing row counts as deleted only if its newest note says so, or the caller has confirmed it.
 - After an error other than Locked, the object is not used again.
 """
 # ruff: noqa: S608 - names are quoted
@@ -53,7 +53,7 @@ class Page:
         keys: All keys that it concerns. Those that are in neither `rows` nor `deleted` stay as they are.
         version: Its row version.
         notes: The ids of the notes that it answers, in order.
-        noted: The keys that have notes, as far as that was looked up.
+        noted: In a page of a comparison, the keys that have notes.
     """
 
     keys: list[str]
@@ -92,14 +92,15 @@ class Table:
             self.reader = self._reader() if self._dialect.exists(self._query) else None
 
     def inspect(self) -> str:
-        """Reads the catalog. Returns the SQL that installs the trigger if that is missing, or else ""."""
+        """Reads the catalog. Returns the SQL that installs the trigger, or "" if that is as it should be."""
         with self._transaction(writes=False):
             self.layout = layout = self._dialect.layout(self._query)
             self.mapping = mapping.Mapping(layout, self._settings)
             self._key = f"{layout.table}.{quoted(layout.key.name)}"
             self._text = f"CAST({self._key} AS text)"
             self._cells = ", ".join([self._text, *(each.selected for each in self.mapping.columns)])
-            return "" if layout.has_trigger else _script(self._dialect.installation(self._query, layout))
+            is_sound = layout.has_trigger and not layout.weakness
+            return "" if is_sound else _script(self._dialect.installation(self._query, layout))
 
     def install(self) -> None:
         with self._transaction(what="cannot install the trigger"):
@@ -144,16 +145,17 @@ class Table:
                 raise Changed
             self._check()
 
-    def noted(self, after: int, until: int, limit: int) -> Page:
-        """Reads the rows of the first notes within these ids."""
+    def noted(self, after: int, until: int, limit: int, *, has_gap: bool) -> Page:
+        """Reads the rows of the first notes within these ids.
+
+        Without a gap, a row that was deleted and is missing needs no search for later notes.
+        """
         with self._transaction():
             within = f"id > {PARAMETER} AND id <= {PARAMETER} ORDER BY id LIMIT {limit}"
-            notes = self._query(
-                f"SELECT id, key, is_deleted FROM {self._dialect.notes} WHERE {within}", after, until
-            )
-            page = self._page_of(
-                [*{key: None for _, key, _ in notes}], {key for _, key, gone in notes if gone}
-            )
+            query = f"SELECT id, key, is_deleted FROM {self._dialect.notes} WHERE {within}"
+            notes = self._query(query, after, until)
+            deleted = {key for _, key, is_deleted in notes if is_deleted and not has_gap}
+            page = self._page_of([*dict.fromkeys(key for _, key, _ in notes)], deleted)
             page.notes = [each[0] for each in notes]
             return page
 
@@ -201,7 +203,8 @@ class Table:
                     self._query(
                         f"DELETE FROM {dialect.refused} WHERE key {dialect.one_of('text')}", page.keys
                     )
-                insert = f"INSERT INTO {dialect.refused} (key, reason) VALUES ({PARAMETER}, {PARAMETER})"
+                values = f"{dialect.given('text')}, {PARAMETER}"
+                insert = f"INSERT INTO {dialect.refused} (key, reason) VALUES ({values})"
                 for key, reason in refusals.items():
                     self._query(insert, key, reason)
                 self._count()
@@ -211,9 +214,7 @@ class Table:
         if self._settings.devices:
             found = {row[0]: row[1:] for row in self._rows_of(keys, self._cells)}
             page.rows = {key: found[key] for key in keys if key in found}
-            page.noted = noted = self._notes_of(
-                [it for it in keys if it not in found and it not in may_be_deleted]
-            )
+            noted = self._notes_of([it for it in keys if it not in found and it not in may_be_deleted])
             page.deleted = {
                 key for key in keys if key not in found and (key in may_be_deleted or noted.get(key))
             }
@@ -226,10 +227,10 @@ class Table:
         return self._query(query, [key for key in keys if dialect.may_be_key(key, key_type)])
 
     def _notes_of(self, keys: list[str]) -> dict[str, bool]:
-        """Returns the keys that have notes, and whether one of those is of a deletion."""
-        keys = [key for key in keys if "\0" not in key]
+        """Returns the keys that have notes, and whether the newest is of a deletion."""
+        keys = [key for key in keys if self._dialect.may_be_key(key, "text")]
         query = f"SELECT key, is_deleted FROM {self._dialect.notes} WHERE key {self._dialect.one_of('text')}"
-        return dict(self._query(f"{query} ORDER BY is_deleted", keys)) if keys else {}
+        return dict(self._query(f"{query} ORDER BY id", keys)) if keys else {}
 
     def _next_version(self) -> int:
         assert self.reader is not None, "`adopt` comes first"

@@ -35,7 +35,7 @@ class Stored:
         changed: The keys whose documents were different.
         refusals: Why the cluster does not take these rows.
         superseded: The versions of the documents that are above the page's.
-        size: The bytes of the page's documents.
+        size: About how many bytes the page's rows have.
     """
 
     changed: list[str] = field(default_factory=list)
@@ -80,11 +80,11 @@ class Devices:
         requests, nothing = {}, ("{}", "{}" if mapping.has_labels else "")
         for key in (*page.rows, *page.deleted):
             is_live, device = key in page.rows, self._prefix + key
+            stored.size += sum(len(cell) for cell in page.rows.get(key, ()) if isinstance(cell, str | bytes))
             try:
-                if not 0 < len(device.encode()) <= DEVICE_BYTES_MAX:
-                    raise RowError(f"a device's name must have 1 to {DEVICE_BYTES_MAX} bytes")  # noqa: TRY301
+                if len(name := _encoded(device)) > DEVICE_BYTES_MAX or not text_of(name):
+                    raise RowError(f"a device's name must be 1 to {DEVICE_BYTES_MAX} bytes of UTF-8")  # noqa: TRY301
                 desired, labels = mapping.read(page.rows[key]) if is_live else nothing
-                stored.size += len(desired) + len(labels)
                 patches.within_size(desired, "desired")
                 patches.within_size(labels, "labels")
             except (RowError, InvalidError) as flaw:
@@ -117,7 +117,7 @@ class Keys:
         self._client, self._prefix = client, prefix
 
     async def store(self, page: Page, *_: object, **__: object) -> Stored:
-        names = [name for key in page.keys if len(name := (self._prefix + key).encode()) <= KEY_BYTES_MAX]
+        names = [name for key in page.keys if len(name := _encoded(self._prefix + key)) <= KEY_BYTES_MAX]
         for outcome in await asyncio.gather(*map(self._client.delete, names), return_exceptions=True):
             if isinstance(outcome, BaseException):
                 raise outcome
@@ -130,4 +130,10 @@ class Keys:
             raise StoppedError(f"the keys at {self._prefix!r} are devices, not cached values: add --devices")
 
     async def clear(self) -> int:
+        await self.check()
         return await self._client.delete_range(prefix=self._prefix)
+
+
+def _encoded(name: str) -> bytes:
+    """SQLite can store text that is not UTF-8."""
+    return name.encode(errors="surrogateescape")

@@ -79,6 +79,8 @@ class Edit:
             if changed := patches.difference(before, section.values):
                 setattr(changes, name, patches.encoded(changed))
                 has_changed = True
+        if changes.labels and "desired" not in self._given:
+            changes.desired = _uncover_for_labels(document)
         return has_changed
 
     def _decide(self, document: Document, before: Json, patch: Json, untried: list[Path]) -> Json | None:
@@ -170,6 +172,15 @@ def _reset_paths(texts: Sequence[str]) -> list[Path]:
     return paths
 
 
+def _uncover_for_labels(document: Document) -> str:
+    """Serves a device that is back in a group before the group has let it go. Returns the change, if any."""
+    before = document.values("desired") if document.record.marks else {}
+    if (settings := layers.uncover(document, before)) is None:
+        return ""
+    document.patch("desired", settings, replace=True)
+    return patches.encoded(patches.difference(before, settings))
+
+
 def _saved(stack: layers.Stack, settings: Json) -> Json:
     stack.save()
     return settings
@@ -252,13 +263,14 @@ class Imported:
 
         A field time in the future counts as now.
         """
-        sections, has_changed = self.values, False
-        if "desired" in sections:
-            sections = sections | {"desired": self._settings(document)}
-        for name, values in sections.items():
+        has_changed = False
+        for name in sorted(self.values, key=lambda name: name != "labels"):  # those decide about defaults
+            values = self._settings(document) if name == "desired" else self.values[name]
             if times_ms := self._times_ms.get(name):
                 times_ms = {path: min(time_ms, document.now_ms) for path, time_ms in times_ms.items()}
             has_changed |= document.patch(name, values, replace=True, times_ms=times_ms)
+        if "labels" in self.values and "desired" not in self.values:
+            _uncover_for_labels(document)
         if self.completes(document):
             document.make_known()
         if self._is_row:

@@ -98,7 +98,8 @@ class Stack:
         """Lays the lifted layers over the base again, with each default that nothing covers any more."""
         desired = self._base
         for at, layer in enumerate(self.layers[self._first :], self._first):
-            for path in [*layer.covered]:
+            is_member = layer.covered and marks.has_labels(self._document, layer.mark)
+            for path in [*layer.covered] if is_member else ():
                 if _takes_default(self._document, self.layers, at, field_over(desired, path)):
                     layer.values[path] = layer.covered.pop(path)
                     layer.decide(field_over(desired, path))

@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import enum
 import json
-from collections.abc import Collection
+import zlib
+from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.documents import patches
@@ -158,6 +159,15 @@ def _may_have(mark: Mark, holder: Holder) -> bool:
 def holders(record: DeviceRecord) -> dict[Path, Mark]:
     """Maps each field that a rollout controls to the mark of the latest such rollout."""
     return {path: mark for mark in record.marks[:] for path in paths_of(mark)}
+
+
+def checksums_of(labels: Mapping[str, str]) -> set[int]:
+    return {zlib.crc32(f"{name}\0{value}".encode()) for name, value in labels.items()}
+
+
+def has_labels(document: Marked, mark: Mark) -> bool:
+    """Returns False if the device has left the mark's group, although the group may not have noticed."""
+    return checksums_of(patches.loads(document.record.labels.json or "{}")).issuperset(mark.labels)
 
 
 def find(document: Marked, rollout_id: int) -> Mark | None:

@@ -21,7 +21,7 @@ def check_write(table: OwningTable | None, sections: Container[str], job_id: str
         raise table.refusal("the labels of its devices")
 
 
-def check_deletion(table: OwningTable, record: DeviceRecord) -> None:
+def check_deletion(table: OwningTable, device: str, record: DeviceRecord) -> None:
     """Raises INVALID if the device has a row."""
-    if record.HasField("row_version") and not rows.is_deleted(record):
+    if device.startswith(table.prefix) and record.HasField("row_version") and not rows.is_deleted(record):
         raise table.refusal("this device")

@@ -26,7 +26,7 @@ class Order(Struct, frozen=True, kw_only=True):
         incarnation: That of the cluster where it was given. A restored copy of the job ignores it.
         installs: Whether to create the trigger if it is missing.
         takes_over: Whether to take the notes even if the database records another reader.
-        confirms: Whether the comparison may delete any number of devices.
+        confirmed: How many devices the comparison may delete, however implausible that is.
     """
 
     id: str = ""
@@ -34,7 +34,7 @@ class Order(Struct, frozen=True, kw_only=True):
     installs: bool = False
     uninstalls: bool = False
     takes_over: bool = False
-    confirms: bool = False
+    confirmed: Count = 0
 
 
 class Settings(Struct, frozen=True, kw_only=True):
@@ -67,16 +67,18 @@ class Comparison(Struct, kw_only=True):
         after: Where the step continues, or None at its start.
         devices: The documents that had a row.
         gone: Those of them whose rows are gone.
+        removed: Those of these that it has deleted so far.
         repaired: The rows whose documents were different or missing.
     """
 
     reason: str
     is_needed: bool
-    is_confirmed: bool = False
+    confirmed: Count = 0
     step: Literal["count", "remove", "rows"] = "count"
     after: str | None = None
     devices: Count = 0
     gone: Count = 0
+    removed: Count = 0
     rows: Count = 0
     repaired: Count = 0
     ended_ms: Count = 0
@@ -92,9 +94,10 @@ class State(Struct, kw_only=True):
         current_ms: The time up to which all commits have arrived, or 0 before the first fill has ended.
         backlog: About how many notes wait in the database.
         refused: The number of rows that the cluster refuses.
-        basis: What must stay the same for the notes to be complete, by the reason that a change gives.
+        basis: What must stay the same for the notes to be complete, by the names in opening.py.
         order: The id of the latest order that it has carried out.
-        install_sql: What creates the trigger, while that is missing.
+        unconfirmed: The number of devices without rows for which it has stopped, or 0.
+        install_sql: What creates the trigger, while that is missing or would miss some changes.
         removal_sql: What removes it.
     """
 
@@ -108,6 +111,7 @@ class State(Struct, kw_only=True):
     order: str = ""
     comparison: Comparison | None = None
     last_comparison: Comparison | None = None
+    unconfirmed: Count = 0
     install_sql: str = ""
     removal_sql: str = ""
 
