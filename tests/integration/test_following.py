@@ -87,7 +87,8 @@ def test_inserts_updates_deletes_and_changed_keys_reach_the_devices_with_their_l
     labels = {each.name: each.labels for each in table.devices.list() if each.labels}
     assert labels == {"l0": {"site": "rome"}, "moved": {"site": "oslo"}}
     table.sql("INSERT INTO T VALUES ('l1', 9, NULL)")
-    assert table.levels()["l1"] == 9
+    table("follow wait JOB --wait 1h")
+    assert table.stored()["l1"] == {"level": 9}
     assert table.status()["backlog"] == 0
 
 

@@ -16,7 +16,8 @@ from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job, now_ms
 from holdfast._shared.jobs.tables import KIND, Comparison, Order, Settings, State
 from holdfast._shared.network.endpoints import parse_endpoints
-from holdfast.errors import HoldfastError
+from holdfast._shared.protocol.arguments import TIMEOUT_S_MAX
+from holdfast.errors import DeadlineError, HoldfastError
 from holdfast.v1.placement_pb2 import DeleteNamespaceRequest
 from holdfast_worker import sql_names
 from holdfast_worker.follow import setup
@@ -241,7 +242,12 @@ async def wait(options: Options, name: str, wait_s: float) -> None:
             raise click.UsageError("you may not list jobs, so name this one's namespace with -n")
         path = name if "/" in name else (await tracker.find(name, kind=KIND)).job.path
         namespace, _, name = path.partition("/")
-        current_ms = await client_of(tracker.client, namespace).wait_for_table(name, timeout_s=wait_s)
+        client, current_ms = client_of(tracker.client, namespace), 0
+        while wait_s > TIMEOUT_S_MAX and not current_ms:
+            with suppress(DeadlineError):
+                current_ms = await client.wait_for_table(name, timeout_s=TIMEOUT_S_MAX)
+            wait_s -= TIMEOUT_S_MAX
+        current_ms = current_ms or await client.wait_for_table(name, timeout_s=wait_s)
     text = f"all commits up to {time_text(current_ms)} have arrived"
     print_line(options, {"namespace": namespace, "name": name, "current_ms": current_ms}, text)
 
