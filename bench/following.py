@@ -1,7 +1,7 @@
 """Measures following a table of PostgreSQL: `python -m bench.following [latency|bulk|trigger]`.
 
 latency: the time from a commit to a device's watch, at 200 changes a second.
-bulk: the first fill, and one UPDATE of all rows, each beside `warm --devices` doing the same.
+bulk: the first fill, and one UPDATE of all rows, beside `warm --devices` of the same rows.
 trigger: what the trigger costs the database, with pgbench and with one UPDATE of all rows.
 
 Three nodes, one worker and PostgreSQL share the machine, and all logs are synced.
@@ -127,22 +127,23 @@ def measure_latency(_options):
 
 
 def measure_bulk(options):
-    """Each way has a new cluster. The time of the UPDATE itself counts for neither."""
-    times = {}
-    for way in ("warm", "follow"):
-        with set_up(options.rows) as setup:
-            fill_s = getattr(setup, way)()
-            setup.database.execute(UPDATE.format("lamps"))
-            wait = ("follow", "wait", "lamps", "--wait", "1h")
-            times[way] = fill_s, setup.warm() if way == "warm" else setup.seconds(*wait)
-            with holdfast.connect_blocking(setup.endpoints, namespace="fleet", timeout_s=60) as client:
-                assert client.devices.count().total == options.rows
-                for number in random.sample(range(1, options.rows + 1), min(options.rows, 1000)):
-                    assert client.devices.get_desired(f"lamp-{number}")["brightness"] == number % 100 + 1
-        print(f"{way}: fill {times[way][0]:.0f} s, update {times[way][1]:.0f} s", flush=True)
-    for at, what in enumerate(("first fill", "UPDATE of all rows")):
-        warm_s, follow_s = times["warm"][at], times["follow"][at]
-        print(f"{what}: {options.rows / follow_s:.0f} rows/s, {warm_s / follow_s:.2f} of warm's rate")
+    """`warm` and the job each have a new cluster. The time of the UPDATE itself does not count."""
+    rows = options.rows
+    with set_up(rows) as setup:
+        print(f"warm: {rows / (warm_s := setup.warm()):.0f} rows/s", flush=True)
+
+    def report(what, seconds):
+        print(f"{what}: {rows / seconds:.0f} rows/s, {warm_s / seconds:.2f} of warm's rate", flush=True)
+
+    with set_up(rows) as setup:
+        report("first fill", setup.follow())
+        setup.database.execute(UPDATE.format("lamps"))
+        report("UPDATE of all rows", setup.seconds("follow", "wait", "lamps", "--wait", "1h"))
+        with holdfast.connect_blocking(setup.endpoints, namespace="fleet", timeout_s=60) as client:
+            assert client.devices.count().total == rows
+            for number in random.sample(range(1, rows + 1), min(rows, 1000)):
+                assert client.devices.get_desired(f"lamp-{number}")["brightness"] == number % 100 + 1
+    print("every device has a document, and a sample of them has the update")
 
 
 def measure_trigger(_options, rows=100_000):
