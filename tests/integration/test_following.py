@@ -373,6 +373,19 @@ def test_a_comparison_deletes_no_more_devices_than_it_has_counted(table):
     assert len(table.stored()) == 30
 
 
+def test_the_round_that_ends_a_needed_comparison_proves_nothing_yet(table):
+    """A row that is deleted while it runs keeps its old document until the next round."""
+    table.begin()
+    with table.own_worker() as worker:
+        state = worker.pages.state
+        state.comparison, before = Comparison(reason="", is_needed=True), state.proven
+        while state.comparison:
+            worker.round()
+        assert state.proven == before
+        worker.round()
+        assert state.proven > before
+
+
 def test_a_table_that_was_swapped_away_no_longer_changes_the_devices(table):
     table.begin()
     old = f"{table.name}_old"

@@ -72,13 +72,16 @@ class Rounds:
     async def _round(self) -> None:
         table, state = self._table, self._state
         serial, began_ms = state.serial, now_ms()
+        # A comparison skips a row that is deleted meanwhile, so only the round after it has that row's note.
+        had_gap = state.has_gap
         if await marker_of(self._run, self._settings) != state.basis["marker"]:
             raise Changed
         await self._pages.call(table.look)
         await self._answer_notes(table.newest)
         await self._compare()
         is_refusal_fresh = await self._retry_refused()
-        if not (state.has_gap or table.layout.weakness) and (is_refusal_fresh or not table.refused):
+        is_complete = not (had_gap or state.has_gap or table.layout.weakness)
+        if is_complete and (is_refusal_fresh or not table.refused):
             state.proven = serial
             state.current_ms = state.current_ms if table.refused else began_ms
         await self._pages.save()
