@@ -1,7 +1,7 @@
 """Measures following a table of PostgreSQL: `python -m bench.following [latency|bulk|trigger]`.
 
 latency: the time from a commit to a device's watch, at 200 changes a second.
-bulk: the first fill, and one UPDATE of all rows, beside `warm --devices` of the same rows.
+bulk: the first fill, and one UPDATE of all rows, beside `warm --devices`.
 trigger: what the trigger costs the database, with pgbench and with one UPDATE of all rows.
 
 Three nodes, one worker and PostgreSQL share the machine, and all logs are synced.
@@ -128,12 +128,13 @@ def measure_latency(_options):
 
 def measure_bulk(options):
     """`warm` and the job each have a new cluster. The time of the UPDATE itself does not count."""
-    rows = options.rows
-    with set_up(rows) as setup:
-        print(f"warm: {rows / (warm_s := setup.warm()):.0f} rows/s", flush=True)
+    rows, warm_rows = options.rows, options.warm_rows or options.rows
+    with set_up(warm_rows) as setup:
+        warm_rate = warm_rows / setup.warm()
+    print(f"warm of {warm_rows} rows: {warm_rate:.0f} rows/s", flush=True)
 
     def report(what, seconds):
-        print(f"{what}: {rows / seconds:.0f} rows/s, {warm_s / seconds:.2f} of warm's rate", flush=True)
+        print(f"{what}: {rows / seconds:.0f} rows/s, {rows / seconds / warm_rate:.2f} of warm's", flush=True)
 
     with set_up(rows) as setup:
         report("first fill", setup.follow())
@@ -182,6 +183,7 @@ def main():
     )
     parser.add_argument("what", nargs="?", choices=parts, help="default: all")
     parser.add_argument("--rows", type=int, default=1_000_000, help="of bulk; default: %(default)s")
+    parser.add_argument("--warm-rows", type=int, help="fewer rows for warm, to save time; default: --rows")
     options, steal = parser.parse_args(), processes.StealMeter()
     if not postgres.IS_INSTALLED:
         parser.error("PostgreSQL is not installed: apt-get install postgresql")
