@@ -422,6 +422,7 @@ def test_another_database_and_row_level_security_delete_no_device(table, urls):
 def test_a_refused_row_is_listed_holds_up_no_other_and_keeps_the_job_from_being_current(table):
     table.sql("CREATE TABLE T (id text PRIMARY KEY, level int, more jsonb)")
     table.create()
+    table.client.wait_for_table()
     table.devices.set_schema({"properties": {"level": {"maximum": 100}}})
     table.sql(
         "INSERT INTO T VALUES ('high', 101), ('fine', 1), ('', 1), (repeat('n', 5000), 1)",
@@ -554,6 +555,7 @@ def test_only_what_the_worker_permits_can_be_followed(table):
 
 def test_reads_go_on_while_the_database_is_away(table, postgres):
     table.begin()
+    table.client.wait_for_table()
     postgres.stop()
     try:
         table.until("retrying", "cannot connect")

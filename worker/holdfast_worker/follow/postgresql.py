@@ -20,6 +20,7 @@ from holdfast_worker.run import StoppedError
 CELL_CHARS_MAX: Final = 2 * BYTES_MAX
 """The length at which the database cuts a cell off. No document could hold it, even without its spaces."""
 # Without row_security, a query fails rather than leave rows out. The last three fix the text of values.
+# GMT is the one zone that needs no time zone database.
 _BEGIN: Final = """
     BEGIN ISOLATION LEVEL READ COMMITTED;
     SET LOCAL application_name = 'holdfast follow';
@@ -28,7 +29,7 @@ _BEGIN: Final = """
     SET LOCAL idle_in_transaction_session_timeout = '5s';
     SET LOCAL jit = off;
     SET LOCAL row_security = off;
-    SET LOCAL TimeZone = UTC;
+    SET LOCAL TimeZone = GMT;
     SET LOCAL IntervalStyle = iso_8601;
     SET LOCAL extra_float_digits = 3
 """
