@@ -190,6 +190,8 @@ class Postgresql(Dialect):
         table, weakness = f"{quoted(schema)}.{quoted(name)}", ""
         if any(it.trigger_state == "O" for it in parts):
             advice = f"run ALTER TABLE {table} ENABLE ALWAYS TRIGGER {self._own}"
+            if len(parts) > 1:
+                advice += ", and the same for each partition if that is not enough"
             weakness = (
                 f"it is not current, because replication and the role replica skip its trigger: {advice}"
             )
