@@ -5,7 +5,7 @@ const { loadSync } = require("@grpc/proto-loader");
 const { connect, protoDirectory } = require("..");
 
 const FORMAT = { includeDirs: [protoDirectory], longs: Number, enums: String, defaults: true };
-const FILES = ["cache", "devices", "placement", "changes", "mirrors", "rollouts"];
+const FILES = ["cache", "devices", "placement", "changes", "mirrors", "rollouts", "tables"];
 const definitions = loadSync(
   FILES.map((name) => `holdfast/v1/${name}.proto`),
   FORMAT,

@@ -7,6 +7,7 @@ import holdfast.v1.ChangesGrpc;
 import holdfast.v1.DevicesGrpc;
 import holdfast.v1.MirrorsGrpc;
 import holdfast.v1.RolloutsGrpc;
+import holdfast.v1.TablesGrpc;
 import holdfast.v1.WatchGrpc;
 import io.grpc.ClientCall;
 import io.grpc.ForwardingClientCall.SimpleForwardingClientCall;
@@ -23,7 +24,8 @@ final class NamespaceFiller<Q, R> extends SimpleForwardingClientCall<Q, R> {
             DevicesGrpc.SERVICE_NAME,
             ChangesGrpc.SERVICE_NAME,
             MirrorsGrpc.SERVICE_NAME,
-            RolloutsGrpc.SERVICE_NAME);
+            RolloutsGrpc.SERVICE_NAME,
+            TablesGrpc.SERVICE_NAME);
 
     private static final Metadata.Key<String> NAMESPACE =
             Metadata.Key.of("holdfast-namespace", Metadata.ASCII_STRING_MARSHALLER);

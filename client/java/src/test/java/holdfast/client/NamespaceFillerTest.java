@@ -15,6 +15,7 @@ import holdfast.v1.DevicesOuterClass;
 import holdfast.v1.MirrorsOuterClass;
 import holdfast.v1.PlacementGrpc;
 import holdfast.v1.RolloutsOuterClass;
+import holdfast.v1.TablesOuterClass;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 
@@ -26,7 +27,8 @@ class NamespaceFillerTest {
                 DevicesOuterClass.getDescriptor(),
                 ChangesOuterClass.getDescriptor(),
                 MirrorsOuterClass.getDescriptor(),
-                RolloutsOuterClass.getDescriptor());
+                RolloutsOuterClass.getDescriptor(),
+                TablesOuterClass.getDescriptor());
         var methods = files.stream()
                 .flatMap(file -> file.getServices().stream())
                 .flatMap(service -> service.getMethods().stream());
