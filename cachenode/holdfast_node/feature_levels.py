@@ -74,6 +74,7 @@ FEATURES: Final = {
         "deleting a device that is not cached wakes its watches",
         "namespaces can name paths to index, and a rollout reads only its own devices",
         "a namespace can follow a table of a database",
+        "a slow load holds up other callers for at most 30 s, and no marker outlasts its cache's TTL",
     ),
 }
 """The features that each level adds, as `holdfast cluster upgrade` lists them."""
@@ -128,6 +129,7 @@ RULES_LEVEL: Final = 8
 INDEX_LEVEL: Final = 8
 DEFAULTS_LEVEL: Final = 8
 TABLES_LEVEL: Final = 8
+BOUNDED_LOADS_LEVEL: Final = 8
 
 
 def known(level: int) -> int:

@@ -67,6 +67,80 @@ async def test_a_claim_lasts_while_it_is_renewed(cluster):
     assert not await fill(cluster, first, value=b"late")
 
 
+@with_cluster()
+async def test_one_load_holds_up_others_for_30_s_but_can_still_store(cluster):
+    now, first = asyncio.get_running_loop().time, await load(cluster)
+    began = now()
+    while (response := await load(cluster, wait_ms=900)).state == State.STATE_WAIT and now() < began + 60:
+        assert await fill(cluster, first, renew=True)
+    assert 26 < now() - began < 30
+    for _ in range(10):
+        await asyncio.sleep(1)
+        assert await fill(cluster, first, renew=True)
+        assert (await load(cluster, wait_ms=0)).state == State.STATE_LOAD
+    assert await fill(cluster, first, value=b"slow")
+    assert not await fill(cluster, response, value=b"later")
+
+
+@pytest.mark.parametrize("is_python", [False, True], ids=["a stub waits", "the same process waits"])
+@with_cluster()
+async def test_a_loader_of_python_holds_up_others_for_30_s(cluster, is_python):
+    cache = Cached(await cluster.client(), prefix="k", ttl=600)
+    hanging = asyncio.create_task(cache.get_or_set("", asyncio.Event().wait))
+    await asyncio.sleep(20)
+
+    async def row():
+        return 1
+
+    async with asyncio.timeout(10):
+        if is_python:
+            assert await cache.get_or_set("", row) == 1
+        else:
+            assert (await load(cluster)).state == State.STATE_LOAD
+    hanging.cancel()
+
+
+@with_cluster()
+async def test_a_caller_waits_for_at_most_two_loads_that_fail(cluster):
+    now = asyncio.get_running_loop().time
+
+    async def load_in_vain(number):
+        claim = await load(cluster, at=1 + number % 3)
+        await asyncio.sleep(1)
+        await fill(cluster, claim, give_up=True)
+
+    await load(cluster, "connected")
+    began = now()
+    await asyncio.gather(*map(load_in_vain, range(10)))
+    assert 3 <= now() - began < 5
+
+
+@with_cluster()
+async def test_a_marker_without_a_claim_lasts_no_longer_than_its_caller_asks(cluster):
+    first, second = [await load(cluster, without_claim=True, ticket_ms=5000) for _ in range(2)]
+    other = await load(cluster, "other", without_claim=True, ticket_ms=5000)
+    assert first.ticket == second.ticket
+    assert await fill(cluster, first, value=b"1")
+    await asyncio.sleep(6)
+    assert not (await (await cluster.client()).get("other")).found
+    assert not await fill(cluster, other, "other", value=b"1")
+
+
+@with_cluster()
+async def test_a_rate_limit_refuses_no_fill(cluster):
+    await cluster.create("slow", limits={"operations_per_s": 2})
+    await cluster.verify()
+    claim = await load(cluster, namespace="slow")
+    gets = [
+        cluster.stubs(at).cache.Get(pb.GetRequest(key={"namespace": "slow", "key_text": "k"}))
+        for at in (1, 2, 3) * 10
+    ]
+    rush = asyncio.gather(*gets, return_exceptions=True)
+    await asyncio.sleep(0.05)
+    assert await fill(cluster, claim, namespace="slow", value=b"1")
+    assert any(isinstance(each, Exception) for each in await rush)
+
+
 @pytest.mark.parametrize(
     "result", [{"give_up": True}, {"value": bytes(2**20 + 1)}], ids=["failed", "too large"]
 )

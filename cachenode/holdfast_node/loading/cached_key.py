@@ -8,7 +8,7 @@ from holdfast.errors import ConditionFailedError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 
-from holdfast_node.feature_levels import QUEUES_LEVEL
+from holdfast_node.feature_levels import BOUNDED_LOADS_LEVEL, QUEUES_LEVEL
 from holdfast_node.loading.tickets import Ticket
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
@@ -47,8 +47,11 @@ class CachedKey:
         stored = self._context.stored
         return any(name == self.namespace and self.key.startswith(prefix) for name, prefix in stored)
 
-    def ticket_for(self, marker: Success) -> str:
-        ticket = Ticket(self._context.incarnation, marker.origin.group, marker.raw.revision)
+    def ticket_for(self, marker: Success, *, is_claimed: bool = False) -> str:
+        has_time = is_claimed and self._context.feature_level >= BOUNDED_LOADS_LEVEL
+        origin = marker.origin
+        claimed_ms = origin.stamp_ms if has_time else 0
+        ticket = Ticket(self._context.incarnation, origin.group, marker.raw.revision, claimed_ms)
         return ticket.encode(self.namespace, self.key)
 
     async def read(self) -> Success:

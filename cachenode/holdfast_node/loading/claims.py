@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
-from holdfast._shared.cached_values import LOADING, is_claim
+from holdfast._shared.cached_values import is_claim
 from holdfast.errors import HoldfastError, PermissionDeniedError, UnauthenticatedError
 
 from holdfast_node.loading.cached_key import CachedKey
@@ -42,8 +42,8 @@ class Claims:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def mark(self, key: CachedKey, revision: int, ttl_ms: int) -> Success | None:
-        """Writes the marker that claims the key for loading, or returns None if another call was faster.
+    async def mark(self, key: CachedKey, revision: int, marker: bytes, ttl_ms: int) -> Success | None:
+        """Writes the marker that a load may replace, or returns None if another call was faster.
 
         Raises HoldfastError if the write fails.
         """
@@ -54,7 +54,7 @@ class Claims:
             with contextlib.suppress(PermissionDeniedError, UnauthenticatedError):
                 other.result()
             return None
-        write = self._writes[name] = self._start(key.detached().replace(revision, LOADING, ttl_ms))
+        write = self._writes[name] = self._start(key.detached().replace(revision, marker, ttl_ms))
         write.add_done_callback(lambda _: self._writes.pop(name))
         try:
             await asyncio.wait([write])
@@ -63,12 +63,12 @@ class Claims:
             raise
         return write.result()
 
-    async def wait(self, key: CachedKey, timeout_s: float) -> bool:
-        """Returns True once the key should be read again, or False if it is still claimed at the timeout."""
+    async def wait(self, key: CachedKey, revision: int, timeout_s: float) -> bool:
+        """Returns True once the key should be read again, or False if the claim outlasts the timeout."""
         name = key.namespace, key.key
         poll = self._polls.get(name)
         if poll is None or poll.done():
-            poll = self._polls[name] = self._start(_poll(key))
+            poll = self._polls[name] = self._start(_poll(key, revision))
         self._waiters[poll] += 1
         try:
             await asyncio.wait([poll], timeout=timeout_s)
@@ -91,12 +91,12 @@ class Claims:
         return task
 
 
-async def _poll(key: CachedKey) -> None:
+async def _poll(key: CachedKey, revision: int) -> None:
     with contextlib.suppress(HoldfastError):  # Each call gets its own error from its next read.
         while True:
             await asyncio.sleep(POLL_S)
             stored = (await key.detached().read()).raw
-            if not is_claim(stored.value, stored.ttl_ms):
+            if stored.revision != revision or not is_claim(stored.value, stored.ttl_ms):
                 return
 
 

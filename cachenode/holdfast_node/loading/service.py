@@ -5,6 +5,8 @@ Invariants:
   the load wins.
 - Under write-behind, a caller is told to load only if the row has every earlier write. A marker proves that,
   because a shard refuses it while the key has a queued change. Without a marker, the call waits for it.
+- A claim is renewed only for a limited time, which its ticket carries. Later renewals keep the ticket valid,
+  but hold up nobody.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from holdfast.v1.changes_pb2 import ChangesWaitRequest
 
 from holdfast_node import limits
 from holdfast_node.cache.op import PUT, Op
+from holdfast_node.feature_levels import BOUNDED_LOADS_LEVEL
 from holdfast_node.loading.cached_key import CachedKey
 from holdfast_node.loading.claims import Claims
 from holdfast_node.loading.tickets import Ticket
@@ -42,8 +45,11 @@ WAIT_SHARE: Final = 0.8
 QUEUE_WAIT_S_MIN: Final = 0.5
 """The shortest wait for a change queue. Even an empty queue needs a round trip to prove that it is empty."""
 JITTER: Final = 0.1
+RENEWAL_GAP_MS: Final = 250
+"""A marker is rewritten at most this often, because no rate limit refuses a Fill."""
 _CANNOT_STORE: Final = frozenset((Reason.OUT_OF_SPACE, Reason.DISK_FULL, Reason.READ_ONLY))
 _CHANGED: Final = "the key was invalidated or written during the load, or its claim has expired"
+_NOT_WRITABLE: Final = "you have no permission to write the key"
 _LOAD, _WAIT = pb.LoadResponse.STATE_LOAD, pb.LoadResponse.STATE_WAIT
 
 
@@ -71,43 +77,59 @@ class LoadingService:
         wait_s = WAIT_SHARE * (call.deadline - call.began)
         until = call.began + (min(wait_s, request.wait_ms / 1000) if request.HasField("wait_ms") else wait_s)
         response = None
+        awaited: set[int] = set()
         while response is None:
             current = await key.read()
-            response = _hit(current, request) or await self._miss(key, current, request, until)
+            response = _hit(current, request) or await self._miss(key, current, request, until, awaited)
         response.MergeFromString(responses.header_field(self._context, current.origin))
         self._context.hold_response(call, response.ByteSize())
         return response
 
     async def _miss(
-        self, key: CachedKey, current: Success, request: pb.LoadRequest, until: float
+        self, key: CachedKey, current: Success, request: pb.LoadRequest, until: float, awaited: set[int]
     ) -> pb.LoadResponse | None:
         """Handles a cache miss by deciding whether this caller loads the value or waits for it.
 
-        Returns None if the key must be read again.
+        Returns None if the key must be read again. `awaited` collects the revisions of the claims it has met.
         """
         if current.origin.level > Level.LINEARIZABLE:
             return await self._without_storing(key, until, "another cluster takes the namespace's writes")
         stored = current.raw
-        if stored.value == values.LOADING:
-            ticket = key.ticket_for(current) if key.is_writable else ""
-            if request.without_claim:
-                return pb.LoadResponse(state=_LOAD, ticket=ticket)
-            if values.is_claim(stored.value, stored.ttl_ms):
-                left_s = until - self._context.now()
-                if left_s > 0 and await self._claims.wait(key, left_s):
-                    return None
-                return pb.LoadResponse(state=_WAIT, ticket=ticket, reason="another caller is loading the key")
+        ticket = key.ticket_for(current) if key.is_writable else ""
+        if values.is_claim(stored.value, stored.ttl_ms) and not request.without_claim:
+            awaited.add(stored.revision)
+            if len(awaited) <= values.LOADS_AWAITED_MAX:
+                return await self._wait_for_claim(key, stored.revision, ticket, until)
+        can_share = request.without_claim and stored.value in values.NO_VALUE_YET
+        if can_share or values.is_loading(stored.value, stored.ttl_ms):  # The first value wins.
+            return pb.LoadResponse(state=_LOAD, ticket=ticket, reason="" if ticket else _NOT_WRITABLE)
         if not key.is_writable:
-            return await self._without_storing(key, until, "you have no permission to write the key")
-        ttl_ms = values.PLACEHOLDER_MS if request.without_claim else values.CLAIM_MS
-        return await self._claim(key, stored.revision, ttl_ms, until)
+            return await self._without_storing(key, until, _NOT_WRITABLE)
+        return await self._mark(key, stored.revision, request, until)
 
-    async def _claim(
-        self, key: CachedKey, revision: int, ttl_ms: int, until: float
+    async def _wait_for_claim(
+        self, key: CachedKey, revision: int, ticket: str, until: float
+    ) -> pb.LoadResponse | None:
+        left_s = until - self._context.now()
+        if left_s > 0 and await self._claims.wait(key, revision, left_s):
+            return None
+        reason = "another caller is loading the key"
+        return pb.LoadResponse(state=_WAIT, revision=revision, ticket=ticket, reason=reason)
+
+    def _marker_for(self, request: pb.LoadRequest) -> tuple[bytes, int]:
+        """Returns the marker for a caller that is about to load, and its TTL."""
+        if not request.without_claim:
+            return values.LOADING, values.CLAIM_MS
+        if request.ticket_ms and self._context.feature_level >= BOUNDED_LOADS_LEVEL:
+            return values.UNCLAIMED, min(max(request.ticket_ms, limits.TTL_MS_MIN), values.PLACEHOLDER_MS)
+        return values.LOADING, values.PLACEHOLDER_MS
+
+    async def _mark(
+        self, key: CachedKey, revision: int, request: pb.LoadRequest, until: float
     ) -> pb.LoadResponse | None:
         try:
             async with asyncio.timeout(key.call.deadline - self._context.now()):
-                marker = await self._claims.mark(key, revision, ttl_ms)
+                marker = await self._claims.mark(key, revision, *self._marker_for(request))
         except TimeoutError:
             raise error(Reason.DEADLINE, "the deadline passed before the key's shard answered") from None
         except HoldfastError as refusal:
@@ -117,7 +139,10 @@ class LoadingService:
                 raise
             await asyncio.sleep(PAUSE_S)
             return await self._wait_for_row(key, until)
-        return pb.LoadResponse(state=_LOAD, ticket=key.ticket_for(marker)) if marker else None
+        if marker is None:
+            return None
+        ticket = key.ticket_for(marker, is_claimed=not request.without_claim)
+        return pb.LoadResponse(state=_LOAD, ticket=ticket)
 
     async def _without_storing(self, key: CachedKey, until: float, reason: str) -> pb.LoadResponse:
         response = await self._wait_for_row(key, until) if key.has_write_behind else None
@@ -157,8 +182,9 @@ class LoadingService:
         ticket = Ticket.decode(request.ticket, key.namespace, key.key)
         value = _stored_form(request)
         ttl_ms = 0 if value is None else _ttl_ms(request, key.key)
+        call.is_admitted = True  # Refusing it would waste the load, and keep the other callers waiting.
         current = await key.read()
-        is_marked = current.raw.value == values.LOADING and current.raw.revision == ticket.revision
+        is_marked = current.raw.value in values.NO_VALUE_YET and current.raw.revision == ticket.revision
         if not is_marked or ticket.incarnation != context.incarnation:
             return pb.FillResponse(reason=_CHANGED)
         if (
@@ -166,11 +192,19 @@ class LoadingService:
         ):  # It may be another namespace's marker, with the same revision.
             return await self._give_up(key, ticket, "the key has moved to another shard during the load")
         if request.renew:
-            is_renewed = await key.renew(ticket.revision, values.CLAIM_MS)
-            return pb.FillResponse(stored=is_renewed, reason="" if is_renewed else _CHANGED)
+            return await self._renew(key, ticket, current)
         if value is None:
             return await self._give_up(key, ticket, "you have given up")
         return await self._store(key, ticket, value, ttl_ms)
+
+    async def _renew(self, key: CachedKey, ticket: Ticket, current: Success) -> pb.FillResponse:
+        has_time_left = current.origin.stamp_ms < ticket.claimed_ms + values.HOLD_MS
+        may_hold = has_time_left or self._context.feature_level < BOUNDED_LOADS_LEVEL
+        ttl_ms = values.CLAIM_MS if may_hold else values.OPEN_MS
+        # A longer TTL stays, so a marker that another loader keeps open does not become a claim again.
+        is_due = current.raw.ttl_ms < ttl_ms - RENEWAL_GAP_MS
+        is_renewed = not is_due or await key.renew(ticket.revision, ttl_ms)
+        return pb.FillResponse(stored=is_renewed, reason="" if is_renewed else _CHANGED)
 
     async def _store(self, key: CachedKey, ticket: Ticket, value: bytes, ttl_ms: int) -> pb.FillResponse:
         if len(value) > limits.VALUE_BYTES_MAX:
@@ -206,7 +240,7 @@ def _hit(current: Success, request: pb.LoadRequest) -> pb.LoadResponse | None:
     is_of_old_primary = current.origin.level == Level.ANY  # No invalidation reaches it.
     if stored.revision in (0, request.rejected_revision) or is_of_old_primary:
         return None
-    if value == values.LOADING or value.startswith(values.ROW):
+    if value in values.NO_VALUE_YET or value.startswith(values.ROW):
         return None
     response = pb.LoadResponse(revision=stored.revision, ttl_ms=stored.ttl_ms)
     if value == values.ABSENT:
@@ -248,4 +282,4 @@ def _ttl_ms(request: pb.FillRequest, key: bytes) -> int:
     jitter = request.jitter if request.HasField("jitter") else JITTER
     if not 0 <= jitter < 1:
         raise invalid("jitter", f"is a share of the TTL, from 0 to below 1, not {jitter}")
-    return request.ttl_ms if request.absent else min(values.jittered(request.ttl_ms, key, jitter), most)
+    return request.ttl_ms if request.absent else values.jittered(request.ttl_ms, key, jitter)

@@ -12,26 +12,35 @@ from typing import Final, NamedTuple
 
 from holdfast_node.requests.messages import invalid
 
-_FIELDS: Final = struct.Struct(">QQQ")
+_MARKER: Final = struct.Struct(">QQQ")
+_CHECKSUM_BYTES: Final = 4
 
 
 class Ticket(NamedTuple):
-    """Identifies a key's loading marker by its revision, shard and cluster incarnation."""
+    """Identifies a key's loading marker by its revision, shard and cluster incarnation.
+
+    Attributes:
+        claimed_ms: The shard's time at which the holder claimed the key, or 0 if it has no claim, or the
+            cluster has nodes that could not read that time.
+    """
 
     incarnation: int
     group: int
     revision: int
+    claimed_ms: int = 0
 
     def encode(self, namespace: str, key: bytes) -> str:
-        fields = _FIELDS.pack(*self)
+        fields = _MARKER.pack(*self[:3]) + (self.claimed_ms.to_bytes(8) if self.claimed_ms else b"")
         checksum = zlib.crc32(b"%b%b\0%b" % (fields, namespace.encode(), key))
-        return base64.urlsafe_b64encode(fields + checksum.to_bytes(4)).decode()
+        return base64.urlsafe_b64encode(fields + checksum.to_bytes(_CHECKSUM_BYTES)).decode()
 
     @classmethod
     def decode(cls, text: str, namespace: str, key: bytes) -> Ticket:
         """Decodes a ticket. Raises INVALID if it is damaged or belongs to another key."""
         try:
-            ticket = cls(*_FIELDS.unpack_from(base64.urlsafe_b64decode(text)))
+            fields = base64.urlsafe_b64decode(text)[:-_CHECKSUM_BYTES]
+            incarnation, group, revision = _MARKER.unpack_from(fields)
+            ticket = cls(incarnation, group, revision, int.from_bytes(fields[_MARKER.size :][:8]))
         except (ValueError, struct.error):
             ticket = None
         if ticket is None or ticket.encode(namespace, key) != text:

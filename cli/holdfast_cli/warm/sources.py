@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import click
-from holdfast._shared.cached_values import LOADING
+from holdfast._shared.cached_values import NO_VALUE_YET
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast._shared.text_files import TextFileError
 from holdfast._shared.threads import in_new_thread
@@ -67,6 +67,6 @@ async def of_cluster(
     async with open_client(Options.of_cluster(name, own.timeout_s), namespace) as client:
         while at != "":
             page = await client.scan_page(prefix=prefix, limit=size, from_=bytes.fromhex(at or ""))
-            items = [i for i in page.items if i.value != LOADING and not 0 < i.ttl_ms < TTL_MS_MIN]
+            items = [i for i in page.items if i.value not in NO_VALUE_YET and not 0 < i.ttl_ms < TTL_MS_MIN]
             at = page.next.hex()
             yield Page([Row(0, item.key, item.value, item.ttl_ms) for item in items], at)

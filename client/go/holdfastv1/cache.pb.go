@@ -42,7 +42,8 @@ const (
 	// A miss: read the database, in a transaction that begins after this response. If there is a `ticket`, call Fill
 	// within 3 s. Otherwise the value cannot be cached.
 	LoadResponse_STATE_LOAD LoadResponse_State = 3
-	// Another caller is still loading: call Load again. If you have waited long enough, you may treat this as LOAD.
+	// Another caller is still loading: call Load again. From feature level 8, one load holds you up for at most 30 s.
+	// If you have waited long enough, or `revision` has changed twice because loads fail, treat this as LOAD.
 	LoadResponse_STATE_WAIT LoadResponse_State = 4
 	// Write-behind has not stored the key's latest change yet. Do not read the database: call Load again, or fail.
 	LoadResponse_STATE_ROW_IS_BEHIND LoadResponse_State = 5
@@ -1894,9 +1895,12 @@ type LoadRequest struct {
 	Text bool `protobuf:"varint,3,opt,name=text,proto3" json:"text,omitempty"`
 	// The revision of a value that you cannot decode. If the key still has it, that counts as a miss.
 	RejectedRevision uint64 `protobuf:"varint,4,opt,name=rejected_revision,json=rejectedRevision,proto3" json:"rejected_revision,omitempty"`
-	// If true, you wait for no other load, and nobody waits for yours. The ticket is then valid for up to an hour without
-	// renewal. Set this if you may never call Fill.
-	WithoutClaim  bool `protobuf:"varint,5,opt,name=without_claim,json=withoutClaim,proto3" json:"without_claim,omitempty"`
+	// If true, you wait for no other load, and nobody waits for yours. The ticket then needs no renewal. Set this if you
+	// may never call Fill.
+	WithoutClaim bool `protobuf:"varint,5,opt,name=without_claim,json=withoutClaim,proto3" json:"without_claim,omitempty"`
+	// With `without_claim`, the longest time in ms for which the ticket is valid, and for which its marker stays in the
+	// key. The default and the maximum is an hour. Ignored below feature level 8.
+	TicketMs      uint64 `protobuf:"varint,6,opt,name=ticket_ms,json=ticketMs,proto3" json:"ticket_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1966,6 +1970,13 @@ func (x *LoadRequest) GetWithoutClaim() bool {
 	return false
 }
 
+func (x *LoadRequest) GetTicketMs() uint64 {
+	if x != nil {
+		return x.TicketMs
+	}
+	return 0
+}
+
 // A value that Python has cached with tags, its own TTL or Python's types fails the call with WRONG_TYPE.
 type LoadResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1975,7 +1986,7 @@ type LoadResponse struct {
 	Value []byte `protobuf:"bytes,3,opt,name=value,proto3,oneof" json:"value,omitempty"`
 	// `value` as text, if you set `text`. Absent if the value is not valid UTF-8.
 	ValueText *string `protobuf:"bytes,4,opt,name=value_text,json=valueText,proto3,oneof" json:"value_text,omitempty"`
-	// For a hit, the key's revision.
+	// For a hit, the key's revision. With WAIT, a number that identifies the other caller's load.
 	Revision uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	// For a hit, the remaining TTL in ms. 0 if the key never expires.
 	TtlMs uint64 `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
@@ -2091,8 +2102,8 @@ type FillRequest struct {
 	Result isFillRequest_Result `protobuf_oneof:"result"`
 	// How long the value or its absence is cached, in ms, with the same bounds as Put.ttl_ms. Required with those two.
 	TtlMs uint64 `protobuf:"varint,8,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// A value's TTL varies by up to this share in both directions, so that keys which were loaded together do not expire
-	// together. From 0 to below 1. Default: 0.1.
+	// A value's TTL is shortened by up to this share, so that keys which were loaded together do not expire together.
+	// From 0 to below 1. Default: 0.1.
 	Jitter        *float64 `protobuf:"fixed64,9,opt,name=jitter,proto3,oneof" json:"jitter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2228,7 +2239,8 @@ type FillRequest_Absent struct {
 }
 
 type FillRequest_Renew struct {
-	// You are still loading: the ticket stays valid for 3 s from now. Send this every second.
+	// You are still loading: the ticket stays valid for 3 s from now. Send this every second. After 27 s, others stop
+	// waiting and load too, and the first value wins.
 	Renew bool `protobuf:"varint,6,opt,name=renew,proto3,oneof"`
 }
 
@@ -8555,13 +8567,14 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x05token\x18\x05 \x01(\v2\x12.holdfast.v1.TokenR\x05token\x12\x19\n" +
 	"\bstamp_ms\x18\x06 \x01(\x04R\astampMs\x12\x19\n" +
 	"\bby_lease\x18\a \x01(\bR\abyLeaseB\t\n" +
-	"\a_age_ms\"\xc1\x01\n" +
+	"\a_age_ms\"\xde\x01\n" +
 	"\vLoadRequest\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\x12\x1c\n" +
 	"\await_ms\x18\x02 \x01(\rH\x00R\x06waitMs\x88\x01\x01\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\bR\x04text\x12+\n" +
 	"\x11rejected_revision\x18\x04 \x01(\x04R\x10rejectedRevision\x12#\n" +
-	"\rwithout_claim\x18\x05 \x01(\bR\fwithoutClaimB\n" +
+	"\rwithout_claim\x18\x05 \x01(\bR\fwithoutClaim\x12\x1b\n" +
+	"\tticket_ms\x18\x06 \x01(\x04R\bticketMsB\n" +
 	"\n" +
 	"\b_wait_ms\"\xa9\x03\n" +
 	"\fLoadResponse\x12+\n" +

@@ -99,7 +99,7 @@ type CacheClient interface {
 	// also voids the ticket, so an old row is never stored. Needs the READ permission, and is safe to retry.
 	Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error)
 	// Stores what you have loaded, unless the key was deleted or written since your Load. Write-behind does not write the
-	// value back. Needs the WRITE permission, and is safe to retry.
+	// value back. Needs the WRITE permission, and is safe to retry. A rate limit counts it, but does not refuse it.
 	Fill(ctx context.Context, in *FillRequest, opts ...grpc.CallOption) (*FillResponse, error)
 	// Returns the recent changes of a key, as far as its shard's change history still holds them.
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
@@ -330,7 +330,7 @@ type CacheServer interface {
 	// also voids the ticket, so an old row is never stored. Needs the READ permission, and is safe to retry.
 	Load(context.Context, *LoadRequest) (*LoadResponse, error)
 	// Stores what you have loaded, unless the key was deleted or written since your Load. Write-behind does not write the
-	// value back. Needs the WRITE permission, and is safe to retry.
+	// value back. Needs the WRITE permission, and is safe to retry. A rate limit counts it, but does not refuse it.
 	Fill(context.Context, *FillRequest) (*FillResponse, error)
 	// Returns the recent changes of a key, as far as its shard's change history still holds them.
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)

@@ -928,6 +928,7 @@ class LoadRequest(_message.Message):
     TEXT_FIELD_NUMBER: _builtins.int
     REJECTED_REVISION_FIELD_NUMBER: _builtins.int
     WITHOUT_CLAIM_FIELD_NUMBER: _builtins.int
+    TICKET_MS_FIELD_NUMBER: _builtins.int
     wait_ms: _builtins.int
     """How long to wait for another caller's load, in ms. The default and the maximum is 80 % of the call's timeout. The
     wait for write-behind lasts as long, but at least 0.5 s.
@@ -937,8 +938,12 @@ class LoadRequest(_message.Message):
     rejected_revision: _builtins.int
     """The revision of a value that you cannot decode. If the key still has it, that counts as a miss."""
     without_claim: _builtins.bool
-    """If true, you wait for no other load, and nobody waits for yours. The ticket is then valid for up to an hour without
-    renewal. Set this if you may never call Fill.
+    """If true, you wait for no other load, and nobody waits for yours. The ticket then needs no renewal. Set this if you
+    may never call Fill.
+    """
+    ticket_ms: _builtins.int
+    """With `without_claim`, the longest time in ms for which the ticket is valid, and for which its marker stays in the
+    key. The default and the maximum is an hour. Ignored below feature level 8.
     """
     @_builtins.property
     def key(self) -> Global___Key:
@@ -952,10 +957,11 @@ class LoadRequest(_message.Message):
         text: _builtins.bool = ...,
         rejected_revision: _builtins.int = ...,
         without_claim: _builtins.bool = ...,
+        ticket_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_wait_ms", b"_wait_ms", "key", b"key", "wait_ms", b"wait_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wait_ms", b"_wait_ms", "key", b"key", "rejected_revision", b"rejected_revision", "text", b"text", "wait_ms", b"wait_ms", "without_claim", b"without_claim"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wait_ms", b"_wait_ms", "key", b"key", "rejected_revision", b"rejected_revision", "text", b"text", "ticket_ms", b"ticket_ms", "wait_ms", b"wait_ms", "without_claim", b"without_claim"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wait_ms: _TypeAlias = _typing.Literal["wait_ms"]  # noqa: Y015
     _WhichOneofArgType__wait_ms: _TypeAlias = _typing.Literal["_wait_ms", b"_wait_ms"]  # noqa: Y015
@@ -985,7 +991,9 @@ class LoadResponse(_message.Message):
         within 3 s. Otherwise the value cannot be cached.
         """
         STATE_WAIT: LoadResponse._State.ValueType  # 4
-        """Another caller is still loading: call Load again. If you have waited long enough, you may treat this as LOAD."""
+        """Another caller is still loading: call Load again. From feature level 8, one load holds you up for at most 30 s.
+        If you have waited long enough, or `revision` has changed twice because loads fail, treat this as LOAD.
+        """
         STATE_ROW_IS_BEHIND: LoadResponse._State.ValueType  # 5
         """Write-behind has not stored the key's latest change yet. Do not read the database: call Load again, or fail."""
 
@@ -1000,7 +1008,9 @@ class LoadResponse(_message.Message):
     within 3 s. Otherwise the value cannot be cached.
     """
     STATE_WAIT: LoadResponse.State.ValueType  # 4
-    """Another caller is still loading: call Load again. If you have waited long enough, you may treat this as LOAD."""
+    """Another caller is still loading: call Load again. From feature level 8, one load holds you up for at most 30 s.
+    If you have waited long enough, or `revision` has changed twice because loads fail, treat this as LOAD.
+    """
     STATE_ROW_IS_BEHIND: LoadResponse.State.ValueType  # 5
     """Write-behind has not stored the key's latest change yet. Do not read the database: call Load again, or fail."""
 
@@ -1018,7 +1028,7 @@ class LoadResponse(_message.Message):
     value_text: _builtins.str
     """`value` as text, if you set `text`. Absent if the value is not valid UTF-8."""
     revision: _builtins.int
-    """For a hit, the key's revision."""
+    """For a hit, the key's revision. With WAIT, a number that identifies the other caller's load."""
     ttl_ms: _builtins.int
     """For a hit, the remaining TTL in ms. 0 if the key never expires."""
     ticket: _builtins.str
@@ -1076,14 +1086,16 @@ class FillRequest(_message.Message):
     absent: _builtins.bool
     """The database has nothing for this key."""
     renew: _builtins.bool
-    """You are still loading: the ticket stays valid for 3 s from now. Send this every second."""
+    """You are still loading: the ticket stays valid for 3 s from now. Send this every second. After 27 s, others stop
+    waiting and load too, and the first value wins.
+    """
     give_up: _builtins.bool
     """The load has failed, so another caller may try immediately."""
     ttl_ms: _builtins.int
     """How long the value or its absence is cached, in ms, with the same bounds as Put.ttl_ms. Required with those two."""
     jitter: _builtins.float
-    """A value's TTL varies by up to this share in both directions, so that keys which were loaded together do not expire
-    together. From 0 to below 1. Default: 0.1.
+    """A value's TTL is shortened by up to this share, so that keys which were loaded together do not expire together.
+    From 0 to below 1. Default: 0.1.
     """
     @_builtins.property
     def key(self) -> Global___Key:

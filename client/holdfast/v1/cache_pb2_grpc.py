@@ -233,7 +233,7 @@ class CacheServicer(object):
 
     def Fill(self, request, context):
         """Stores what you have loaded, unless the key was deleted or written since your Load. Write-behind does not write the
-        value back. Needs the WRITE permission, and is safe to retry.
+        value back. Needs the WRITE permission, and is safe to retry. A rate limit counts it, but does not refuse it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -99,7 +99,7 @@ class CacheStub:
     """
     Fill: _grpc.UnaryUnaryMultiCallable[_cache_pb2.FillRequest, _cache_pb2.FillResponse]
     """Stores what you have loaded, unless the key was deleted or written since your Load. Write-behind does not write the
-    value back. Needs the WRITE permission, and is safe to retry.
+    value back. Needs the WRITE permission, and is safe to retry. A rate limit counts it, but does not refuse it.
     """
     History: _grpc.UnaryUnaryMultiCallable[_cache_pb2.HistoryRequest, _cache_pb2.HistoryResponse]
     """Returns the recent changes of a key, as far as its shard's change history still holds them."""
@@ -178,7 +178,7 @@ class CacheAsyncStub(CacheStub):
     """
     Fill: _aio.UnaryUnaryMultiCallable[_cache_pb2.FillRequest, _cache_pb2.FillResponse]  # type: ignore[assignment]
     """Stores what you have loaded, unless the key was deleted or written since your Load. Write-behind does not write the
-    value back. Needs the WRITE permission, and is safe to retry.
+    value back. Needs the WRITE permission, and is safe to retry. A rate limit counts it, but does not refuse it.
     """
     History: _aio.UnaryUnaryMultiCallable[_cache_pb2.HistoryRequest, _cache_pb2.HistoryResponse]  # type: ignore[assignment]
     """Returns the recent changes of a key, as far as its shard's change history still holds them."""
@@ -326,7 +326,7 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cache_pb2.FillResponse, _abc.Awaitable[_cache_pb2.FillResponse]]:
         """Stores what you have loaded, unless the key was deleted or written since your Load. Write-behind does not write the
-        value back. Needs the WRITE permission, and is safe to retry.
+        value back. Needs the WRITE permission, and is safe to retry. A rate limit counts it, but does not refuse it.
         """
 
     @_abc_1.abstractmethod

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from holdfast._admin.devices import call_many_devices
+from holdfast._shared.cached_values import stored_key
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import patches, rows
 from holdfast._shared.documents.stored import record_in
@@ -16,7 +17,6 @@ from holdfast._shared.text import one_line, text_of
 from holdfast._shared.threads import in_new_thread
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, InvalidError
-from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 
 from holdfast_worker.follow.mapping import Mapping
@@ -117,7 +117,7 @@ class Keys:
         self._client, self._prefix = client, prefix
 
     async def store(self, page: Page, *_: object, **__: object) -> Stored:
-        names = [name for key in page.keys if len(name := _encoded(self._prefix + key)) <= KEY_BYTES_MAX]
+        names = [stored_key(_encoded(self._prefix + key)) for key in page.keys]
         for outcome in await asyncio.gather(*map(self._client.delete, names), return_exceptions=True):
             if isinstance(outcome, BaseException):
                 raise outcome

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED
+from holdfast._shared.cached_values import ABSENT, NO_VALUE_YET, RESERVED
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents.store import SCHEMA_KEY
 from holdfast.changes import Change
@@ -190,7 +190,7 @@ class Storing(Calls):
                 elif value is None:
                     rows.append(Row(key, "remove", builder.key_cells(key), stage))
                 elif value.startswith(RESERVED):
-                    if not (change.copied or value in (LOADING, ABSENT)):
+                    if not (change.copied or value in (*NO_VALUE_YET, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
                 elif not change.copied or change.refusal or self.copy != "none":
                     rows.append(self._write_of(change, value, stage))
