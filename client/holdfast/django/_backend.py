@@ -23,6 +23,7 @@ from django.core.cache.backends.base import (
 )
 
 from holdfast._process import fork_guard
+from holdfast._shared.cached_values import shortened
 from holdfast.blocking import BlockingClient
 from holdfast.django import _globs as globs
 from holdfast.django._loading import called
@@ -40,7 +41,6 @@ from holdfast.django._values import (
     lifetime_ms,
     loads,
     prefix_of,
-    shortened,
 )
 from holdfast.errors import InvalidError
 from holdfast.patterns import _transactions as transactions
@@ -188,7 +188,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         operations = self._alias.operations_for(key)
         self.validate_key(made := str(self.make_key(key, version)))
         name = operations.store.prefix + _encoded(made)
-        return operations, name if len(name) <= KEY_MAX else shortened(name)
+        return operations, name if len(name) <= KEY_MAX else shortened(name, KEY_MAX)
 
     def _has_custom_keys(self) -> bool:
         """Returns whether application code helps to build keys, and so might read the request's tenant."""
@@ -464,7 +464,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
             before = operations.store.prefix + head
             expression = re.compile(re.escape(before) + globs.expression_of(glob), re.DOTALL)
             searches.append(
-                (operations, shortened(before + start).partition(b"\xff")[0], expression.fullmatch)
+                (operations, shortened(before + start, KEY_MAX).partition(b"\xff")[0], expression.fullmatch)
             )
         return head, searches
 
@@ -515,7 +515,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
         def make_name() -> bytes:
             prefix = prefix_of("django-lock", str(self.key_prefix))
-            return shortened(prefix + _encoded(self.make_key(key, version)))
+            return shortened(prefix + _encoded(self.make_key(key, version)), KEY_MAX)
 
         return Lock(
             options.connect(options.lock_namespace),

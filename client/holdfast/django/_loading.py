@@ -165,7 +165,7 @@ class _Packer(Packer):
     """Packs entries without a header, so that `get` and `incr` can use them."""
 
     def prepare(
-        self, _wanted: Lookup, loaded: Loaded, _codec: Codec, _ttl: Any, _tags: Mapping[str, str]
+        self, _wanted: Lookup, loaded: Loaded, _encode: object, _ttl: Any, _tags: Mapping[str, str]
     ) -> Prepared:
         value, data, ttl_ms = loaded
         if data is None:

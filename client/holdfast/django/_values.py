@@ -9,7 +9,6 @@ Pickling and unpickling can run the application's code, in which case async meth
 
 from __future__ import annotations
 
-import hashlib
 import io
 import logging
 import pickle
@@ -22,7 +21,7 @@ from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
 
-from holdfast._shared.cached_values import RESERVED
+from holdfast._shared.cached_values import RESERVED, shortened
 from holdfast._shared.protocol.argument_types import real
 from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
 from holdfast.errors import ClientUnusableError, Reason
@@ -54,13 +53,6 @@ def prefix_of(kind: str, key_prefix: str) -> bytes:
     """Returns a store's key prefix. Colons in KEY_PREFIX are quoted, so no prefix starts with another."""
     quoted = quote(key_prefix, safe="", errors="surrogatepass").encode()
     return b"%b:%b:" % (kind.encode(), shortened(quoted, PREFIX_MAX))
-
-
-def shortened(key: bytes, most: int = KEY_MAX) -> bytes:
-    """Replaces the end of a long key with a hash, after a byte that never occurs in UTF-8."""
-    if len(key) <= most:
-        return key
-    return b"%b\xff%b" % (key[: most - 65], hashlib.sha256(key).hexdigest().encode())
 
 
 def lifetime_ms(timeout: float | timedelta | None) -> int | None:

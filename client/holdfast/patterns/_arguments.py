@@ -45,10 +45,14 @@ def name_of(given: str | bytes, field: str) -> bytes:
     return full_key(b"", given, field)
 
 
-def full_key(prefix: bytes, key: object, field: str = "key") -> bytes:
+def key_bytes(key: object, field: str = "key") -> bytes:
     if isinstance(key, bool) or not isinstance(key, Key):
         raise wrong_type(field, "str, bytes, int or UUID", key)
-    encoded = prefix + (str(key).encode() if isinstance(key, int | UUID) else octets(key, field))
+    return str(key).encode() if isinstance(key, int | UUID) else octets(key, field)
+
+
+def full_key(prefix: bytes, key: object, field: str = "key") -> bytes:
+    encoded = prefix + key_bytes(key, field)
     if len(encoded) > KEY_BYTES_MAX - SUFFIX_BYTES:
         raise invalid(
             field, f"may have {KEY_BYTES_MAX - SUFFIX_BYTES} bytes with its prefix, not {len(encoded)}"

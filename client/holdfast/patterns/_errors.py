@@ -23,7 +23,7 @@ class CircuitOpenError(LoadError):
 
 
 class BadValueError(LoadError):
-    """The value cannot be serialized."""
+    """A value that is written to the cache cannot be serialized."""
 
 
 class NotStoredError(LoadError):

@@ -80,7 +80,7 @@ class Cached(Generic[K, V]):
             that same task or thread.
         negative_ttl: How long a None result is cached, or 0 not to cache it. Defaults to `ttl`, but at most 5
             seconds.
-        jitter: The fraction by which a fixed `ttl` varies between keys, in either direction.
+        jitter: The fraction by which a fixed `ttl` is shortened at most, so that keys do not expire together.
         serializer: A type, `PICKLE`, `JSON`, `TEXT`, `BYTES` or your own `Serializer`. By default it is
             chosen from the loader's return type.
         tags: Returns the tags of a key, for use with `invalidate_tags`.

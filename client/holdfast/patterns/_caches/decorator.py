@@ -14,7 +14,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast
 from holdfast._process.home_loop import running_loop
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._arguments import Key, full_key
+from holdfast.patterns._arguments import Key
 from holdfast.patterns._caches.blocking import CachedInThreads
 from holdfast.patterns._caches.cached import Cached
 from holdfast.patterns._loading import tags
@@ -126,7 +126,7 @@ class _Calls:
         names = (
             tags.names_of(settings.tags(*bound.args, **bound.kwargs)) if settings.tags and with_tags else ()
         )
-        return Lookup(full_key(settings.prefix, name), name, names, shape)
+        return Lookup(settings.key_of(name), name, names, shape)
 
     async def fetch(self, args: Any, kwargs: Any) -> Fetched[Any]:
         wanted = self._wanted(args, kwargs, with_tags=True)
@@ -137,7 +137,7 @@ class _Calls:
         loader = Loader(function, "call", self.cache._codec, args, kwargs, None, copied)
         if tenant := await transactions.tenant(is_async=not self.cache._blocks):
             tag = _tag_of_all_tenants(wanted.key)
-            key = full_key(self.cache._settings.prefix, f"{tenant}/{tag}")
+            key = self.cache._settings.key_of(f"{tenant}/{tag}")
             wanted = wanted._replace(key=key, tags=(*wanted.tags, tag))
             loader = loader._replace(is_bound_to_caller=True)
         return await self.cache._fetch(wanted, loader)

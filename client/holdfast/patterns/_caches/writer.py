@@ -93,7 +93,7 @@ class Writer:
                 await caller.run(tags.prepare(cluster, wanted.tags, settings.limit_s)) if wanted.tags else {}
             )
             versions = {tag: tags.version_of(reading) or "" for tag, reading in tag_readings.items()}
-            _, entry, ttl_ms = self._filler.packer.prepare(wanted, value, codec, ttl, versions)
+            _, entry, ttl_ms = self._filler.packer.prepare(wanted, value, codec.encode, ttl, versions)
             if may_store and entry is not None and ttl_ms and len(versions) == len(wanted.tags):
                 put = partial(caching(cluster.client).put, wanted.key, entry.packed(), ttl_ms=ttl_ms)
                 is_stored = True  # from here on, `cluster.write` invalidates the key on failure

@@ -11,7 +11,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
 
-from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED, jittered
+from holdfast._shared.cached_values import ABSENT, NO_VALUE_YET, RESERVED, jittered
 from holdfast.patterns._loading.settings import NEGATIVE_MS, Settings
 from holdfast.types import Reading
 
@@ -94,7 +94,7 @@ def entry_of(reading: Reading | None) -> Entry | None:
 
     Returns None if the key is unavailable, missing, being loaded or unreadable.
     """
-    if reading is None or reading.value is None or reading.value == LOADING:
+    if reading is None or reading.value is None or reading.value in NO_VALUE_YET:
         return None
     if not reading.value.startswith(ENTRY):
         return Entry(reading.value)

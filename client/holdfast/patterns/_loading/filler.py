@@ -122,7 +122,7 @@ class Filler:
         def pack(result: Any) -> None:
             for ticket, value in zip(tickets, loader.values_of(result, wanted, self._settings), strict=True):
                 ticket.value, ticket.entry, ticket.ttl_ms = self.packer.prepare(
-                    ticket.wanted, value, loader.codec, loader.ttl, ticket.tags
+                    ticket.wanted, value, loader.codec.encode_loaded, loader.ttl, ticket.tags
                 )
 
         def packed(result: Any) -> Awaitable[Any] | None:

@@ -18,7 +18,7 @@ from holdfast.patterns._loading.entries import Entry, Lookup
 from holdfast.patterns._loading.settings import Settings, Ttl, fresh_ms
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
 from holdfast.patterns._outages.shards import log
-from holdfast.patterns._values.codec import Codec
+from holdfast.patterns._values.codec import Codec, Encoded
 
 _enclosing: contextvars.ContextVar[tuple[tuple[bytes, frozenset[bytes]], ...]] = contextvars.ContextVar(
     "holdfast_loading", default=()
@@ -189,10 +189,15 @@ class Packer:
         self._has_warned = False
 
     def prepare(
-        self, wanted: Lookup, value: Any, codec: Codec, ttl: Ttl, tags: Mapping[str, str]
+        self,
+        wanted: Lookup,
+        value: Any,
+        encode: Callable[[Any, bytes], Encoded],
+        ttl: Ttl,
+        tags: Mapping[str, str],
     ) -> Prepared:
-        """Serializes a value and computes its TTL. Raises BadValueError, or what a `ttl` function raises."""
-        data, value = codec.encode(value, wanted.key)
+        """Serializes a value and computes its TTL. Raises what `encode` or a `ttl` function raises."""
+        data, value = encode(value, wanted.key)
         if data is None:
             return Prepared(value, None, 0)
         ttl = self._settings.ttl_of if ttl is None else ttl

@@ -24,7 +24,15 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final
 
-from holdfast._shared.cached_values import CLAIM_MS, LOADING, PLACEHOLDER_MS
+from holdfast._shared.cached_values import (
+    CLAIM_MS,
+    HOLD_MS,
+    LOADING,
+    LOADS_AWAITED_MAX,
+    OPEN_MS,
+    PLACEHOLDER_MS,
+    shortened,
+)
 from holdfast._shared.retry import is_unstored
 from holdfast._shared.system import elapsed_ms
 from holdfast._shared.text import seconds_text
@@ -41,14 +49,12 @@ from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import is_outage, log
 from holdfast.types import Level, Reading
 
-# If loads kept ending without a value, each caller would wait for all callers before it. A caller therefore
-# stops waiting for other processes after this many attempts, and for its own process after one more.
-ATTEMPTS_MAX: Final = 2
 WAITS_MAX: Final = 32  # concurrent waits for write-behind in one load
 
 
 def _waits_for_processes(turn: Turn) -> bool:
-    return turn.attempt < ATTEMPTS_MAX and not turn.is_overdue
+    """A caller waits for the loads of its own process once more than for those of others."""
+    return turn.attempt < LOADS_AWAITED_MAX and not turn.is_overdue
 
 
 class Loads:
@@ -89,14 +95,12 @@ class Loads:
 
     def _load_of_another(self, turn: Turn, ticket: Ticket) -> asyncio.Future[Shared | None] | None:
         key = ticket.wanted.key
-        if key in self._running and turn.attempt <= ATTEMPTS_MAX:
+        if key in self._running and turn.attempt <= LOADS_AWAITED_MAX:
             other, running = self._running[key]
-            hangs = turn.is_overdue and elapsed_ms() - running.started_ms > 1000 * self._settings.wait_s / 2
-            if not hangs:
-                if not turn.needs_slot:  # the slot that the other waits for may be this caller's
-                    other.needs_slot = False
-                    self.source.slots.let_in(other)
-                return running.done
+            if not turn.needs_slot:  # the slot that the other waits for may be this caller's
+                other.needs_slot = False
+                self.source.slots.let_in(other)
+            return running.done
         if markers.is_claim(ticket.seen) and _waits_for_processes(turn):
             return self._poll(key)
         return None
@@ -110,8 +114,12 @@ class Loads:
         if seen is not None and markers.is_placeholder(seen):
             ticket.unchanged_ms = self._ages.read(key, seen, PLACEHOLDER_MS)
         if turn.since_ms >= ticket.unchanged_ms:
-            ticket.done, ticket.started_ms = asyncio.get_running_loop().create_future(), elapsed_ms()
+            loop = asyncio.get_running_loop()
+            ticket.done = loop.create_future()
             self._running[key] = turn, ticket
+            if self._settings.timeout_s is None:  # otherwise `overdue` releases those who wait
+                release = loop.call_later(HOLD_MS / 1000, self._share, ticket, None)
+                ticket.done.add_done_callback(lambda _: release.cancel())
 
     async def _prepare_tags(self, turn: Turn) -> None:
         tagged = [ticket for ticket in turn.mine if ticket.wanted.tags and ticket.seen is not None]
@@ -143,7 +151,7 @@ class Loads:
         key, seen = ticket.wanted.key, ticket.seen
         assert seen is not None
         try:
-            if markers.is_claim(seen):  # the caller has stopped waiting for it; the first value wins
+            if markers.is_loading(seen):  # the caller does not wait for that load; the first value wins
                 ticket.mark, ticket.unchanged_ms = seen.revision, elapsed_ms()
             elif ticket.done is not None:
                 await self._claim_key(turn, ticket, seen)
@@ -205,9 +213,13 @@ class Loads:
             raise
 
     async def _renew(self, turn: Turn) -> None:
+        """Renews the markers of a load. They stay claims until `load_timeout`, or else for `HOLD_MS`."""
+        clock = asyncio.get_running_loop().time
+        holds_until = clock() + HOLD_MS / 1000 if self._settings.timeout_s is None else math.inf
         while True:
             await asyncio.sleep(CLAIM_MS / 3000)
-            renewals = [renew(self._client, *each.claim, CLAIM_MS) for each in turn.mine if each.claim]
+            ttl_ms = CLAIM_MS if clock() < holds_until else OPEN_MS
+            renewals = [renew(self._client, *each.claim, ttl_ms) for each in turn.mine if each.claim]
             await asyncio.gather(*renewals, return_exceptions=True)
 
     async def claim_refresh(self, turn: Turn) -> None:
@@ -219,7 +231,7 @@ class Loads:
         async def lease(ticket: Ticket) -> None:
             assert ticket.seen is not None
             key, revision = ticket.wanted.key, ticket.seen.revision
-            name = b"%b\0%d" % (key, revision)
+            name = shortened(b"%b\0%d" % (key, revision))
             with contextlib.suppress(HoldfastError):
                 value, taken = await self._client.get_many((key, name), level=Level.LINEARIZABLE)
                 if value.revision == revision and not taken and not self.source.refusal(key):
@@ -236,16 +248,20 @@ class Loads:
     # ---- waiting for others ----
 
     def _poll(self, key: bytes) -> asyncio.Future[Shared | None]:
-        """Returns a future that completes when another process stops loading the key, or after a timeout.
+        """Returns a future that completes when another process's claim on the key ends, or after a timeout.
 
         Callers in this process share the future.
         """
 
         async def poll() -> Shared | None:
+            claims = set()
             for pause in pauses(self._settings.wait_s):
                 seen = await Caller(self._cluster).read(key, None, self._settings.limit_s)
                 # In a mirror, the marker comes from another region and stays while that region is cut off.
                 if seen is None or not markers.is_claim(seen) or seen.served.level > Level.LINEARIZABLE:
+                    break
+                claims.add(seen.revision)
+                if len(claims) > 1:
                     break
                 await asyncio.sleep(pause)
             return None

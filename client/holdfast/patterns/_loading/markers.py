@@ -1,8 +1,7 @@
 """The marker `LOADING`, which is stored in a key while it has no value.
 
-With a short time to live, the marker is a *claim*: a process is loading the key and keeps renewing the
-marker. With a long one, it is a *placeholder*, and nobody is loading the key. Both prove that the key has not
-been invalidated since they were written.
+`cached_values` defines its three forms: a claim, an open marker and a placeholder. All prove that the key has
+not been invalidated since they were written.
 
 A caller whose transaction is older than the marker may have read an old row, so it stores nothing and leaves
 a placeholder. The next transaction begins after the placeholder was written, and can therefore store its
@@ -27,8 +26,12 @@ def is_claim(reading: Reading | None) -> bool:
     return reading is not None and cached_values.is_claim(reading.value, reading.ttl_ms)
 
 
+def is_loading(reading: Reading) -> bool:
+    return cached_values.is_loading(reading.value, reading.ttl_ms)
+
+
 def is_placeholder(reading: Reading) -> bool:
-    return reading.value == LOADING and not is_claim(reading)
+    return reading.value == LOADING and not is_loading(reading)
 
 
 def placeholder_ms(unchanged_ms: float) -> int:

@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any, Final, TypedDict
 
-from holdfast._shared.cached_values import CLAIM_MS
+from holdfast._shared.cached_values import CLAIM_MS, PREFIX_BYTES_MAX, stored_key
 from holdfast._shared.protocol.argument_types import flag, invalid, real, wrong_type
 from holdfast._shared.protocol.arguments import BOUND_MS_MAX, TTL_MS_MAX, TTL_MS_MIN
 from holdfast._shared.row_json import joined_key
-from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, name_of
+from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, key_bytes, name_of
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S
 
 Ttl = Seconds | None | Callable[[Any], Seconds | None]
@@ -127,9 +127,15 @@ class Settings:
         """Returns the full key in the cluster.
 
         Only write-behind rows have tuple keys. Elsewhere, `invalidate((1, 2))` is a mistaken attempt to pass
-        two keys.
+        two keys. Their keys are never shortened either, because the job reads a row's key from them.
         """
-        if isinstance(key, tuple) and len(key) > 1 and self.write_behind:
-            parts = [full_key(b"", part, "a part of the key") for part in key]
-            return full_key(self.prefix, joined_key(parts))
-        return full_key(self.prefix, key)
+        if self.write_behind:
+            if isinstance(key, tuple) and len(key) > 1:
+                key = joined_key([full_key(b"", part, "a part of the key") for part in key])
+            return full_key(self.prefix, key)
+        stored = stored_key(self.prefix + key_bytes(key))
+        if not stored.startswith(self.prefix):
+            raise invalid(
+                "prefix", f"may have {PREFIX_BYTES_MAX} bytes before a long key, not {len(self.prefix)}"
+            )
+        return stored

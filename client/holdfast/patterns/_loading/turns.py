@@ -42,7 +42,6 @@ class Ticket:
     unchanged_ms: float = math.inf  # the key has not been invalidated since this time
     tags: Mapping[str, str] = field(default_factory=dict)
     tags_ms: float = -math.inf  # its tags have not been invalidated since this time
-    started_ms: float = 0.0
     stored_ms: float | None = None  # when the store was sent, if it has succeeded
 
     # Set by the caller after its load:

@@ -108,6 +108,14 @@ class Codec:
             return Encoded(ABSENT, None)
         return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
 
+    def encode_loaded(self, value: Any, key: bytes) -> Encoded:
+        """Serializes the result of a load. The caller gets that result even if it cannot be cached."""
+        try:
+            return self.encode(value, key)
+        except BadValueError as error:
+            self._warn_once(str(error), "until then, such values are not cached")
+            return Encoded(None, value)
+
     def encode_bare(self, value: Any, key: bytes, doubts: Sequence[FieldPath] = ()) -> bytes:
         """Serializes a write-behind value without a header, by default as JSON. Raises BadValueError."""
         if self._own is not None:

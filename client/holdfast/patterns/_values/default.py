@@ -52,7 +52,8 @@ class DefaultSerializer:
         if _is_plain(value):
             with contextlib.suppress(ValueError):  # NaN, or too many digits
                 data = str(JSON.dumps(value)).encode()
-                return data if self._is_json or self._gives(data, Tree(value)) else data + AS_IT_IS
+                fits = self._can_read(data) if self._is_json else self._gives(data, Tree(value))
+                return data if fits else data + AS_IT_IS
         tree = Tree(value)
         if self._tries_typed:
             with contextlib.suppress(Exception):
@@ -103,6 +104,13 @@ class DefaultSerializer:
         if data.startswith(ROW):
             return self._convert(self._tagged.loads(data[len(ROW) :]))
         return json.loads(data) if split_zone(data)[0].endswith(AS_IT_IS) else self._read(data)
+
+    def _can_read(self, data: bytes) -> bool:
+        try:
+            self._read(data)
+        except ValueError:
+            return False
+        return True
 
     def _gives(self, data: bytes, tree: Tree) -> bool:
         try:

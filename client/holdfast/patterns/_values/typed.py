@@ -25,12 +25,27 @@ def reader(returned: ReturnType) -> Callable[[bytes], Any]:
             msgspec.json.decode(data, type=bytes) if data.startswith(AS_BASE64) else json.loads(data)
         )
     if returned.is_json:
-        return json.loads
+        return _checking_reader(returned.annotation)
     with contextlib.suppress(Exception):  # each library has types that it refuses
         if _has_models(returned):
             return _pydantic_reader(returned.annotation)
         return msgspec.json.Decoder(returned.annotation).decode
     return _refuse
+
+
+def _checking_reader(annotation: Any) -> Callable[[bytes], Any]:
+    """Returns a reader for a type of JSON's own. It raises if the JSON has another type or other keys."""
+    try:
+        decode = msgspec.json.Decoder(annotation).decode
+    except Exception:  # noqa: BLE001 - msgspec refuses some unions, and names that it cannot resolve
+        return json.loads
+
+    def read(data: bytes) -> Any:
+        if decode(data) != (value := json.loads(data)):
+            raise ValueError("the return type lacks one of its keys")
+        return value
+
+    return json.loads if annotation is Any else read
 
 
 def converter(returned: ReturnType) -> Callable[[Any], Any]:

@@ -286,7 +286,7 @@ def test_jitter_spreads_the_timeouts_of_loaded_values(site):
         cache.get_or_set(key, int, 1000)
     cache.set("set", 1, 1000)
     ttls = {cache.ttl(str(key)) for key in range(30)}
-    assert (min(ttls) >= 800, max(ttls) <= 1200, len(ttls) > 15, cache.ttl("set")) == (True, True, True, 1000)
+    assert (min(ttls) >= 800, max(ttls) <= 1000, len(ttls) > 15, cache.ttl("set")) == (True, True, True, 1000)
 
 
 @pytest.mark.parametrize("follows", [None, True])

@@ -18,6 +18,7 @@ from holdfast.patterns import (
     BadValueError,
     BlockingCached,
     Cached,
+    ChangedValueWarning,
     CircuitOpenError,
     InvalidationError,
     LoadError,
@@ -175,11 +176,13 @@ async def test_one_bad_row_does_not_stop_the_others():
 
 @pytest.mark.parametrize("row", [object(), threading.Lock()], ids=type)
 @in_loop
-async def test_a_value_that_cannot_be_stored_is_refused(row):
+async def test_a_value_that_cannot_be_stored_is_returned_by_a_load_and_refused_by_set(row):
     """No mark stays behind."""
     db = Database(row)
+    with pytest.warns(ChangedValueWarning, match="serializer=PICKLE"):
+        assert await db.cache().get(1) is row
     with pytest.raises(BadValueError):
-        await db.cache().get(1)
+        await db.cache().set(1, row)
     assert not await db.client.get("r/1")
 
 
@@ -202,7 +205,7 @@ async def test_values_expire_at_different_times_and_are_refreshed_early():
     await db.client.put("r/1", b"\xff")
     await cache.warm(range(50), rate=10**6)
     ttls = {item.key: item.ttl_ms async for item in db.client.scan()}
-    assert 54_000 <= min(ttls.values()) < 56_000 < 64_000 < max(ttls.values()) <= 66_000
+    assert 54_000 <= min(ttls.values()) < 55_000 < 59_000 < max(ttls.values()) <= 60_000
     db.client.advance(ttls[b"r/1"] - 1000)
     assert not (await cache.fetch(1)).stale
     await cache.settled()

@@ -229,10 +229,14 @@ def test_any_value_comes_back_unchanged_whatever_its_annotation(value, annotatio
     assert_same(codec.decode(codec.encode(value, b"k").data), value)
 
 
-@pytest.mark.parametrize("annotation", [None, dict, dict[str, list[float]], int])
-def test_plain_json_is_stored_as_before(annotation):
-    """Other languages read it."""
-    assert Codec(annotation, None).encode({"é": [1, None]}, b"k").data == b'{"\\u00e9":[1,null]}'
+@pytest.mark.parametrize(
+    ("annotation", "mark"), [(None, b""), (dict, b""), (dict[str, list[float]], b"\t"), (int, b"\t")]
+)
+def test_plain_json_is_stored_as_before(annotation, mark):
+    """Other languages read it. White space says that it lacks the type which its loader declares."""
+    codec, value = Codec(annotation, None), {"é": [1, None]}
+    data = codec.encode(value, b"k").data
+    assert (data, codec.decode(data)) == (b'{"\\u00e9":[1,null]}' + mark, value)
 
 
 @pytest.mark.parametrize(
