@@ -43,7 +43,7 @@ IN_TURNS = {
     "devices-c256g": DeviceRow("read the settings", 0),
     "devices-c256": DeviceRow("95 % reads, and changes of one setting", PUT_SHARE),
     "devices-c256p": DeviceRow("change one setting", 1),
-    "devices-sync": DeviceRow("a unary sync that reports one setting", 1, "devices-sync", "postgres-sync"),
+    "devices-sync": DeviceRow("a sync that reports one setting", 1, "devices-sync", "postgres-sync"),
 }
 NEAR = "devices-near"
 """The row that takes no turns, for the reason that near_rows.py gives."""

@@ -5,14 +5,12 @@ package main
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"sync/atomic"
 	"time"
 
 	"holdfast.invalid/holdfast"
-	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
 func settingsOf(place int) json.RawMessage {
@@ -70,7 +68,7 @@ func (c deviceClient) update(ctx context.Context, place int, update holdfast.Dev
 	return err
 }
 
-// syncClient makes each put as a device would: with a unary sync that reports one setting.
+// syncClient makes each put as a device would: with a sync that reports one setting.
 type syncClient struct {
 	deviceClient
 	points []atomic.Value
@@ -86,11 +84,9 @@ func (c syncClient) prepare() {
 
 func (c syncClient) put(ctx context.Context, place int) error { return c.sync(ctx, place, newPatch()) }
 
-func (c syncClient) sync(ctx context.Context, place int, report []byte) error {
+func (c syncClient) sync(ctx context.Context, place int, report json.RawMessage) error {
 	since, _ := c.points[place].Load().(string)
-	answer, err := pb.NewDevicesClient(c.writer.Conn()).Sync(ctx, &pb.DevicesSyncRequest{
-		Namespace: *namespace, Device: keys[place], Since: since, Reported: string(report), RequestId: rand.Text(),
-	})
+	answer, err := c.writer.SyncDevice(ctx, keys[place], holdfast.DeviceSync{Since: since, Reported: report})
 	if err == nil {
 		c.points[place].Store(answer.Point)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -24,6 +25,9 @@ var (
 	// ErrInvalidationPending means that the cluster has not confirmed an invalidation. The client retries it, and bypasses
 	// the key until it has succeeded. Meanwhile, other processes may still read the old value.
 	ErrInvalidationPending = errors.New("holdfast: the invalidation is pending")
+
+	// errUncacheable ends a load whose caller has its value already. Nobody else may have that value.
+	errUncacheable = errors.New("holdfast: the value cannot be cached")
 )
 
 // CacheConfig describes a Cache. Prefix and TTL are required.
@@ -32,7 +36,7 @@ type CacheConfig struct {
 	Prefix string
 	// TTL is how long a value is cached.
 	TTL time.Duration
-	// Jitter varies the TTL of loaded values by this share, so that they do not expire together. Default: 0.1.
+	// Jitter shortens the TTL of loaded values by up to this share, so that they do not expire together. Default: 0.1.
 	Jitter *float64
 	// AbsentTTL is how long ErrNotFound is cached, or negative for not at all. Default: 5 s, but at most TTL.
 	AbsentTTL time.Duration
@@ -44,6 +48,8 @@ type CacheConfig struct {
 	// MaxBypassLoads limits the concurrent loads whose values cannot be cached, as during an outage. Default: 32.
 	MaxBypassLoads int
 	// Marshal and Unmarshal get a pointer to a value. Default: encoding/json, which the other languages read too.
+	// With that, a value is cached only if it comes back equal, and a stored value that lacks a field without omitempty
+	// or omitzero counts as missing. Functions of your own are trusted to check that.
 	Marshal   func(any) ([]byte, error)
 	Unmarshal func([]byte, any) error
 }
@@ -54,19 +60,21 @@ type CacheConfig struct {
 // Create one for each prefix, and share it among all goroutines.
 type Cache[V any] struct {
 	*cacheCore
+	usesJSON bool
 }
 
 // NewCache checks the configuration, and does not wait for the cluster.
 func NewCache[V any](client *Client, config CacheConfig) (*Cache[V], error) {
 	config.AbsentTTL = cmp.Or(config.AbsentTTL, min(defaultAbsentTTL, config.TTL))
 	config.MaxBypassLoads = cmp.Or(config.MaxBypassLoads, defaultBypassLoads)
-	if config.Marshal == nil && config.Unmarshal == nil {
-		config.Marshal, config.Unmarshal = json.Marshal, json.Unmarshal
+	usesJSON := config.Marshal == nil && config.Unmarshal == nil
+	if usesJSON {
+		config.Marshal, config.Unmarshal = json.Marshal, unmarshalWhole
 	}
 	if failure := config.check(client); failure != nil {
 		return nil, failure
 	}
-	return &Cache[V]{newCacheCore(client, config)}, nil
+	return &Cache[V]{newCacheCore(client, config), usesJSON}, nil
 }
 
 func (config CacheConfig) check(client *Client) *Error {
@@ -92,18 +100,22 @@ func (config CacheConfig) check(client *Client) *Error {
 	return nil
 }
 
-// GetOrLoad returns the cached value, or calls load and caches its result. Each caller gets a copy of its own. A value
-// that cannot be decoded counts as missing. An error of load is returned as it is, and only ErrNotFound is cached.
+// GetOrLoad returns the cached value, or calls load and caches its result. Each caller gets a copy of its own. A stored
+// value that cannot be decoded counts as missing. A loaded one that would not come back equal is returned uncached, with
+// a warning. An error of load is returned as it is, and only ErrNotFound is cached.
 //
 // The loader runs in the caller's goroutine. It must read what is committed now: from the primary, and not inside a
 // transaction that is already open.
 func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.Context) (V, error)) (V, error) {
 	var value V
+	stored, failure := storedKey(c.config.Prefix, key)
+	if failure != nil {
+		return value, failure
+	}
 	err := c.getOrLoad(ctx, &lookup{
-		key: c.config.Prefix + key,
+		key: stored,
 		decode: func(data []byte) error {
-			var decoded V
-			err := c.config.Unmarshal(slices.Clone(data), &decoded)
+			decoded, err := c.decode(data)
 			if err == nil {
 				value = decoded
 			}
@@ -114,16 +126,37 @@ func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.
 			if err != nil {
 				return nil, err
 			}
-			return c.encode(key, loaded)
+			data, err := c.encodeExactly(loaded)
+			if err != nil {
+				c.warnOfValue(err)
+				value = loaded
+				return nil, errUncacheable
+			}
+			return data, nil
 		},
 	})
 	return value, err
 }
 
-func (c *Cache[V]) encode(key string, value V) ([]byte, error) {
+func (c *Cache[V]) decode(data []byte) (decoded V, _ error) {
+	err := c.config.Unmarshal(slices.Clone(data), &decoded)
+	return decoded, err
+}
+
+// encodeExactly fails unless a hit would return what the loader has returned.
+func (c *Cache[V]) encodeExactly(value V) ([]byte, error) {
 	data, err := c.config.Marshal(&value)
 	if err != nil {
-		return nil, invalid("the value of %q cannot be encoded: %v", c.config.Prefix+key, err)
+		return nil, fmt.Errorf("it cannot be encoded: %w", err)
+	}
+	decoded, err := c.decode(data)
+	if err != nil {
+		return nil, fmt.Errorf("it cannot be decoded again: %w", err)
+	}
+	if c.usesJSON {
+		if path, isChanged := findChange(&value, &decoded); isChanged {
+			return nil, fmt.Errorf("value%s would come back changed", path)
+		}
 	}
 	return data, nil
 }
@@ -131,7 +164,11 @@ func (c *Cache[V]) encode(key string, value V) ([]byte, error) {
 // Invalidate deletes a cached value. Call it after the change of the database is committed. It goes ahead even if the
 // context has ended, and during an outage it returns ErrInvalidationPending.
 func (c *Cache[V]) Invalidate(ctx context.Context, key string) error {
-	return c.invalidate(ctx, invalidation{prefix: c.config.Prefix, key: c.config.Prefix + key})
+	stored, failure := storedKey(c.config.Prefix, key)
+	if failure != nil {
+		return failure
+	}
+	return c.invalidate(ctx, invalidation{prefix: c.config.Prefix, key: stored})
 }
 
 // InvalidateAll is Invalidate for all keys of the cache.
@@ -142,9 +179,9 @@ func (c *Cache[V]) InvalidateAll(ctx context.Context) error {
 // Set writes a value that write-behind stores in the database. It needs WriteBehind. Without that, change the database
 // and call Invalidate, because two writers could reach the database and the cache in different orders.
 func (c *Cache[V]) Set(ctx context.Context, key string, value V) error {
-	data, err := c.encode(key, value)
+	data, err := c.config.Marshal(&value)
 	if err != nil {
-		return err
+		return invalid("the value of %q cannot be encoded: %v", c.config.Prefix+key, err)
 	}
 	if isReserved(data) {
 		data = append([]byte(escapedPrefix), data...)

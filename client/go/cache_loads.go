@@ -32,15 +32,23 @@ func (c *cacheCore) loadThroughNode(ctx context.Context, l *lookup) (data []byte
 	client := c.client
 	wait := min(maxNodeWait, client.config.OutageTimeout/3)
 	request := &pb.LoadRequest{Key: client.keyMessage([]byte(l.key)), WaitMs: new(uint32(wait.Milliseconds()))}
+	var awaitedClaim uint64
 	for {
 		askedAt, response := time.Now(), &pb.LoadResponse{}
 		l.isBypassed = l.isBypassed || client.invalidations.covers(l.key)
 		failure := c.askCluster(ctx, l, func(ctx context.Context) *Error {
 			return client.callForKey(ctx, "load", pb.Cache_Load_FullMethodName, l.key, request, response)
 		})
+		if failure == nil && response.State == pb.LoadResponse_STATE_WAIT && response.Revision != awaitedClaim {
+			awaitedClaim = response.Revision
+			l.awaited++
+		}
 		switch waited := time.Since(l.began); {
 		case failure != nil && failure.isUnimplemented && !c.hasWriteBehind(l.key):
 			c.warn("values are not cached", "the node's release lacks Cache.Load")
+			return c.loadWithoutTicket(ctx, l, askedAt)
+		case failure != nil && failure.Reason == pb.Reason_REASON_WRONG_TYPE && !c.hasWriteBehind(l.key):
+			c.warn("a value is not cached", failure)
 			return c.loadWithoutTicket(ctx, l, askedAt)
 		case failure != nil:
 			return nil, time.Now(), failure
@@ -61,7 +69,7 @@ func (c *cacheCore) loadThroughNode(ctx context.Context, l *lookup) (data []byte
 			}
 		case response.Header.GetLevel() > pb.Level_LEVEL_LINEARIZABLE && c.hasWriteBehind(l.key):
 			return nil, time.Now(), refusal(pb.Reason_REASON_READ_ONLY, "only the primary knows whether the row of %q lacks a write", l.key)
-		case response.State == pb.LoadResponse_STATE_WAIT && waited < maxLoadWait:
+		case response.State == pb.LoadResponse_STATE_WAIT && waited < maxLoadWait && l.awaited <= maxAwaitedLoads:
 		case response.Ticket == "":
 			c.warn("values are not cached", response.Reason)
 			return c.loadWithoutTicket(ctx, l, askedAt)

@@ -12,8 +12,12 @@ import (
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
-// maxLoadWait is how long a caller waits for the load of another before it starts its own.
-const maxLoadWait = 30 * time.Second
+const (
+	// maxLoadWait is how long a caller waits for the load of another before it starts its own.
+	maxLoadWait = 30 * time.Second
+	// maxAwaitedLoads keeps callers from taking turns if loads keep ending without a value.
+	maxAwaitedLoads = 2
+)
 
 // cacheCore is the part of a Cache that works on bytes and whole keys.
 type cacheCore struct {
@@ -21,6 +25,8 @@ type cacheCore struct {
 	config      CacheConfig
 	telemetry   cacheTelemetry
 	bypassSlots chan struct{}
+
+	valueWarning sync.Once
 
 	mu       sync.Mutex
 	flights  map[string]*flight
@@ -44,6 +50,7 @@ type lookup struct {
 	load       func(context.Context) ([]byte, error)
 	began      time.Time
 	isBypassed bool
+	awaited    int // how many loads of others it has met
 }
 
 // flight resolves a miss for all callers of its key in this process.
@@ -59,19 +66,16 @@ type flight struct {
 	currentAt time.Time
 }
 
-func checkCacheCall(ctx context.Context, key string) *Error {
+func checkCacheCall(ctx context.Context) *Error {
 	if actsForAnother(ctx) {
 		return invalid("a Cache shares values among its callers, so the context must not have the outgoing metadata %s or"+
 			" authorization: use one client for each namespace and user", namespaceHeader)
-	}
-	if len(key) > maxKeyBytes {
-		return invalid("the key has %d bytes with its prefix, but may have only %d", len(key), maxKeyBytes)
 	}
 	return nil
 }
 
 func (c *cacheCore) getOrLoad(ctx context.Context, l *lookup) (err error) {
-	if failure := checkCacheCall(ctx, l.key); failure != nil {
+	if failure := checkCacheCall(ctx); failure != nil {
 		return failure
 	}
 	l.isBypassed = c.client.invalidations.covers(l.key)
@@ -166,13 +170,18 @@ func (c *cacheCore) resolveMiss(ctx context.Context, l *lookup) error {
 		if isNew {
 			return c.lead(ctx, l, f)
 		}
+		if l.awaited++; l.awaited > maxAwaitedLoads {
+			return c.lead(ctx, l, &flight{done: make(chan struct{})})
+		}
 		trace.SpanFromContext(ctx).AddEvent("waiting for another caller's load")
 		select {
 		case <-ctx.Done():
 			return interrupted(ctx.Err(), "while another caller was loading the key")
 		case <-time.After(maxLoadWait - time.Since(f.began)):
 		case <-f.done:
-			if f.currentAt.After(l.began) {
+			if f.err == errUncacheable {
+				l.awaited = maxAwaitedLoads // The next value would be no better.
+			} else if f.currentAt.After(l.began) {
 				return l.finish(f)
 			}
 		}
@@ -180,6 +189,9 @@ func (c *cacheCore) resolveMiss(ctx context.Context, l *lookup) error {
 }
 
 func (l *lookup) finish(f *flight) error {
+	if f.err == errUncacheable {
+		return nil
+	}
 	if f.err != nil {
 		return f.err
 	}
@@ -231,4 +243,12 @@ func (c *cacheCore) warn(message string, reason any) {
 	if isDue {
 		c.client.logger().Warn("holdfast: "+message, "prefix", c.config.Prefix, "reason", reason)
 	}
+}
+
+// warnOfValue logs once, because the cause is in the program.
+func (c *cacheCore) warnOfValue(reason error) {
+	c.valueWarning.Do(func() {
+		c.client.logger().Warn("holdfast: a loaded value is not cached: return a type that survives JSON, with exported and"+
+			" concretely typed fields and times in UTC, or set Marshal and Unmarshal", "prefix", c.config.Prefix, "reason", reason)
+	})
 }

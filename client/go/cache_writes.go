@@ -12,11 +12,13 @@ import (
 var mistakes = []pb.Reason{pb.Reason_REASON_INVALID, pb.Reason_REASON_PERMISSION_DENIED, pb.Reason_REASON_UNKNOWN_NAMESPACE}
 
 func (c *cacheCore) invalidate(ctx context.Context, what invalidation) error {
-	if failure := checkCacheCall(ctx, what.key); failure != nil {
+	if failure := checkCacheCall(ctx); failure != nil {
 		return failure
 	}
 	defer c.detachFlights(what.key)
 	client := c.client
+	client.invalidations.running.Add(1)
+	defer client.invalidations.running.Add(-1)
 	ctx = context.WithoutCancel(ctx) // The database has changed, whether or not the caller still waits.
 	failure := what.send(ctx, client)
 	if failure == nil || slices.Contains(mistakes, failure.Reason) || client.isClosed() {
@@ -45,8 +47,11 @@ func (c *cacheCore) writeBehind(ctx context.Context, k *call) error {
 	if !c.config.WriteBehind {
 		return invalid("Set and Remove need WriteBehind: without it, change the database and call Invalidate")
 	}
-	if failure := checkCacheCall(ctx, key); failure != nil {
+	if failure := checkCacheCall(ctx); failure != nil {
 		return failure
+	}
+	if len(key) > maxKeyBytes { // The job could not find the row of a shortened key.
+		return invalid("the key has %d bytes with its prefix, but may have only %d", len(key), maxKeyBytes)
 	}
 	if !client.isStored(key) {
 		// The client may not have connected yet. Without a job, this call fails with UNKNOWN_CONSUMER.

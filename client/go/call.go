@@ -170,6 +170,9 @@ func approximateSize(operation *pb.Operation) int {
 	if update := operation.GetUpdateDevice(); update != nil {
 		return 2*overhead + len(update.Desired) + len(update.Reported) + len(update.Labels) + len(update.Row.GetDesired())
 	}
+	if sync := operation.GetSyncDevice(); sync != nil {
+		return 2*overhead + len(sync.Reported) + len(sync.Since)
+	}
 	return overhead + len(operation.GetPut().GetValue())
 }
 
@@ -197,7 +200,7 @@ func (c *Client) attempt(ctx context.Context, k *call) *Error {
 		return failure
 	}
 	s := k.route.link.stream
-	if k.needsUnary || s == nil || !k.route.isDirect && !s.forwards || k.isForDevice && !s.takesDevices {
+	if k.needsUnary || s == nil || !k.route.isDirect && !s.forwards || !s.takes(k) {
 		c.mu.Unlock()
 		return c.attemptUnary(ctx, k)
 	}

@@ -155,8 +155,12 @@ func Connect(config Config, options ...grpc.DialOption) (*Client, error) {
 	return c, nil
 }
 
-// Close ends all calls and watches, and closes the connections. A write that it interrupts may be Unknown.
+// Close ends all calls and watches, and closes the connections. A write that it interrupts may be Unknown. It first
+// waits up to Config.Timeout for the invalidations that the cluster has not confirmed.
 func (c *Client) Close() {
+	draining, stopDraining := context.WithTimeout(c.lifetime, c.config.Timeout)
+	defer stopDraining()
+	c.invalidations.drain(draining)
 	c.mu.Lock()
 	c.cancel()
 	c.mu.Unlock()

@@ -17,6 +17,14 @@ func deviceCall(name string, isWrite bool) *call {
 	return &call{key: []byte(name), isWrite: isWrite, isForDevice: true}
 }
 
+// takes reports whether the stream's node knows a call's operation.
+func (s *stream) takes(k *call) bool {
+	if k.operation.GetSyncDevice() != nil {
+		return s.writesDevices
+	}
+	return !k.isForDevice || s.takesDevices
+}
+
 // prepareDeviceAttempt sets the fields of a device's request that may change from one attempt to the next.
 func (k *call) prepareDeviceAttempt(keepsAnswer bool) {
 	k.mayLoseAnswer = k.mayLoseAnswer || !keepsAnswer
@@ -25,11 +33,20 @@ func (k *call) prepareDeviceAttempt(keepsAnswer bool) {
 		kind.GetDevice.Level = pb.DevicesGetRequest_Level(k.level.level)
 		kind.GetDevice.BoundMs = k.level.boundMs
 	case *pb.Operation_UpdateDevice:
-		kind.UpdateDevice.FirstAttempt = !k.isInDoubt()
-		if k.isInDoubt() {
-			kind.UpdateDevice.WaitedMs = uint32(time.Since(k.inDoubtSince).Milliseconds()) + 1
+		kind.UpdateDevice.FirstAttempt, kind.UpdateDevice.WaitedMs = !k.isInDoubt(), k.inDoubtForMs()
+	case *pb.Operation_SyncDevice:
+		if kind.SyncDevice.Reported != "" {
+			kind.SyncDevice.FirstAttempt, kind.SyncDevice.WaitedMs = !k.isInDoubt(), k.inDoubtForMs()
 		}
 	}
+}
+
+// inDoubtForMs is 0 only if no earlier attempt can have had an effect.
+func (k *call) inDoubtForMs() uint32 {
+	if !k.isInDoubt() {
+		return 0
+	}
+	return uint32(time.Since(k.inDoubtSince).Milliseconds()) + 1
 }
 
 // sendDeviceOperation sends the same request to Devices. It adds what a frame would have carried.
@@ -59,6 +76,11 @@ func (a *unaryAttempt) sendDeviceOperation() (header *pb.Header, failure *Error)
 		request.Namespace, request.WithToken = namespace, true
 		failure = a.invoke(pb.Devices_Delete_FullMethodName, request, response)
 		k.result, header.Token = &pb.Result{DeleteDevice: response}, decodeToken(response.Token)
+	case *pb.Operation_SyncDevice:
+		request, response := kind.SyncDevice, &pb.DevicesSyncResponse{}
+		request.Namespace = namespace
+		failure = a.invoke(pb.Devices_Sync_FullMethodName, request, response)
+		k.result = &pb.Result{SyncDevice: response}
 	}
 	return header, failure
 }

@@ -5,19 +5,13 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
-	"iter"
 	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
 
-	"google.golang.org/grpc"
-
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
-
-// maxDeviceWatchPause is long, because the watches of a whole fleet fail together.
-const maxDeviceWatchPause = 3 * time.Second
 
 // Device is the document of a device. Its namespace must not evict.
 type Device struct {
@@ -99,6 +93,10 @@ func (c *Client) GetDevice(ctx context.Context, name string, level ...Level) (*D
 	if document == nil {
 		return nil, nil
 	}
+	return newDevice(document), nil
+}
+
+func newDevice(document *pb.DeviceDocument) *Device {
 	device := &Device{
 		Name:     document.Device,
 		Desired:  newSection(document.Desired),
@@ -114,7 +112,7 @@ func (c *Client) GetDevice(ctx context.Context, name string, level ...Level) (*D
 	if document.HeardMs != 0 {
 		device.Heard = time.UnixMilli(int64(document.HeardMs))
 	}
-	return device, nil
+	return device
 }
 
 // GetDesired reads only the settings of a device, which is faster than GetDevice. They are nil if there is no document.
@@ -236,71 +234,6 @@ func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...De
 		return false, failure
 	}
 	return k.result.GetDeleteDevice().GetDeleted() || (document != nil && k.isInDoubt() && k.mayLoseAnswer), nil
-}
-
-// DeviceWatch says what WatchDevice reports. Every field is optional.
-type DeviceWatch struct {
-	// Section is "desired", "reported" or "labels". Default: "desired".
-	Section string
-	// Since is the Point of the section that the caller already has. Default: start with the whole section.
-	Since string
-}
-
-// DeviceChange is what has changed in a section since the change before.
-type DeviceChange struct {
-	// Patch is a JSON merge patch.
-	Patch json.RawMessage
-	// Full means that Patch is the whole section: drop all fields before applying it.
-	Full bool
-	// Missing means that there is no document, so keep your copy unless Full is set too. The watch continues.
-	Missing bool
-	// Point is where a later watch can resume.
-	Point string
-	// Version is the document's, or 0 if the patch is empty.
-	Version uint32
-}
-
-// WatchDevice yields what has changed in a section since a point, if anything, and then each change. Changes close
-// together may come as one. It waits for a node, outlasts outages and ends with an error as Watch does.
-func (c *Client) WatchDevice(ctx context.Context, name string, options DeviceWatch) iter.Seq2[DeviceChange, error] {
-	return func(yield func(DeviceChange, error) bool) {
-		if failure := cmp.Or(
-			checkText("the device's name", name), checkText("Section", options.Section), checkText("Since", options.Since),
-		); failure != nil {
-			yield(DeviceChange{}, failure)
-			return
-		}
-		request := &pb.DevicesWatchRequest{
-			Namespace: c.config.Namespace,
-			Device:    name,
-			Section:   options.Section,
-			Since:     options.Since,
-			WithToken: true,
-		}
-		// The call is silent while nothing changes. Pings on the link's stream notice a frozen node.
-		w := &watch[pb.DevicesWatchResponse]{client: c, maxSilence: forever, maxPause: maxDeviceWatchPause}
-		w.open = func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[pb.DevicesWatchResponse], error) {
-			return pb.NewDevicesClient(conn).Watch(ctx, request, grpc.WaitForReady(false))
-		}
-		w.progress = func(*pb.DevicesWatchResponse) progress { return caughtUp }
-		w.deliver = func(response *pb.DevicesWatchResponse) bool {
-			if response.Point == request.Since {
-				return true
-			}
-			request.Since = response.Point
-			c.seeWatched(ctx, decodeToken(response.Token))
-			return yield(DeviceChange{
-				Patch:   jsonObject(response.Patch),
-				Full:    response.Full,
-				Missing: response.Missing,
-				Point:   response.Point,
-				Version: response.Version,
-			}, nil)
-		}
-		if failure := w.run(ctx); failure != nil {
-			yield(DeviceChange{}, failure)
-		}
-	}
 }
 
 func newSection(section *pb.DeviceSection) Section {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
@@ -25,7 +26,7 @@ type invalidation struct {
 
 func (what invalidation) send(ctx context.Context, c *Client) *Error {
 	if what.key != "" {
-		return c.outages.guard(ctx, what.key, forWrite, func(ctx context.Context) *Error {
+		return c.outages.guardAfterStart(ctx, what.key, func(ctx context.Context) *Error {
 			return c.do(ctx, newDeleteCall(what.key, &pb.Delete{}))
 		})
 	}
@@ -40,7 +41,14 @@ func (what invalidation) send(ctx context.Context, c *Client) *Error {
 
 // invalidations retries those that have failed, for all caches of a client. Until then, their keys are bypassed.
 type invalidations struct {
-	keys, prefixes retryQueue // apart, so that a slow prefix holds up no key
+	keys, prefixes retryQueue   // apart, so that a slow prefix holds up no key
+	running        atomic.Int64 // first attempts
+}
+
+// drain waits until all invalidations are confirmed, or the context ends.
+func (p *invalidations) drain(ctx context.Context) {
+	for (p.running.Load() > 0 || p.count() > 0) && sleep(ctx, silenceTick) {
+	}
 }
 
 func (p *invalidations) covers(key string) bool {

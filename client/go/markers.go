@@ -11,16 +11,17 @@ import (
 
 // What get-or-load stores in a key. See docs/internals/formats.md#cached-values.
 const (
-	reservedPrefix = "\x00holdfast:"
-	loadingMarker  = reservedPrefix + "loading"
-	absentMarker   = reservedPrefix + "absent"
-	escapedPrefix  = reservedPrefix + "value:"
+	reservedPrefix  = "\x00holdfast:"
+	loadingMarker   = reservedPrefix + "loading"
+	unclaimedMarker = reservedPrefix + "unclaimed"
+	absentMarker    = reservedPrefix + "absent"
+	escapedPrefix   = reservedPrefix + "value:"
 
 	maxHiddenMarkers = 10_000
 )
 
 func isMarker(value []byte) bool {
-	return string(value) == loadingMarker || string(value) == absentMarker
+	return string(value) == loadingMarker || string(value) == unclaimedMarker || string(value) == absentMarker
 }
 
 func isReserved(value []byte) bool { return bytes.HasPrefix(value, []byte(reservedPrefix)) }

@@ -148,7 +148,7 @@ func (t *telemetry) observe(ctx context.Context, k *call, run func(context.Conte
 
 // markFailed returns the attribute error.type if err is a failure. Messages are left out, because they may name keys.
 func markFailed(span trace.Span, err error) []attribute.KeyValue {
-	if err == nil || errors.Is(err, ErrNotFound) {
+	if err == nil || errors.Is(err, ErrNotFound) || err == errUncacheable {
 		return nil
 	}
 	kind := fmt.Sprintf("%T", err)
@@ -181,6 +181,8 @@ func (k *call) operationName() string {
 		return "update_device"
 	case *pb.Operation_DeleteDevice:
 		return "delete_device"
+	case *pb.Operation_SyncDevice:
+		return "sync_device"
 	}
 	return k.name
 }

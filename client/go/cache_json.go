@@ -1,0 +1,90 @@
+package holdfast
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"math/big"
+	"strings"
+)
+
+// unmarshalWhole is json.Unmarshal, but fails if the JSON lacks something that the value has. encoding/json would
+// leave a missing field or a null at zero, and round a number.
+func unmarshalWhole(data []byte, value any) error {
+	if err := json.Unmarshal(data, value); err != nil {
+		return err
+	}
+	written, err := json.Marshal(value)
+	if err != nil || bytes.Equal(written, data) {
+		return err
+	}
+	if path, isLacking := findLack(parseJSON(written), parseJSON(data)); isLacking {
+		return fmt.Errorf("the stored JSON has nothing that fits value%s", path)
+	}
+	return nil
+}
+
+// parseJSON takes valid JSON, and keeps the digits of its numbers.
+func parseJSON(data []byte) (tree any) {
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.UseNumber()
+	_ = decoder.Decode(&tree)
+	return tree
+}
+
+// findLack returns the path of a part of the reader's JSON that the stored JSON does not back. Strings are not
+// compared, because each language has its own spelling of times and decimals.
+func findLack(wanted, stored any) (path string, isLacking bool) {
+	switch wanted := wanted.(type) {
+	case map[string]any:
+		fields, isObject := stored.(map[string]any)
+		for name, field := range wanted {
+			found, exists := findField(fields, name)
+			if !exists {
+				return "." + name, true
+			}
+			if path, isLacking = findLack(field, found); isLacking {
+				return "." + name + path, true
+			}
+		}
+		return "", !isObject
+	case []any:
+		items, isArray := stored.([]any)
+		if !isArray || len(items) != len(wanted) {
+			return "", true
+		}
+		for i, item := range wanted {
+			if path, isLacking = findLack(item, items[i]); isLacking {
+				return "[]" + path, true
+			}
+		}
+		return "", false
+	case json.Number:
+		if number, isNumber := stored.(json.Number); isNumber {
+			return "", !isSameNumber(wanted, number)
+		}
+	}
+	return "", wanted != nil && stored == nil
+}
+
+// findField ignores case if it must, as encoding/json does.
+func findField(fields map[string]any, name string) (_ any, exists bool) {
+	if field, exists := fields[name]; exists {
+		return field, true
+	}
+	for other, field := range fields {
+		if strings.EqualFold(other, name) {
+			return field, true
+		}
+	}
+	return nil, false
+}
+
+func isSameNumber(a, b json.Number) bool {
+	if a == b {
+		return true
+	}
+	x, isX := new(big.Rat).SetString(a.String())
+	y, isY := new(big.Rat).SetString(b.String())
+	return isX && isY && x.Cmp(y) == 0
+}
