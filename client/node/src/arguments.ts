@@ -10,7 +10,7 @@ type Check<Value> = (value: unknown, name: string) => Value;
 type Checks = Record<string, Check<unknown>>;
 export type Checked<Known extends Checks> = { [Name in keyof Known]?: ReturnType<Known[Name]> };
 
-const KEY_BYTES_MAX = 1024;
+export const KEY_BYTES_MAX = 1024;
 export const VALUE_BYTES_MAX = 2 ** 20;
 /** `ifRevision: item?.revision` must not become a write without a condition. */
 const NEVER_UNDEFINED = new Set(["ifRevision", "ifVersion", "rowVersion"]);

@@ -194,9 +194,12 @@ export class Holdfast {
     return new StubChannel(this.#cluster);
   }
 
-  /** Ends watches, retries and the calls that were not sent yet. An idle client does not keep the process alive anyway. */
-  close(): void {
-    this.#cluster.close();
+  /**
+   * Ends watches, retries and the calls that were not sent yet. An idle client does not keep the process alive anyway.
+   * If some invalidations are not confirmed, it first waits for them, up to `timeoutMs`. It never rejects.
+   */
+  close(): Promise<void> {
+    return this.#cluster.close();
   }
 
   #toItem(key: Binary, { value = NO_BYTES, revision, ttlMs }: Result): t.Item | undefined {

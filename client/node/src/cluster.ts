@@ -109,7 +109,8 @@ export class Cluster {
     };
   }
 
-  close(): void {
+  async close(): Promise<void> {
+    if (!this.invalidations.areConfirmed) await this.invalidations.drain();
     this.isClosed = true;
     this.near?.reset();
     this.invalidations.close();

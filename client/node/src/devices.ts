@@ -1,9 +1,10 @@
 // The settings of devices.
 import * as check from "./arguments";
 import type { Cluster } from "./cluster";
-import type { DeviceSection__Output } from "./generated/holdfast/v1/DeviceSection";
+import { parse, toDocument, toSection } from "./documents";
+import { countDevices, listDevices, watchFleet } from "./fleet";
 import type { DevicesWatchResponse__Output } from "./generated/holdfast/v1/DevicesWatchResponse";
-import { DeleteDevice, GetDevice, optionalToken, type Patches, UpdateDevice } from "./operations/devices";
+import { DeleteDevice, GetDevice, optionalToken, type Patches, SyncDevice, UpdateDevice } from "./operations/devices";
 import type * as t from "./types";
 import { interruptible, type Subject, Watch } from "./watching";
 import { decode, encode } from "./wire/messages";
@@ -17,15 +18,14 @@ const UPDATE_OPTIONS = {
   rowVersion: check.rowVersion,
   live: check.flag,
 };
+const SYNC_OPTIONS = {
+  ...check.CALL,
+  since: check.anyText,
+  reported: check.jsonObject,
+  replace: check.flag,
+  sequence: check.revision,
+};
 const WATCH_OPTIONS = { ...check.CALL, section: check.oneOf("desired", "reported", "labels"), since: check.anyText };
-
-function parse(json: string | undefined): t.JsonObject {
-  return json ? JSON.parse(json) : {};
-}
-
-function toSection(section: DeviceSection__Output | null): t.DeviceSection {
-  return { values: parse(section?.json), revision: BigInt(section?.revision ?? 0), point: section?.point ?? "" };
-}
 
 function patchesOf(desired: string | undefined, options: check.Checked<typeof UPDATE_OPTIONS>): Patches {
   const { reported, labels, replace, rowVersion, live } = options;
@@ -52,16 +52,7 @@ export class Devices {
     const read = check.last(options, check.READ);
     const operation = new GetDevice(check.text(device, "device"), "VALUES", read.level, read.boundMs);
     const { document: found } = await this.#cluster.submit(operation, read);
-    if (!found) return undefined;
-    return {
-      device,
-      version: found.version,
-      desired: toSection(found.desired),
-      reported: toSection(found.reported),
-      labels: toSection(found.labels),
-      delta: parse(found.delta),
-      ...(found.rowVersion !== undefined && { rowVersion: BigInt(found.rowVersion) }),
-    };
+    return found ? toDocument(found, device) : undefined;
   }
 
   /** Reads only the desired settings, which costs less than `get`. Undefined: there is no document. */
@@ -106,6 +97,34 @@ export class Devices {
   async delete(device: string, ...options: [t.DeviceDeleteOptions?]): Promise<boolean> {
     const call = check.last(options, DELETE_OPTIONS);
     return this.#cluster.submit(new DeleteDevice(check.text(device, "device"), call), call);
+  }
+
+  /**
+   * Stores a device's report, and returns the desired settings that it has missed since a point. It creates a missing
+   * document. However often the call is retried, the report takes effect once.
+   */
+  async sync(device: string, ...options: [t.DeviceSyncOptions?]): Promise<t.DeviceEvent> {
+    const call = check.last(options, SYNC_OPTIONS);
+    const { full, patch, point } = await this.#cluster.submit(new SyncDevice(check.text(device, "device"), call), call);
+    return { kind: full ? "FULL" : "PATCH", patch: parse(patch), point, exists: true };
+  }
+
+  /** Yields the selected documents. The pages are no snapshot, but a device that exists throughout is examined once. */
+  list(...options: [t.DeviceSelection?]): AsyncGenerator<t.DeviceDocument, void> {
+    return listDevices(this.#cluster, options);
+  }
+
+  /** Counts what `list` would yield, in total and by the values at up to 4 paths. More than 1000 groups are INVALID. */
+  count(...options: [(t.DeviceSelection & { by?: readonly string[] })?]): Promise<t.DeviceCounts> {
+    return countDevices(this.#cluster, options);
+  }
+
+  /**
+   * Yields each change of many devices once, even when nodes fail. The first event says that the watch has begun: to
+   * copy a fleet, call `list` then. COMPACTED means that the cluster no longer has the changes since the point.
+   */
+  watchFleet(...options: [t.FleetWatchOptions?]): AsyncGenerator<t.FleetEvent, void> {
+    return interruptible((leaving) => watchFleet(this.#cluster, options, leaving));
   }
 
   /** Yields what has changed in a section since a point, and then each change, even when nodes fail. */

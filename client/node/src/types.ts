@@ -50,7 +50,7 @@ export type CacheOptions<Value = unknown> = {
   prefix: string;
   /** How long a value is cached. */
   ttlMs: number;
-  /** Varies the TTL of loaded values by this share, so that they do not expire together. Default: 0.1. */
+  /** Shortens the TTL of loaded values by up to this share, so that they do not expire together. Default: 0.1. */
   jitter?: number;
   /** How long a missing row is cached, or 0 for not at all. Default: 5000, but at most `ttlMs`. */
   absentTtlMs?: number;
@@ -60,8 +60,10 @@ export type CacheOptions<Value = unknown> = {
   writeBehind?: boolean;
   /** Limits the concurrent loads whose values cannot be cached, as during an outage. Default: 32. */
   maxBypassLoads?: number;
-  /** Default: JSON, which the other languages read too. */
+  /** Default: JSON, which the other languages read too. It keeps dates, buffers and bigints. */
   codec?: Codec<Value>;
+  /** Checks a cached value, which another release or language may have stored. If it fails, the value counts as missing. */
+  isValid?(value: Value): boolean;
 };
 /** If `decode` throws, the value counts as missing, so it can also check a schema. */
 export type Codec<Value> = { encode(value: Value): Bytes; decode(data: Buffer): Value };
@@ -149,3 +151,37 @@ export type DeviceUpdate = {
 export type DeviceWatchOptions = CallOptions & { section?: "desired" | "reported" | "labels"; since?: string };
 /** FULL: `patch` is the whole section, so drop what you have. PATCH: merge it. Store `point` with the settings. */
 export type DeviceEvent = { kind: "FULL" | "PATCH"; patch: JsonObject; point: string; exists: boolean };
+/** `replace` makes `reported` the whole section. A `sequence` below that of a report in the last 10 minutes is CONDITION_FAILED. */
+export type DeviceSyncOptions = CallOptions & {
+  since?: string;
+  reported?: JsonPatch;
+  replace?: boolean;
+  sequence?: Integer;
+};
+/** Selects the devices that meet all of these conditions. The timeout applies to each page. */
+export type DeviceSelection = CallOptions & {
+  prefix?: string;
+  labels?: Readonly<Record<string, string>>;
+  /** Such as "reported/firmware < 1.2". If one has no clear answer for some devices, a warning is logged. */
+  where?: readonly string[];
+  /** Those that are out of sync. */
+  differs?: boolean;
+  /** Those that have not been heard from for this long, or never. They may appear 30 s late. */
+  silentMs?: number;
+};
+/** The largest group comes first. It has one value for each path of `by`, which is null if the field is missing. */
+export type DeviceCounts = { total: number; groups: { values: unknown[]; count: number }[] };
+/** `since` is the `point` of an earlier event of the same prefix. The timeout limits only the wait for the first event. */
+export type FleetWatchOptions = CallOptions & { prefix?: string; since?: string };
+/** Each device's changes are in order. Store `point` even if there are none, because old points expire. */
+export type FleetEvent = { changes: FleetChange[]; point: string };
+/** The sections are merge patches. With `created`, they are the whole sections. */
+export type FleetChange = {
+  device: string;
+  desired: JsonObject;
+  reported: JsonObject;
+  labels: JsonObject;
+  created: boolean;
+  deleted: boolean;
+  revision: bigint;
+};

@@ -3,6 +3,7 @@ const assert = require("node:assert/strict");
 const { execFile } = require("node:child_process");
 const { test } = require("node:test");
 const { promisify } = require("node:util");
+const exact = require("../dist/caching/exact-json");
 const { grpc, start } = require("./fake-node");
 
 const OPTIONS = { prefix: "a/", ttlMs: 60_000 };
@@ -40,12 +41,31 @@ test("a loader does not wait for a load that needs its slot", { timeout: 20_000 
   assert.deepEqual(await Promise.all([cache.getOrLoad(1, inner), inner()]), [0, 0]);
 });
 
-test("a Buffer is refused, because JSON would return it as an object", async (context) => {
-  const { client } = await startOlderNode(context);
-  await assert.rejects(
-    client.cache(OPTIONS).getOrLoad(1, () => [Buffer.of(1)]),
-    /Buffer/,
+test("what JSON lacks comes back, and stays plain JSON for other languages", () => {
+  const bare = (fields) => Object.assign(Object.create(null), fields);
+  const value = [new Date(0), -(2n ** 63n), Buffer.of(1), undefined, bare({}), bare({ a: -0 }), 2 ** 60, "\n\r\r\n1"];
+  const text = exact.stringify(value);
+  assert.deepStrictEqual(exact.parse(text), value);
+  assert.deepEqual(JSON.parse(text).slice(0, 4), ["1970-01-01T00:00:00.000Z", -(2 ** 63), "AQ==", null]);
+  assert.deepStrictEqual(
+    exact.parse(exact.stringify(JSON.parse('{"__proto__": 1e300}'))),
+    JSON.parse('{"__proto__": 1e300}'),
   );
+});
+
+test("a stored number that JavaScript would round is a miss", () => {
+  for (const text of ["[9007199254740993]", "0.12345678901234567890"]) assert.throws(() => exact.parse(text), /round/);
+  assert.deepEqual(exact.parse('["9007199254740993", 0.10000000000000000000]'), ["9007199254740993", 0.1]);
+});
+
+test("a value that would change reaches only its own caller", async (context) => {
+  const { client } = await startOlderNode(context);
+  const cache = client.cache(OPTIONS);
+  const cycle = {};
+  cycle.self = cycle;
+  const values = [new Map(), new (class Row {})(), [NaN], new Array(1), { [Symbol()]: 1 }, new Date(NaN), cycle];
+  const results = await Promise.all(values.map((value) => cache.getOrLoad(1, () => value)));
+  for (const [at, value] of values.entries()) assert.equal(results[at], value);
 });
 
 test("a process ends in spite of a near cache, an outage and a pending invalidation", async (context) => {

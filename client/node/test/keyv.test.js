@@ -28,7 +28,7 @@ for (const [keyv, prefix] of [
     const row = [":)", ":base64:", Buffer.from("b"), null];
     const [, { key, put }] = await Promise.all([manager.set("1", row), answer({ revision: 1 })]);
     assert.deepEqual([`${key}`, put.cached, put.ttlMs], [`${prefix}1`, true, 60_000]);
-    assert.equal(`${put.value}`, '[":)","::base64:",":base64:Yg==",null]');
+    assert.equal(`${put.value}`.trimEnd(), '[":)","::base64:",":base64:Yg==",null]');
     for (const read of [() => manager.get("1"), () => store.wrap(1, assert.fail)]) {
       const [found, get] = await Promise.all([read(), answer({ revision: 1, value: put.value })]);
       assert.deepEqual([found, get.key], [row, key]);
@@ -42,9 +42,41 @@ for (const [keyv, prefix] of [
     await Promise.all([store.wrap(1, () => row), answer({})]);
     assert.deepEqual([requests.Fill.value, requests.Fill.ticket], [put.value, "t"]);
     await Promise.all([manager.clear(), answer({})]);
-    assert.equal(`${requests.Delete.delete.range.prefix}`, prefix);
+    assert.equal(`${requests.Scan.scan.range.prefix}`, prefix);
   });
 }
+
+test("namespaces that store a key in the same place neither read nor clear each other's values", async (context) => {
+  const { client, node } = await start(context);
+  const [plain, named] = [undefined, "user"].map(
+    (namespace) => new Keyv({ store: new KeyvHoldfast(client, { prefix: "a/", ttlMs: 60_000 }), namespace }),
+  );
+  const stored = new Map();
+  node.frames.serve((frame) => {
+    const results = frame.operations.map(({ key, put, delete: removal }) => {
+      if (put) stored.set(`${key}`, put.value);
+      if (removal) stored.delete(`${key}`);
+      return stored.has(`${key}`) ? { revision: 1, value: stored.get(`${key}`) } : {};
+    });
+    frame.answer(results);
+  });
+  const items = () => Array.from(stored, ([key, value]) => ({ key: Buffer.from(key), value }));
+  node.calls.serve(({ respond }) => respond(null, { page: { items: items() } }));
+
+  await named.set("17", 2 ** 60);
+  await plain.set("other", 1);
+  assert.equal(await plain.get("user:17"), undefined);
+  await plain.clear();
+
+  assert.deepEqual([[...stored.keys()], await named.get("17")], [["a/user:17"], 2 ** 60]);
+});
+
+test("under Keyv 6, a key may begin with its namespace", async (context) => {
+  const { store, answer } = await startStore(context, { keyv: { namespace: "user" } });
+  void store.capabilities; // as Keyv 6 does
+  const [, { key }] = await Promise.all([store.get("user:17"), answer({})]);
+  assert.equal(`${key}`, "a/user:user:17");
+});
 
 test("a set that the client or the node refuses deletes the old value", async (context) => {
   const { manager, answer } = await startStore(context);
@@ -58,7 +90,7 @@ test("a set that the client or the node refuses deletes the old value", async (c
 });
 
 test("while a set in doubt may still arrive, its key is bypassed and deleted again", async (context) => {
-  const { node, manager, answer } = await startStore(context);
+  const { node, manager, answer } = await startStore(context, { timeoutMs: 5000 }); // `close` waits this long
   await Promise.all([manager.set("1", "late"), answer(failed("INTERNAL", "UNKNOWN"))]);
   assert.ok((await answer({})).delete);
   assert.ok((await answer({})).delete);
@@ -67,7 +99,7 @@ test("while a set in doubt may still arrive, its key is bypassed and deleted aga
 });
 
 test("during an outage no call fails", async (context) => {
-  const { store } = await startStore(context, { outageTimeoutMs: 50 });
+  const { store } = await startStore(context, { timeoutMs: 500, outageTimeoutMs: 50 });
   const calls = [
     store.get("1"),
     store.set("2", '{"value":1}'),

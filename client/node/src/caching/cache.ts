@@ -42,7 +42,8 @@ export class Cache<Value = unknown> {
 
   /**
    * Returns the cached value, or calls the loader and caches its result. Undefined means that there is no row. Each
-   * caller gets a decoded copy of its own. An error of the loader is thrown as it is, and is not cached.
+   * caller gets a copy of its own. A value that would come back changed, such as an instance of a class, is returned
+   * uncached, with a warning. An error of the loader is thrown as it is, and is not cached.
    *
    * The loader must read what is committed now: from the primary, and not inside a transaction that is already open.
    */
@@ -51,9 +52,10 @@ export class Cache<Value = unknown> {
     loader: t.Loader<Value>,
     ...options: [{ ttlMs?: number }?]
   ): Promise<Value | undefined> {
-    const { ttlMs = this.#scope.ttlMs } = check.last(options, LOAD_OPTIONS);
+    const { ttlMs } = check.last(options, LOAD_OPTIONS);
     check.callable(loader, "loader");
-    return (await this.#reads.getOrLoad(this.#scope.keyOf(key), loader, ttlMs)) as Value | undefined;
+    const wanted = { loader, ttlMs, codec: this.#scope.codec };
+    return (await this.#reads.getOrLoad(this.#scope.keyOf(key), wanted)) as Value | undefined;
   }
 
   /** Call it after the change of the database is committed. During an outage, it throws InvalidationPendingError. */
@@ -72,11 +74,11 @@ export class Cache<Value = unknown> {
    */
   async set(key: t.CacheKey, value: Value): Promise<void> {
     if (value == null) check.invalid("value", `is ${value}: call remove to delete the row`);
-    await this.#writes.set(this.#scope.keyOf(key), this.#scope.encode(value));
+    await this.#writes.set(this.#scope.rowKeyOf(key), this.#scope.encodeRow(value));
   }
 
   /** Deletes a value, and lets write-behind delete its row. It needs `writeBehind`. */
   async remove(key: t.CacheKey): Promise<void> {
-    await this.#writes.remove(this.#scope.keyOf(key));
+    await this.#writes.remove(this.#scope.rowKeyOf(key));
   }
 }

@@ -6,10 +6,19 @@ import type { Lookup } from "./scope";
 
 /** How long a caller waits for the load of another before it starts its own. */
 export const LOAD_WAIT_MS_MAX = 30_000;
+/** Keeps callers from taking turns if loads keep ending without a value. */
+export const AWAITED_LOADS_MAX = 2;
+
+/** A result of the loader that cannot be cached. Only the loader's own caller may have it. */
+export class Uncached {
+  constructor(readonly value: unknown) {}
+}
+
+/** The encoded row, which is undefined if there is none. */
+export type Row = Buffer | Uncached | undefined;
 
 export interface Loaded {
-  /** The encoded row, which is undefined if there is none, or the error. */
-  readonly outcome: PromiseSettledResult<Buffer | undefined>;
+  readonly outcome: PromiseSettledResult<Row>;
   /** When the outcome is known to have been current. A later caller may have followed an invalidation. */
   readonly currentAt: number;
 }
@@ -21,12 +30,18 @@ export class Flights {
   private readonly nested = new WeakSet<object>();
 
   /** The second flight that a caller meets began after it, and so suits it. `load` must not reject. */
-  async share({ key, began }: Lookup, load: () => Promise<Loaded>): Promise<Loaded> {
+  async share(lookup: Lookup, load: () => Promise<Loaded>): Promise<Loaded> {
+    const { key, began } = lookup;
     const isNested = enclosingLoads().length > 0;
     for (let flight = this.running.get(key); flight; flight = this.running.get(key)) {
       if (isNested && !this.nested.has(flight)) break; // It may need the slot that this caller holds.
+      if (++lookup.awaited > AWAITED_LOADS_MAX) return load();
       const loaded = await flight;
-      if (loaded && loaded.currentAt > began) return loaded;
+      if (loaded?.outcome.status === "fulfilled" && loaded.outcome.value instanceof Uncached) {
+        lookup.awaited = AWAITED_LOADS_MAX; // The next value would be no better.
+      } else if (loaded && loaded.currentAt > began) {
+        return loaded;
+      }
     }
     const loading = load();
     const flight = new Promise<Loaded | undefined>((resolve) => {

@@ -6,6 +6,7 @@ import { type HoldfastError, InvalidationPendingError, type Reason } from "../er
 import * as keys from "../operations/keys";
 import { mayPass } from "../pipeline/attempts";
 import { clearTimeout, pause, setTimeout } from "../timers";
+import type { CallOptions } from "../types";
 import { type Binary, toBuffer } from "../wire/protobuf";
 
 /** Bounds the memory. Beyond it, a cache's whole prefix is invalidated instead. */
@@ -29,6 +30,7 @@ export class Invalidations {
   private readonly keys: RetryQueue;
   private readonly prefixes: RetryQueue;
   private exitDelay: NodeJS.Timeout | undefined;
+  private firstAttempts = 0;
 
   constructor(private readonly cluster: Cluster) {
     const onEmpty = () => {
@@ -49,6 +51,7 @@ export class Invalidations {
 
   /** Returns whether anything was deleted. Throws InvalidationPendingError if it will be retried. */
   async send(what: Invalidation): Promise<boolean> {
+    this.firstAttempts++;
     try {
       return await (what.key ? this.deleteKey(what.key, false) : this.deleteAll(what.prefix, false));
     } catch (caught) {
@@ -56,6 +59,20 @@ export class Invalidations {
       if (MISTAKES.has(error.reason) || this.cluster.isClosed) throw error;
       this.add(what);
       throw new InvalidationPendingError(error);
+    } finally {
+      this.firstAttempts--;
+    }
+  }
+
+  get areConfirmed(): boolean {
+    return !this.firstAttempts && !this.count;
+  }
+
+  /** Waits until all are confirmed, but at most for the client's timeout. */
+  async drain(): Promise<void> {
+    const deadline = performance.now() + this.cluster.settings.timeoutMs;
+    while (!this.areConfirmed && performance.now() < deadline) {
+      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS)); // Unlike `pause`, it keeps the process alive.
     }
   }
 
@@ -86,8 +103,8 @@ export class Invalidations {
   }
 
   private async deleteKey(key: Binary, isBackground: boolean): Promise<boolean> {
-    const send = (signal: AbortSignal) => this.cluster.submit(keys.remove(key, {}), { signal, isBackground });
-    return (await this.cluster.outages.guard(key, "write", send)).deleted > 0;
+    const send = (options: CallOptions) => this.cluster.submit(keys.remove(key, {}), { ...options, isBackground });
+    return (await this.cluster.outages.guardAfterStart(key, send)).deleted > 0;
   }
 
   private async deleteAll(prefix: Binary, isBackground: boolean): Promise<boolean> {

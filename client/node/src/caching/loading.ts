@@ -8,12 +8,11 @@ import { levelOf } from "../operations/keys";
 import * as loads from "../operations/loads";
 import { mayPass } from "../pipeline/attempts";
 import { clearInterval, setInterval } from "../timers";
-import type { Loader } from "../types";
 import { LEVEL_NUMBERS } from "../wire/frames";
 import { NO_BYTES } from "../wire/protobuf";
-import { LOAD_WAIT_MS_MAX, type Loaded } from "./flights";
+import { AWAITED_LOADS_MAX, LOAD_WAIT_MS_MAX, type Loaded, type Row, Uncached } from "./flights";
 import { enclose, enclosingLoads } from "./nesting";
-import type { Lookup, Scope } from "./scope";
+import type { Lookup, Scope, Wanted } from "./scope";
 import type { Slots } from "./slots";
 
 /** It is short, so that a node which waits for another caller's load is not taken for a frozen one. */
@@ -32,8 +31,7 @@ export class Loading {
     private readonly scope: Scope,
     private readonly slots: Slots,
     private readonly lookup: Lookup,
-    private readonly loader: Loader<unknown>,
-    private readonly ttlMs: number,
+    private readonly wanted: Wanted,
   ) {}
 
   /** Never rejects. */
@@ -43,19 +41,24 @@ export class Loading {
   }
 
   /** Calls Load until the key has a value or this caller must load it. */
-  private async resolve(): Promise<Buffer | undefined> {
+  private async resolve(): Promise<Row> {
     const { scope, lookup } = this;
     let rejectedRevision: string | undefined;
+    let awaitedClaim = "0";
     for (;;) {
       const response = await this.askNode(rejectedRevision);
       if (!response) return this.loadWithoutTicket();
       const { state, value = NO_BYTES, ticket, reason } = response;
       const waitedMs = performance.now() - lookup.began;
-      if (state === "STATE_ABSENT" || (state === "STATE_VALUE" && this.canDecode(value))) {
+      if (state === "STATE_WAIT" && response.revision !== awaitedClaim) {
+        awaitedClaim = response.revision;
+        lookup.awaited++;
+      }
+      if ((state === "STATE_ABSENT" && !this.wanted.absent) || (state === "STATE_VALUE" && this.canDecode(value))) {
         this.currentAt = this.askedAt;
         return state === "STATE_VALUE" ? value : undefined;
       }
-      if (state === "STATE_VALUE") {
+      if (state === "STATE_VALUE" || state === "STATE_ABSENT") {
         rejectedRevision = response.revision;
       } else if (state === "STATE_ROW_IS_BEHIND") {
         if (waitedMs > scope.cluster.settings.timeoutMs) {
@@ -63,7 +66,7 @@ export class Loading {
         }
       } else if (levelOf(response.header) > LEVEL_NUMBERS.LINEARIZABLE && scope.hasWriteBehind(lookup.key)) {
         throw new HoldfastError("READ_ONLY", `a row of "${scope.label}" may lack a write: load it through the primary`);
-      } else if (state !== "STATE_WAIT" || waitedMs >= LOAD_WAIT_MS_MAX) {
+      } else if (state !== "STATE_WAIT" || waitedMs >= LOAD_WAIT_MS_MAX || lookup.awaited > AWAITED_LOADS_MAX) {
         if (ticket) return this.loadAndFill(ticket);
         scope.warn(`values are not cached: ${reason}`);
         return this.loadWithoutTicket();
@@ -79,16 +82,20 @@ export class Loading {
     this.askedAt = performance.now();
     try {
       return await scope.ask(lookup, (options) => scope.cluster.submit(load, { ...options, isFinal: isUnimplemented }));
-    } catch (error) {
-      if (!isUnimplemented(error as HoldfastError) || scope.hasWriteBehind(lookup.key)) throw error;
-      scope.warn("values are not cached: the node's release lacks Cache.Load, so upgrade it");
+    } catch (caught) {
+      const error = caught as HoldfastError;
+      if (scope.hasWriteBehind(lookup.key)) throw error;
+      if (isUnimplemented(error))
+        scope.warn("values are not cached: the node's release lacks Cache.Load, so upgrade it");
+      else if (error.reason === "WRONG_TYPE") scope.warn(`a value is not cached: ${error.message}`);
+      else throw error;
       return undefined;
     }
   }
 
   private canDecode(data: Buffer): boolean {
     try {
-      this.scope.decodeShared(data);
+      this.scope.decode(this.wanted.codec, data);
       return true;
     } catch (error) {
       // The message of JSON.parse would quote the value.
@@ -98,24 +105,24 @@ export class Loading {
   }
 
   /** Waits for a slot, unless it is inside another load, which may hold the last one. */
-  private loadWithoutTicket(): Promise<Buffer | undefined> {
+  private loadWithoutTicket(): Promise<Row> {
     this.lookup.isBypassed = true;
     const load = () => this.runLoader(this.scope.hasWriteBehind(this.lookup.key) ? this.askedAt : performance.now());
     return enclosingLoads().length ? load() : this.slots.run(load);
   }
 
-  private runLoader(currentAt: number): Promise<Buffer | undefined> {
-    const { scope, loader } = this;
+  private runLoader(currentAt: number): Promise<Row> {
+    const { scope, wanted } = this;
     const { cluster } = scope;
     this.currentAt = currentAt;
     const load = async () => {
-      const row = await loader();
-      return row == null ? undefined : scope.encode(row);
+      const row = await wanted.loader.call(undefined);
+      return row == null ? undefined : (scope.encodeLoaded(wanted.codec, row) ?? new Uncached(row));
     };
     return cluster.telemetry.observeLoader(scope.label, () => enclose({ cluster, key: this.lookup.key }, load));
   }
 
-  private async loadAndFill(ticket: string): Promise<Buffer | undefined> {
+  private async loadAndFill(ticket: string): Promise<Row> {
     const stopRenewing = this.keepClaim(ticket);
     let result: FillRequest = GIVE_UP;
     try {
@@ -139,11 +146,17 @@ export class Loading {
     return () => clearInterval(timer);
   }
 
-  private resultOf(data: Buffer | undefined): FillRequest {
-    const { scope, ttlMs } = this;
-    const { jitter, absentTtlMs = Math.min(ABSENT_TTL_MS, ttlMs) } = scope.options;
+  private resultOf(data: Row): FillRequest {
+    const { scope, wanted } = this;
+    const ttlMs = wanted.ttlMs ?? scope.ttlMs;
+    const jitter = wanted.ttlMs ? 0 : scope.options.jitter;
+    if (data instanceof Uncached) return GIVE_UP;
     if (scope.cluster.invalidations.covers(this.lookup.key)) return GIVE_UP; // The row may be old.
-    if (!data) return absentTtlMs ? { absent: true, ttlMs: absentTtlMs } : GIVE_UP;
+    if (!data) {
+      const { absentTtlMs = Math.min(ABSENT_TTL_MS, ttlMs) } = scope.options;
+      const result = wanted.absent ? { value: wanted.absent, jitter: 0 } : { absent: true };
+      return absentTtlMs ? { ...result, ttlMs: Math.min(absentTtlMs, wanted.ttlMs ?? Infinity) } : GIVE_UP;
+    }
     if (data.length <= VALUE_BYTES_MAX) return { value: data, ttlMs, jitter };
     scope.warn(`a value of ${data.length} bytes is not cached, because the limit is 1 MiB: cache its parts`);
     return GIVE_UP;

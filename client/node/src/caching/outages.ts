@@ -8,6 +8,7 @@ import * as keys from "../operations/keys";
 import { mayPass } from "../pipeline/attempts";
 import { Ticker } from "../ticker";
 import { pause } from "../timers";
+import type { CallOptions } from "../types";
 import type { Binary } from "../wire/protobuf";
 
 const TICK_MS = 20;
@@ -49,6 +50,7 @@ export class Outages {
   /** That of the breaker which has opened last. */
   private silentAt = 0;
   private throttledUntil = -Infinity;
+  private startEndsAt: number | undefined;
 
   constructor(private readonly cluster: Cluster) {}
 
@@ -89,6 +91,19 @@ export class Outages {
     } finally {
       breaker.waiting--;
     }
+  }
+
+  /**
+   * `guard` for an invalidation. Connecting can take longer than `outageTimeoutMs`, and a short program may end right
+   * after the call. So until the first answer, invalidations share one `timeoutMs`.
+   */
+  async guardAfterStart<Value>(key: Binary, run: (options: CallOptions) => Promise<Value>): Promise<Value> {
+    const now = performance.now();
+    this.startEndsAt ??= now + this.cluster.settings.timeoutMs;
+    if (this.answers || now >= this.startEndsAt) return this.guard(key, "write", (signal) => run({ signal }));
+    const value = await run({ timeoutMs: Math.ceil(this.startEndsAt - now) });
+    this.answers++;
+    return value;
   }
 
   /** Waits for a running call until the key's shard is down, but does not cancel it. */

@@ -4,14 +4,13 @@ import * as check from "../arguments";
 import type { HoldfastError } from "../errors";
 import * as keys from "../operations/keys";
 import { waitForRow } from "../operations/loads";
-import type { Loader } from "../types";
 import { LEVEL_NUMBERS, type Result } from "../wire/frames";
 import { type Binary, NO_BYTES, toBuffer } from "../wire/protobuf";
-import type { Flights } from "./flights";
+import { type Flights, Uncached } from "./flights";
 import { Loading } from "./loading";
 import { ABSENT, isReserved } from "./markers";
 import { enclosingLoads } from "./nesting";
-import type { Lookup, Scope } from "./scope";
+import type { Lookup, Scope, Wanted } from "./scope";
 import { Slots } from "./slots";
 
 const BYPASS_LOADS_MAX = 32;
@@ -29,9 +28,9 @@ export class Reads {
     this.slots = new Slots(scope.options.maxBypassLoads ?? BYPASS_LOADS_MAX);
   }
 
-  getOrLoad(key: Binary, loader: Loader<unknown>, ttlMs: number): Promise<unknown> {
-    const decode = (data: Buffer) => this.scope.codec.decode(data);
-    return this.read(key, decode, (lookup) => this.load(lookup, loader, ttlMs));
+  getOrLoad(key: Binary, wanted: Wanted): Promise<unknown> {
+    const decode = (data: Buffer) => this.scope.checked(wanted.codec.decode(data));
+    return this.read(key, decode, (lookup) => this.load(lookup, wanted), !wanted.absent);
   }
 
   /** For a caller that goes to the database by itself. Under write-behind, a miss waits until the row is current. */
@@ -50,6 +49,7 @@ export class Reads {
     key: Binary,
     decode: Decode<Value>,
     onMiss: (lookup: Lookup) => Promise<Value | undefined>,
+    trustsAbsent = true,
   ): Promise<Value | undefined> {
     const { scope } = this;
     const { cluster, label } = scope;
@@ -57,16 +57,16 @@ export class Reads {
     // Inside a loader, a stale hit would be cached again for a whole TTL.
     const near = boundMs && !enclosingLoads().length ? cluster.near : undefined;
     const get = keys.get(key, near ? { level: "BOUNDED", boundMs } : {});
-    const held = near && !cluster.invalidations.covers(key) && accept(near.hit(get), decode);
+    const held = near && !cluster.invalidations.covers(key) && accept(near.hit(get), decode, trustsAbsent);
     if (held) {
       cluster.telemetry.countLookup(label, "hit");
       return held.value;
     }
 
-    const lookup: Lookup = { key, began: performance.now(), result: "error", isBypassed: false };
+    const lookup: Lookup = { key, began: performance.now(), result: "error", isBypassed: false, awaited: 0 };
     return cluster.telemetry.observeLookup(label, lookup, async () => {
       const stored = await scope.ask(lookup, (options) => near?.fetch(get, options) ?? cluster.submit(get, options));
-      const hit = accept(stored, decode);
+      const hit = accept(stored, decode, trustsAbsent);
       lookup.result = hit ? "hit" : "miss";
       try {
         return hit ? hit.value : await onMiss(lookup);
@@ -76,25 +76,28 @@ export class Reads {
     });
   }
 
-  private async load(lookup: Lookup, loader: Loader<unknown>, ttlMs: number): Promise<unknown> {
+  private async load(lookup: Lookup, wanted: Wanted): Promise<unknown> {
     const { scope } = this;
     if (enclosingLoads().some(({ cluster, key }) => cluster === scope.cluster && key === lookup.key)) {
       check.invalid("loader", `of "${toBuffer(lookup.key)}" asks for its own key: let it read the database`);
     }
-    const { outcome } = await this.flights.share(lookup, () =>
-      new Loading(scope, this.slots, lookup, loader, ttlMs).run(),
-    );
+    const { outcome } = await this.flights.share(lookup, () => new Loading(scope, this.slots, lookup, wanted).run());
     if (outcome.status === "rejected") throw outcome.reason;
-    return outcome.value && scope.decodeShared(outcome.value);
+    const row = outcome.value;
+    return row instanceof Uncached ? row.value : row && scope.decode(wanted.codec, row);
   }
 }
 
 /** Returns undefined unless a plain get has found a hit. It leaves all other formats to the node. */
-function accept<Value>(stored: Result | undefined, decode: Decode<Value>): { value?: Value } | undefined {
+function accept<Value>(
+  stored: Result | undefined,
+  decode: Decode<Value>,
+  trustsAbsent: boolean,
+): { value?: Value } | undefined {
   // A former primary answers at the level ANY, and no invalidation reaches it.
   if (!stored?.revision || stored.level === LEVEL_NUMBERS.ANY) return undefined;
   const { value = NO_BYTES, ttlMs } = stored;
-  if (isReserved(value)) return value.equals(ABSENT) ? {} : undefined;
+  if (isReserved(value)) return trustsAbsent && value.equals(ABSENT) ? {} : undefined;
   try {
     return { value: decode(value, ttlMs) };
   } catch {

@@ -1,17 +1,21 @@
 // The checked options of one cache, and what its reads, loads and writes have in common.
+import { createHash } from "node:crypto";
 import { performance } from "node:perf_hooks";
 import * as check from "../arguments";
 import type { Cluster } from "../cluster";
 import * as keys from "../operations/keys";
 import type { SubmitOptions } from "../pipeline/call";
 import type { CacheResult } from "../telemetry";
-import type { Codec } from "../types";
+import type { Codec, Loader } from "../types";
 import type { Binary } from "../wire/protobuf";
+import * as exact from "./exact-json";
 
 const WARN_EVERY_MS = 60_000;
+/** The start of a long key that is stored unchanged. A byte that UTF-8 lacks and a hash follow it. */
+const PREFIX_BYTES_MAX = check.KEY_BYTES_MAX - 65;
 const JSON_CODEC: Codec<unknown> = {
-  encode: (value) => check.json(value, "value", refuseBuffer),
-  decode: (data) => JSON.parse(data.toString()),
+  encode: (value) => exact.stringify(value),
+  decode: (data) => exact.parse(data.toString()),
 };
 const OPTIONS = {
   prefix: check.text,
@@ -22,6 +26,10 @@ const OPTIONS = {
   writeBehind: check.flag,
   maxBypassLoads: check.atLeast(1),
   codec: check.withMethods<Codec<unknown>>("encode", "decode"),
+  isValid: (value: unknown, name: string) => {
+    check.callable(value, name);
+    return value as (value: unknown) => unknown;
+  },
 };
 
 function refuseBuffer(part: unknown, original: unknown): unknown {
@@ -35,6 +43,18 @@ export interface Lookup {
   readonly began: number;
   result: CacheResult;
   isBypassed: boolean;
+  /** How many loads of others it has met. */
+  awaited: number;
+}
+
+/** What one call of get-or-load asks for. */
+export interface Wanted {
+  readonly loader: Loader<unknown>;
+  readonly codec: Codec<unknown>;
+  /** Replaces the cache's TTL, without jitter. */
+  readonly ttlMs?: number;
+  /** What stands for a missing row, if the usual marker could be that of another caller's key. */
+  readonly absent?: Buffer;
 }
 
 export class Scope {
@@ -45,6 +65,7 @@ export class Scope {
   readonly ttlMs: number;
   readonly codec: Codec<unknown>;
   private warnedAt = -Infinity;
+  private hasWarnedOfValue = false;
 
   constructor(
     readonly cluster: Cluster,
@@ -60,18 +81,56 @@ export class Scope {
     }
   }
 
-  /** Returns the whole key. */
+  /** Returns the whole key, as it is stored. See docs/internals/formats.md#cached-values. */
   keyOf(name: unknown): Binary {
+    const key = Buffer.from(check.anyText(this.label + check.cacheKey(name), "key"));
+    if (key.length <= check.KEY_BYTES_MAX) return key.toString("latin1");
+    if (this.prefix.length > PREFIX_BYTES_MAX) {
+      check.invalid(
+        "prefix",
+        `has ${this.prefix.length} bytes, but may have only ${PREFIX_BYTES_MAX} before a long key`,
+      );
+    }
+    return `${key.toString("latin1", 0, PREFIX_BYTES_MAX)}\xff${createHash("sha256").update(key).digest("hex")}`;
+  }
+
+  /** The key of a write-behind write is never shortened, because the job could not find its row. */
+  rowKeyOf(name: unknown): Binary {
     return check.key(this.label + check.cacheKey(name));
   }
 
-  encode(value: unknown): Buffer {
-    return Buffer.from(this.codec.encode(value));
+  /** A row goes to the database, so it is plain JSON. */
+  encodeRow(value: unknown): Buffer {
+    return Buffer.from(this.options.codec ? this.codec.encode(value) : check.json(value, "value", refuseBuffer));
   }
 
-  /** The codec gets a copy, because its value may refer to the bytes. */
-  decodeShared(data: Buffer): unknown {
-    return this.codec.decode(Buffer.from(data));
+  /** Throws if the value counts as missing. The codec gets a copy, because its value may refer to the bytes. */
+  decode(codec: Codec<unknown>, data: Buffer): unknown {
+    return this.checked(codec.decode(Buffer.from(data)));
+  }
+
+  checked<Value>(value: Value): Value {
+    const { isValid } = this.options;
+    if (isValid && value !== undefined && !isValid(value)) throw new exact.InexactError("isValid rejects it");
+    return value;
+  }
+
+  /** Returns undefined, and warns once, unless a hit could return what the loader has returned. */
+  encodeLoaded(codec: Codec<unknown>, value: unknown): Buffer | undefined {
+    try {
+      const data = Buffer.from(codec.encode(value));
+      this.decode(codec, data);
+      return data;
+    } catch (error) {
+      if (!this.hasWarnedOfValue) {
+        // The message of another error could quote the value.
+        const why = error instanceof exact.InexactError ? error.message : `its codec throws ${(error as Error)?.name}`;
+        const remedy = "return plain objects, arrays, dates, buffers and bigints, or pass a codec";
+        this.cluster.settings.log("warn", `in the cache "${this.label}", a value is not cached (${why}): ${remedy}`);
+      }
+      this.hasWarnedOfValue = true;
+      return undefined;
+    }
   }
 
   hasWriteBehind(key: Binary): boolean {

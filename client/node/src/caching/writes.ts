@@ -5,10 +5,11 @@ import { waitForLink } from "../channel";
 import type { Failure, HoldfastError } from "../errors";
 import * as keys from "../operations/keys";
 import { waitForRow } from "../operations/loads";
+import { scanPage } from "../operations/ranges";
 import { mayPass } from "../pipeline/attempts";
-import type { Operation } from "../pipeline/call";
+import { type Operation, Pages } from "../pipeline/call";
 import { CLOCK_MARGIN_MS } from "../pipeline/requests";
-import type { Binary } from "../wire/protobuf";
+import { type Binary, NO_BYTES, toBuffer } from "../wire/protobuf";
 import type { Flights } from "./flights";
 import { escaped } from "./markers";
 import type { Scope } from "./scope";
@@ -34,6 +35,24 @@ export class Writes {
 
   async invalidateAll(prefix: Binary): Promise<void> {
     await this.scope.cluster.invalidations.send({ prefix }).finally(() => this.flights.detach());
+  }
+
+  /** Invalidates the keys with a prefix whose stored bytes are selected, or all of them if it cannot find out. */
+  async invalidateSome(prefix: Binary, isSelected: (data: Buffer) => boolean): Promise<void> {
+    try {
+      await this.invalidate(prefix); // Unlike a scan, it notices an outage quickly.
+      const pages = new Pages();
+      let from = NO_BYTES;
+      do {
+        const page = await this.scope.cluster.submit(scanPage(toBuffer(prefix), from, {}, pages), {});
+        const selected = page.items.filter(({ value }) => isSelected(value));
+        await Promise.all(selected.map(({ key }) => this.invalidate(key.toString("latin1"))));
+        from = page.next;
+      } while (from.length);
+      this.flights.detach();
+    } catch {
+      await this.invalidateAll(prefix);
+    }
   }
 
   set(key: Binary, data: Buffer): Promise<void> {

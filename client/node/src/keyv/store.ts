@@ -1,12 +1,12 @@
 // The store for Keyv 5 and 6, cache-manager and NestJS, which is exported as "holdfast-client/keyv". It imports none of them.
 import { EventEmitter } from "node:events";
 import * as check from "../arguments";
-import { type Cache, type CacheParts, partsOf } from "../caching/cache";
+import { type CacheParts, partsOf } from "../caching/cache";
 import type { Holdfast } from "../client";
 import { InvalidationPendingError } from "../errors";
 import type { CacheKey, CacheOptions, Loader } from "../types";
 import type { Binary } from "../wire/protobuf";
-import { CODEC, fromEnvelope, toEnvelope } from "./values";
+import { belongsTo, codecOf, fromEnvelope, ownerMark, toEnvelope } from "./values";
 
 /** Keyv 5 has this namespace by default, and NestJS and Keyv 6 have none. All of them get the same keys. */
 const DEFAULT_NAMESPACE = "keyv";
@@ -15,6 +15,15 @@ const TTL_MS_MIN = 10;
 /** `ttlMs` applies to values that are given no TTL of their own. */
 export type KeyvHoldfastOptions = Omit<CacheOptions, "codec">;
 
+/** Where a key of Keyv is stored. */
+interface Place {
+  readonly key: Binary;
+  /** It follows the value, and is empty if no other namespace can have this key. */
+  readonly mark: string;
+  /** Whether it has a colon that could be that of a namespace. */
+  readonly isAmbiguous: boolean;
+}
+
 /**
  * Read the rows of a database with the store's own `wrap`. A `get` followed by a `set`, as in the `wrap` of
  * cache-manager, can store a row that was invalidated in between. Each Keyv needs a store of its own.
@@ -22,46 +31,71 @@ export type KeyvHoldfastOptions = Omit<CacheOptions, "codec">;
 export class KeyvHoldfast extends EventEmitter {
   /** Keyv sets it. It follows the prefix in each key. */
   namespace: string | undefined = undefined;
-  /** The types of Keyv 5 demand it. */
-  readonly opts = {};
-  readonly #cache: Cache;
+  /** Keyv 5 reads these. */
+  readonly opts = { dialect: "holdfast", url: "" };
   readonly #parts: CacheParts;
+  #isInKeyv6 = false;
 
   constructor(client: Holdfast, options: KeyvHoldfastOptions) {
     super();
     if (typeof client?.cache !== "function") check.invalid("client", "must be the result of connect()");
     if ("codec" in Object(options)) check.invalid("codec", "is not an option of a Keyv store: use client.cache");
-    this.#cache = client.cache({ ...options, codec: CODEC });
-    this.#parts = partsOf(this.#cache);
+    this.#parts = partsOf(client.cache(options));
+  }
+
+  /** Only Keyv 6 asks for these, and nothing else tells a store which version it serves. */
+  get capabilities(): undefined {
+    this.#isInKeyv6 = true;
+    return undefined;
   }
 
   /** `Cache.getOrLoad` on the keys of this store, so a `del`, `set` or `clear` always wins over a running load. */
   async wrap<Value>(key: CacheKey, loader: Loader<Value>, ttlMs?: number): Promise<Value | undefined> {
-    return (await this.#cache.getOrLoad(this.#nameOf(key), loader, { ttlMs: this.#ttlOf(ttlMs) })) as Value | undefined;
+    check.callable(loader, "loader");
+    const place = this.#placeOf(key, true);
+    const expiresTooSoon = ttlMs && ttlMs > 0 && ttlMs < TTL_MS_MIN;
+    if (expiresTooSoon && !this.#parts.scope.hasWriteBehind(place.key)) return (await loader()) ?? undefined;
+    const codec = codecOf(place.mark);
+    const absent = place.isAmbiguous ? Buffer.from(codec.encode(undefined)) : undefined;
+    const wanted = { loader, codec, absent, ttlMs: ttlMs ? this.#ttlOf(ttlMs) : undefined };
+    return (await this.#parts.reads.getOrLoad(place.key, wanted)) as Value | undefined;
   }
 
   async get(key: string): Promise<string | undefined> {
-    return this.#logged(() => this.#parts.reads.get(this.#keyOf(key), toEnvelope));
+    return this.#logged(() => {
+      const place = this.#placeOf(key);
+      return this.#parts.reads.get(place.key, (data, ttlMs) => toEnvelope(data, ttlMs, place.mark));
+    });
   }
 
   /** Returns whether the value was stored. If it was not, the key is invalidated. */
   async set(key: string, envelope: string, ttlMs?: number): Promise<boolean> {
-    const prepare = () => {
-      const json = fromEnvelope(envelope);
-      const hasExpired = ttlMs !== undefined && ttlMs < 0;
-      return json === undefined || hasExpired ? undefined : { json, ttlMs: this.#ttlOf(ttlMs) };
+    const store = () => {
+      const place = this.#placeOf(key);
+      return this.#parts.writes.setCopy(place.key, () => {
+        const json = fromEnvelope(envelope, place.mark);
+        const expiresTooSoon = ttlMs && ttlMs < TTL_MS_MIN;
+        return json === undefined || expiresTooSoon ? undefined : { json, ttlMs: this.#ttlOf(ttlMs) };
+      });
     };
-    return (await this.#logged(() => this.#parts.writes.setCopy(this.#keyOf(key), prepare))) ?? false;
+    return (await this.#logged(store)) ?? false;
   }
 
   /** Returns false if the key did not exist, or if its invalidation is pending. It never deletes a row. */
   async delete(key: string): Promise<boolean> {
-    return (await this.#logged(() => this.#parts.writes.invalidate(this.#keyOf(key)))) ?? false;
+    return (await this.#logged(() => this.#parts.writes.invalidate(this.#placeOf(key).key))) ?? false;
   }
 
-  /** Invalidates the keys with the store's prefix and Keyv's namespace. */
+  /** Invalidates the keys with the store's prefix and Keyv's namespace. In an outage, it may also hit other namespaces. */
   async clear(): Promise<void> {
-    await this.#logged(() => this.#parts.writes.invalidateAll(this.#keyOf("")));
+    const marks = [this.#owner, `${this.#owner}\0`].map(ownerMark);
+    const isOwn = (data: Buffer) => marks.some((mark) => belongsTo(data, mark));
+    await this.#logged(() => this.#parts.writes.invalidateSome(this.#placeOf("").key, isOwn));
+  }
+
+  /** Without this, Keyv 6 would list no keys and report no error. */
+  iterator(): never {
+    return check.invalid("iterator", "is not supported, because long keys are stored as hashes: use client.scan");
   }
 
   // Keyv 6 leaves the namespace to a store only if it has the following methods. Their calls share frames anyway.
@@ -83,26 +117,38 @@ export class KeyvHoldfast extends EventEmitter {
     return Promise.all(entries.map(({ key, value, ttl }) => this.set(key, value, ttl)));
   }
 
-  async deleteMany(keys: string[]): Promise<boolean> {
-    return (await Promise.all(keys.map((key) => this.delete(key)))).every(Boolean);
+  // biome-ignore lint/suspicious/noExplicitAny: Keyv 5 wants one boolean, and Keyv 6 one for each key.
+  async deleteMany(keys: string[]): Promise<any> {
+    const results = await Promise.all(keys.map((key) => this.delete(key)));
+    return this.#isInKeyv6 ? results : results.every(Boolean);
   }
 
-  /** Keyv 5 has already put its namespace before the key, but Keyv 6 and the callers of `wrap` have not. */
-  #nameOf(key: CacheKey): string {
+  get #owner(): string {
+    return this.namespace === DEFAULT_NAMESPACE ? "" : (this.namespace ?? "");
+  }
+
+  /**
+   * Keyv 5 puts its namespace before a key unless it is there already, so it takes "user:17" for "17". A key of `wrap`
+   * must be where Keyv would delete it, but gets an owner of its own.
+   */
+  #placeOf(key: CacheKey, isOfWrap = false): Place {
     const name = check.cacheKey(key);
-    if (!this.namespace) return name;
     const lead = `${this.namespace}:`;
-    const bare = name.startsWith(lead) ? name.slice(lead.length) : name;
-    return this.namespace === DEFAULT_NAMESPACE ? bare : lead + bare;
-  }
-
-  #keyOf(key: string): Binary {
-    return this.#parts.scope.keyOf(this.#nameOf(key));
+    const hasLead = !this.#isInKeyv6 && Boolean(this.namespace) && name.startsWith(lead);
+    const bare = hasLead ? name.slice(lead.length) : name;
+    const isAlias = hasLead && isOfWrap;
+    const owner = this.#owner;
+    const isAmbiguous = isAlias || `${owner}${bare}`.includes(":");
+    return {
+      key: this.#parts.scope.keyOf(owner ? lead + bare : bare),
+      mark: owner || isAmbiguous ? ownerMark(isAlias ? `${owner}\0` : owner) : "",
+      isAmbiguous,
+    };
   }
 
   #ttlOf(ttlMs: number | undefined): number {
     if (!ttlMs) return this.#parts.scope.ttlMs;
-    return check.ttlMs(ttlMs > 0 && ttlMs < TTL_MS_MIN ? TTL_MS_MIN : ttlMs, "ttl");
+    return check.ttlMs(ttlMs, "ttl");
   }
 
   /** Keyv and cache-manager swallow most errors, so they are logged here. A pending invalidation is none. */

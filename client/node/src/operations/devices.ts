@@ -3,6 +3,7 @@ import { randomUUID } from "node:crypto";
 import * as check from "../arguments";
 import type { DevicesDeleteResponse__Output } from "../generated/holdfast/v1/DevicesDeleteResponse";
 import type { DevicesGetResponse__Output } from "../generated/holdfast/v1/DevicesGetResponse";
+import type { DevicesSyncResponse__Output } from "../generated/holdfast/v1/DevicesSyncResponse";
 import type { DevicesUpdateResponse__Output } from "../generated/holdfast/v1/DevicesUpdateResponse";
 import {
   type Attempt,
@@ -19,7 +20,7 @@ import { type Binary, Writer } from "../wire/protobuf";
 import { orderedKeysOfRead } from "./keys";
 
 /** The numbers of the fields in the message Operation. */
-const KINDS = { get: 25, update: 26, delete: 27 };
+const KINDS = { get: 25, update: 26, delete: 27, sync: 28 };
 /** More than a node accepts. A larger update could make its frame too large, which would end the stream. */
 const UPDATE_BYTES_MAX = 2 ** 21;
 
@@ -175,6 +176,50 @@ export class UpdateDevice extends DeviceOperation<Updated> implements Operation<
 
   desiredRevision(updated: Updated): bigint {
     return BigInt(updated.desiredRevision ?? 0);
+  }
+}
+
+export interface Report {
+  readonly since?: string;
+  /** JSON text. */
+  readonly reported?: string;
+  readonly replace?: boolean;
+  readonly sequence?: bigint;
+}
+
+type Synced = DevicesSyncResponse__Output;
+
+export class SyncDevice extends DeviceOperation<Synced> implements Operation<Synced> {
+  readonly name = "sync_device";
+  readonly isRead = false;
+  readonly isWrite = true;
+  readonly isSync = true;
+  readonly level = "LINEARIZABLE";
+  readonly kind = KINDS.sync;
+  readonly path = "/holdfast.v1.Devices/Sync";
+  readonly orderedKeys = [this.key];
+  /** Without a report, a second attempt is harmless. */
+  private readonly requestId: string | undefined;
+
+  constructor(
+    device: string,
+    private readonly report: Report,
+  ) {
+    super(device);
+    this.requestId = report.reported && randomUUID();
+    this.sizeBytes += Buffer.byteLength(report.reported ?? "") + Buffer.byteLength(report.since ?? "");
+    if (this.sizeBytes > UPDATE_BYTES_MAX) check.invalid("reported", "is too large: a section may have only 64 KiB");
+  }
+
+  body(_level: Level, waitedMs: number, unary?: Attempt): Buffer {
+    const { since, reported, replace, sequence } = this.report;
+    const retry = reported ? { requestId: this.requestId, waitedMs, firstAttempt: waitedMs === 0 } : {};
+    const report = { since, reported, replace, sequence: sequence?.toString() };
+    return encode("DevicesSyncRequest", { ...this.target(unary), ...report, ...retry });
+  }
+
+  parse(response: Buffer): Reply<Synced> {
+    return { value: decode<Synced>("DevicesSyncResponse", response), token: undefined };
   }
 }
 

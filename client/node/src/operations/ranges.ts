@@ -1,4 +1,5 @@
-// One page of a scan or of the delete of a prefix. They are unary calls, because a node crosses shards only for those.
+// One page of a scan, a search or the delete of a prefix. They are unary calls, because a node crosses shards only for
+// those.
 
 import type { DeleteResponse__Output } from "../generated/holdfast/v1/DeleteResponse";
 import type { ScanPage__Output } from "../generated/holdfast/v1/ScanPage";
@@ -65,6 +66,26 @@ export function deletePage(prefix: Buffer, start: Buffer, pages: Pages): Operati
       pages.hasBegun = true;
       const page = decode<DeleteResponse__Output>("DeleteResponse", response);
       return replyOf(page.header, page);
+    },
+  };
+}
+
+/** One page of Devices.Find or Devices.Count. */
+export function searchPage<Page>(method: "Find" | "Count", request: object, pages: Pages): Operation<Page> {
+  return {
+    ...ANY_SHARDS,
+    sizeBytes: 0,
+    name: method === "Find" ? "list_devices" : "count_devices",
+    isRead: true,
+    isWrite: false,
+    hasRequestId: false,
+    level: "LINEARIZABLE",
+    pages,
+    path: `/holdfast.v1.Devices/${method}`,
+    request: ({ namespace }) => encode(`Devices${method}Request`, { ...request, namespace }),
+    reply(response) {
+      pages.hasBegun = true;
+      return replyOf(null, decode<Page>(`Devices${method}Response`, response));
     },
   };
 }

@@ -112,6 +112,8 @@ export interface Framed {
   readonly runKind: RunKind | undefined;
   /** Whether it needs a node with `takesDevices`. */
   readonly isForDevice?: boolean;
+  /** Whether it also needs one with `writesDevices`. */
+  readonly isSync?: boolean;
   /** The arguments are those of an Attempt. */
   body(level: Level, waitedMs: number): Buffer;
   /** Makes the call's value, which by default is the Result. Without a value, the operation has a further request. */

@@ -16,7 +16,7 @@ const NO_FAULT_OF_THE_NODE = new Set(["BUSY", "NOT_LEADER", "WRONG_SHARD", "LAGG
 
 /** Whether the link's stream can carry the operation. If not, it travels as a unary call. */
 export function fitsFrames({ framed }: Operation, link: Link): boolean {
-  return framed !== undefined && (link.takesDevices || !framed.isForDevice);
+  return framed !== undefined && (link.takesDevices || !framed.isForDevice) && (link.writesDevices || !framed.isSync);
 }
 
 export class Router {

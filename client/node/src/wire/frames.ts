@@ -48,7 +48,7 @@ export class Result {
   ttlMs = 0;
   deleted = 0;
   txn: { succeeded: boolean; results: Result[] } | undefined = undefined;
-  /** The encoded response to a get, update or delete of a device. */
+  /** The encoded response to a call on a device. */
   device: Buffer | undefined = undefined;
   /** What the get of a device has found. */
   document: DeviceDocument__Output | null = null;
@@ -150,7 +150,7 @@ function readResult(reader: Reader): Result {
     else if (reader.field === 6) result.ttlMs = reader.uint();
     else if (reader.field === 7) result.deleted = reader.uint();
     else if (reader.field === 10) result.txn = readTxnResult(reader.message());
-    else if (reader.field >= 15 && reader.field <= 17) result.device = reader.bytes();
+    else if (reader.field >= 15 && reader.field <= 18) result.device = reader.bytes();
     else if (reader.field === 2) result.failure = decodeFailure(reader.bytes());
     else reader.skip();
   }

@@ -1,0 +1,101 @@
+// JSON from which a value comes back equal and of the same type. What JSON lacks is written as other languages expect
+// it, after a mark of white space that they ignore. See docs/internals/formats.md#cached-values.
+import { randomUUID } from "node:crypto";
+import { isDate } from "node:util/types";
+
+const MARK = "\n\r\r";
+/** The number of spaces after MARK. A newline follows them. */
+const KINDS = { date: 0, bigint: 1, buffer: 2, undefined: 3, bareObject: 4 };
+const TOKEN = /(?:\n\r\r( *)\n)?("[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*|null|\{\}?)/g;
+/** A shorter number is always exact. */
+const LONG_NUMBER = /[\d.]{16}/;
+/** Stands for a marked part during `JSON.parse`. No stored text can know it. */
+const STAND_IN = randomUUID();
+
+type Convert = (part: unknown) => unknown;
+const asItIs: Convert = (part) => part;
+
+/** A part of a value that would come back changed. The message has no contents, which may be secret. */
+export class InexactError extends TypeError {}
+
+/** Throws InexactError, or RangeError if the value contains itself. `convert` may replace each part. */
+export function stringify(value: unknown, convert = asItIs, path = "value"): string {
+  const part = convert(value);
+  if (typeof part === "string" || typeof part === "boolean" || part === null) return JSON.stringify(part);
+  if (typeof part === "number" && Number.isFinite(part)) return numberText(part);
+  if (typeof part === "bigint") return marked("bigint", `${part}`);
+  if (part === undefined) return marked("undefined", "null");
+  if (Buffer.isBuffer(part)) return marked("buffer", `"${part.toString("base64")}"`);
+
+  // Classes are known by name, because test runners load a program in a realm of its own.
+  const prototype = typeof part === "object" ? Object.getPrototypeOf(part) : undefined;
+  const className = prototype && Object.hasOwn(prototype, "constructor") ? prototype.constructor.name : undefined;
+  const names = typeof part === "object" ? Object.keys(part) : [];
+  const hiddenCount = typeof part === "object" ? Reflect.ownKeys(part).length - names.length : 0;
+  if (className === "Date" && isDate(part) && !Number.isNaN(part.getTime()) && !names.length) {
+    return marked("date", JSON.stringify(part));
+  }
+  if (className === "Array" && Array.isArray(part) && names.length === part.length && hiddenCount === 1) {
+    return `[${Array.from(part, (item) => stringify(item, convert, `${path}[]`)).join()}]`;
+  }
+  if ((className === "Object" || prototype === null) && !hiddenCount) {
+    const fields = Object.entries(part as object).map(
+      ([name, field]) => `${JSON.stringify(name)}:${stringify(field, convert, `${path}.${name}`)}`,
+    );
+    return prototype ? `{${fields.join()}}` : marked("bareObject", `{${fields.join()}}`);
+  }
+  throw new InexactError(`${path}, of type ${className ?? typeof part}, would not survive JSON`);
+}
+
+/** Throws if the text is not JSON, or has a number that JavaScript would round. `convert` may replace each string. */
+export function parse(text: string, convert?: Convert): unknown {
+  if (!convert && !text.includes(MARK) && !LONG_NUMBER.test(text)) return JSON.parse(text);
+  const parts: unknown[] = [];
+  const plain = text.replace(TOKEN, (_, spaces: string | undefined, token: string) => {
+    if (spaces === undefined) return checkNumber(token);
+    if (spaces.length === KINDS.bareObject) return `{"${STAND_IN}":0${token === "{}" ? "}" : ","}`;
+    return `"${STAND_IN}${parts.push(unmarked(spaces.length, token)) - 1}"`;
+  });
+  const restore = (part: unknown): unknown => {
+    if (typeof part === "string") {
+      return part.startsWith(STAND_IN) ? parts[Number(part.slice(STAND_IN.length))] : (convert ?? asItIs)(part);
+    }
+    if (typeof part !== "object" || part === null) return part;
+    const fields = part as Record<string, unknown>;
+    if (STAND_IN in fields) delete Object.setPrototypeOf(fields, null)[STAND_IN];
+    for (const name of Object.keys(fields)) fields[name] = restore(fields[name]);
+    return fields;
+  };
+  return restore(JSON.parse(plain));
+}
+
+function marked(kind: keyof typeof KINDS, json: string): string {
+  return `${MARK}${" ".repeat(KINDS[kind])}\n${json}`;
+}
+
+function unmarked(kind: number, token: string): unknown {
+  if (kind === KINDS.date) return new Date(JSON.parse(token));
+  if (kind === KINDS.bigint) return BigInt(token);
+  if (kind === KINDS.buffer) return Buffer.from(JSON.parse(token), "base64");
+  if (kind === KINDS.undefined) return undefined;
+  throw new InexactError("it has the mark of a later release");
+}
+
+/** Only a number that is exact looks like an integer. */
+function numberText(number: number): string {
+  if (Object.is(number, -0)) return "-0";
+  return Number.isInteger(number) && !Number.isSafeInteger(number) ? number.toExponential() : `${number}`;
+}
+
+function checkNumber(token: string): string {
+  if (token.startsWith('"') || !LONG_NUMBER.test(token)) return token;
+  const number = Number(token);
+  const isExact = /[.eE]/.test(token) ? digitsOf(token) === digitsOf(`${number}`) : Number.isSafeInteger(number);
+  if (!isExact) throw new InexactError("it has a number that JavaScript would round");
+  return token;
+}
+
+function digitsOf(number: string): string {
+  const digits = number.replace(/[eE].*|[-.]/g, "");
+  return /[1-9](\d*[1-9])?/.exec(digits)?.[0] ?? "0";
+}
