@@ -25,7 +25,7 @@ public final class CacheBuilder {
         absentTtlMs = Math.min(5000, this.ttl.ms);
     }
 
-    /** Varies the TTL of loaded values by this share, so that they do not expire together. Default: 0.1. */
+    /** Shortens the TTL of loaded values by up to this share, so that they do not expire together. Default: 0.1. */
     public CacheBuilder jitter(double share) {
         require(share >= 0 && share < 1, "jitter must be a share of the TTL, from 0 to below 1, not %s", share);
         jitter = share;

@@ -26,6 +26,10 @@ final class CacheRead<V> {
     Optional<ByteString> bytes;
     /** Empty if the node has given none. */
     String ticket = "";
+    /** How many loads of others it has met. */
+    int awaited;
+    /** The revision of the latest claim among them. */
+    long awaitedClaim;
     /** When the result is known to have been current. */
     long currentAtNanos = beganNanos;
 
@@ -50,7 +54,7 @@ final class CacheRead<V> {
 
     /** Takes a result, or throws the codec's exception. */
     void take(Optional<ByteString> found) {
-        value = found.map(codec.decode());
+        value = found.map(stored -> CheckingDecoder.decodeCached(codec, stored));
         bytes = found;
     }
 

@@ -9,6 +9,7 @@ import holdfast.v1.CacheOuterClass.LoadRequest;
 import holdfast.v1.CacheOuterClass.LoadResponse;
 import holdfast.v1.Types.Level;
 import holdfast.v1.Types.Reason;
+import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
@@ -19,6 +20,8 @@ import java.util.function.Function;
 final class CacheStore {
     /** How long a caller waits for the load of another before it starts its own. */
     static final long LOAD_WAIT_MS = 30_000;
+    /** Keeps callers from taking turns if loads keep ending without a value. */
+    static final int AWAITED_LOADS_MAX = 2;
     /** It is short, so that a node which waits for another caller's load is not taken for a frozen one. */
     private static final long NODE_WAIT_MS = 100;
 
@@ -62,7 +65,8 @@ final class CacheStore {
     /** Calls Load until the read has a result, or its caller must load the row, with a ticket or without. */
     void askForTicket(CacheRead<?> read, boolean claims) {
         long waitMs = Math.min(NODE_WAIT_MS, pipeline.outages.timeoutMs / 3);
-        var request = LoadRequest.newBuilder().setWaitMs((int) waitMs).setWithoutClaim(!claims);
+        var request = LoadRequest.newBuilder().setWaitMs((int) waitMs);
+        if (!claims) request.setWithoutClaim(true).setTicketMs(settings.ttl().ms);
         try {
             boolean isDecided = false;
             while (!isDecided) {
@@ -72,7 +76,9 @@ final class CacheStore {
             }
         } catch (HoldfastException error) {
             read.currentAtNanos = System.nanoTime();
-            if (!LoadCalls.UNSUPPORTED.equals(error.details()) || hasWriteBehind(read.key)) throw error;
+            boolean isUnusable =
+                    LoadCalls.UNSUPPORTED.equals(error.details()) || error.reason() == Reason.REASON_WRONG_TYPE;
+            if (!isUnusable || hasWriteBehind(read.key)) throw error;
             bypass(read, error.details().getMessage());
         }
     }
@@ -101,6 +107,16 @@ final class CacheStore {
         var request = FillRequest.newBuilder().setTtlMs(ttlMs).setJitter(settings.jitter());
         loaded.ifPresentOrElse(request::setValue, () -> request.setAbsent(true));
         return send(new LoadCalls.Fill(key, ticket, request));
+    }
+
+    /** Stores a value or its absence without a ticket, and returns whether that has succeeded. */
+    boolean overwrite(ByteString key, Optional<ByteString> value) {
+        var bytes = value.map(Markers::escaped).orElse(Markers.ABSENT);
+        long ttlMs = value.isPresent() ? settings.ttl().ms : settings.absentTtlMs();
+        if (ttlMs == 0 || bytes.size() > Operations.VALUE_BYTES_MAX) return false;
+        var put = Operations.RAW.put(key, bytes, Options.ttl(Duration.ofMillis(ttlMs)), Options.CACHED);
+        put.usesBreaker = true;
+        return caller.detach(put).join() == null;
     }
 
     void giveUp(ByteString key, String ticket) {
@@ -178,7 +194,11 @@ final class CacheStore {
         if (response.getHeader().getLevelValue() > Level.LEVEL_LINEARIZABLE_VALUE && hasWriteBehind(read.key)) {
             throw cannotLoad(Reason.REASON_READ_ONLY, read, "only the primary knows whether its row lacks a write");
         }
-        if (response.getState() == LoadResponse.State.STATE_WAIT && read.waitedMs() < LOAD_WAIT_MS) return false;
+        if (response.getState() == LoadResponse.State.STATE_WAIT) {
+            if (response.getRevision() != read.awaitedClaim) read.awaited++;
+            read.awaitedClaim = response.getRevision();
+            if (read.waitedMs() < LOAD_WAIT_MS && read.awaited <= AWAITED_LOADS_MAX) return false;
+        }
         read.ticket = response.getTicket();
         if (read.ticket.isEmpty()) bypass(read, response.getReason());
         return true;

@@ -6,6 +6,7 @@ import io.opentelemetry.api.common.Attributes;
 import java.util.HashMap;
 import java.util.Locale;
 import java.util.Map;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 
 /** The spans, metrics and warnings of one {@link LoadingCache}. */
@@ -17,6 +18,7 @@ final class CacheTelemetry {
     private final Attributes attributes;
     private final Map<CacheRead.Outcome, Attributes> byOutcome = new HashMap<>();
     private final AtomicLong nextWarning = new AtomicLong();
+    private final AtomicBoolean hasWarnedOfValue = new AtomicBoolean();
 
     CacheTelemetry(Telemetry telemetry, String prefix) {
         this.telemetry = telemetry;
@@ -72,7 +74,19 @@ final class CacheTelemetry {
     void warn(String problem) {
         long due = nextWarning.get();
         if (Clock.nowMs() >= due && nextWarning.compareAndSet(due, Clock.nowMs() + WARNING_PAUSE_MS)) {
-            Log.LOGGER.log(WARNING, "In the cache with the prefix \"" + prefix + "\", " + problem);
+            log(problem);
         }
+    }
+
+    /** Logs once, because the cause is in the program. */
+    void warnOfValue(RuntimeException ofCodec) {
+        var why = ofCodec instanceof UncacheableValueException
+                ? ofCodec.getMessage()
+                : "its codec throws " + ofCodec.getClass().getName() + ": convert the value, or use another Codec";
+        if (!hasWarnedOfValue.getAndSet(true)) log("a value is not cached: " + why);
+    }
+
+    private void log(String problem) {
+        Log.LOGGER.log(WARNING, "In the cache with the prefix \"" + prefix + "\", " + problem);
     }
 }

@@ -10,6 +10,8 @@ import holdfast.v1.DevicesOuterClass.DevicesDeleteResponse;
 import holdfast.v1.DevicesOuterClass.DevicesGetRequest;
 import holdfast.v1.DevicesOuterClass.DevicesGetRequest.View;
 import holdfast.v1.DevicesOuterClass.DevicesGetResponse;
+import holdfast.v1.DevicesOuterClass.DevicesSyncRequest;
+import holdfast.v1.DevicesOuterClass.DevicesSyncResponse;
 import holdfast.v1.DevicesOuterClass.DevicesUpdateRequest;
 import holdfast.v1.DevicesOuterClass.DevicesUpdateResponse;
 import holdfast.v1.Types;
@@ -166,6 +168,65 @@ final class DeviceCalls {
 
         private DevicesUpdateRequest.Builder request() {
             var request = patches.toBuilder().setDeviceBytes(key).setRequestId(requestId);
+            return isInDoubt ? request.setWaitedMs((int) (1 + sentAt - doubtSince)) : request.setFirstAttempt(true);
+        }
+    }
+
+    /** Stores a report, if there is one, and reads the settings that the device has missed. */
+    static final class Sync extends DeviceCall<DevicesSyncResponse> {
+        private final DevicesSyncRequest report;
+        private final String requestId = UUID.randomUUID().toString();
+
+        Sync(String device, DevicesSyncRequest report) {
+            super(device);
+            this.report = report;
+        }
+
+        @Override
+        String name() {
+            return "sync_device";
+        }
+
+        @Override
+        Get freshness() {
+            return null;
+        }
+
+        @Override
+        boolean isSupportedBy(Connection connection) {
+            return connection.writesDevices;
+        }
+
+        @Override
+        int size() {
+            return key.size() + requestId.length() + report.getSerializedSize();
+        }
+
+        @Override
+        Operation encode() {
+            return operation().setSyncDevice(request()).build();
+        }
+
+        @Override
+        boolean accept(Result answer) {
+            result = answer.getSyncDevice();
+            return true;
+        }
+
+        @Override
+        void send(UnaryAttempt attempt) {
+            var request = request().setNamespace(attempt.namespace());
+            attempt.start(DevicesGrpc.getSyncMethod(), request.build(), response -> {
+                attempt.markUnproven(); // The response has no token.
+                result = response;
+                attempt.succeed();
+            });
+        }
+
+        private DevicesSyncRequest.Builder request() {
+            var request = report.toBuilder().setDeviceBytes(key);
+            if (report.getReported().isEmpty()) return request; // A second attempt is harmless.
+            request.setRequestId(requestId);
             return isInDoubt ? request.setWaitedMs((int) (1 + sentAt - doubtSince)) : request.setFirstAttempt(true);
         }
     }

@@ -99,7 +99,7 @@ public final class DeviceUpdate {
         return new DeviceUpdate(request.toBuilder().setIfRevision(revision));
     }
 
-    private static String checked(String patch) {
+    static String checked(String patch) {
         require(!patch.isEmpty(), "the patch is empty: give a JSON object, such as {}");
         int size = Codec.UTF8.encode().apply(patch).size();
         require(size <= 1 << 20, "the patch has %s bytes, but a section may have only 64 KiB", size);

@@ -21,7 +21,7 @@ public final class DeviceWatch implements Iterable<DeviceWatch.Change>, AutoClos
      * @param patch a JSON merge patch
      * @param isFull the patch is the whole section: drop what you have before you apply it
      * @param isMissing there is no document; keep what you have, unless {@code isFull} is set too
-     * @param point where a later watch continues after this change
+     * @param point where a later watch or sync continues after this change
      */
     public record Change(String patch, boolean isFull, boolean isMissing, String point) {}
 
@@ -68,7 +68,7 @@ public final class DeviceWatch implements Iterable<DeviceWatch.Change>, AutoClos
         if (token.getEntriesCount() == 0) pipeline.tokens.markUnproven(pipeline.positions);
         else pipeline.tokens.learn(token);
         request.setSince(response.getPoint());
-        var patch = response.getPatch().isEmpty() ? "{}" : response.getPatch();
+        var patch = Devices.jsonObject(response.getPatch());
         return new Change(patch, response.getFull(), response.getMissing(), response.getPoint());
     }
 }

@@ -8,10 +8,12 @@ import holdfast.v1.DevicesOuterClass.DeviceSection;
 import holdfast.v1.DevicesOuterClass.DevicesDeleteRequest;
 import holdfast.v1.DevicesOuterClass.DevicesGetRequest.View;
 import java.time.Instant;
+import java.util.List;
 import java.util.Locale;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.OptionalLong;
+import java.util.stream.Stream;
 
 /**
  * The device documents of a namespace that does not evict. JSON is passed as text, so that any library fits.
@@ -38,7 +40,7 @@ public final class Devices {
      */
     public record Content(String json, long revision, String point) {
         private static Content of(DeviceSection section) {
-            var json = section.getJson().isEmpty() ? "{}" : section.getJson();
+            var json = jsonObject(section.getJson());
             return new Content(json, section.getRevision(), section.getPoint());
         }
     }
@@ -80,7 +82,7 @@ public final class Devices {
                     Content.of(found.getDesired()),
                     Content.of(found.getReported()),
                     Content.of(found.getLabels()),
-                    found.getDelta().isEmpty() ? "{}" : found.getDelta(),
+                    jsonObject(found.getDelta()),
                     Integer.toUnsignedLong(found.getVersion()),
                     Instant.ofEpochMilli(found.getCreatedMs()),
                     Optional.of(found.getHeardMs()).filter(ms -> ms != 0).map(Instant::ofEpochMilli),
@@ -102,6 +104,20 @@ public final class Devices {
             this(version, revision, isCreated, false);
         }
     }
+
+    /**
+     * The result of a count.
+     *
+     * @param groups the largest first
+     */
+    public record Counts(long total, List<Group> groups) {}
+
+    /**
+     * The devices that have the same values at some paths.
+     *
+     * @param values JSON for each path, which is {@code null} if the field is missing
+     */
+    public record Group(List<String> values, long count) {}
 
     Devices(Caller caller) {
         this.caller = caller;
@@ -134,6 +150,29 @@ public final class Devices {
         return new Updated(version, response.getRevision(), response.getCreated(), response.getSuperseded());
     }
 
+    /** Stores a device's report, and returns the desired settings that it has missed. It creates a missing document. */
+    public DeviceWatch.Change sync(String device, DeviceSync sync) {
+        var response = caller.call(new DeviceCalls.Sync(device, sync.request));
+        return new DeviceWatch.Change(jsonObject(response.getPatch()), response.getFull(), false, response.getPoint());
+    }
+
+    /**
+     * The selected documents, fetched as they are needed. The pages are no snapshot, but a device that exists throughout
+     * is examined exactly once.
+     */
+    public Stream<Document> list(DeviceFilter filter) {
+        return new DeviceSearch(caller, filter).documents().map(Document::of);
+    }
+
+    /**
+     * Counts what {@link #list} would return. More than 1000 groups are INVALID.
+     *
+     * @param by up to 4 paths to group by, such as "reported/firmware"
+     */
+    public Counts count(DeviceFilter filter, String... by) {
+        return new DeviceSearch(caller, filter).count(List.of(by));
+    }
+
     /** Returns whether the document existed. */
     public boolean delete(String device) {
         return delete(device, DevicesDeleteRequest.newBuilder());
@@ -164,6 +203,15 @@ public final class Devices {
         return new DeviceWatch(caller.pipeline(), DeviceCalls.keyOf(device), name, Objects.requireNonNull(since));
     }
 
+    /**
+     * Watches all devices whose names have a prefix.
+     *
+     * @param since the point of an earlier batch of the same prefix; empty: begin now
+     */
+    public FleetWatch watchFleet(String prefix, String since) {
+        return new FleetWatch(caller.pipeline(), prefix, since);
+    }
+
     private Optional<DeviceDocument> find(String device, Read read, View view) {
         var response = caller.call(new DeviceCalls.Read(device, read.get(), view));
         return response.hasDocument() ? Optional.of(response.getDocument()) : Optional.empty();
@@ -171,6 +219,11 @@ public final class Devices {
 
     private boolean delete(String device, DevicesDeleteRequest.Builder request) {
         return caller.call(new DeviceCalls.Delete(device, request));
+    }
+
+    /** A node leaves an empty object out. */
+    static String jsonObject(String json) {
+        return json.isEmpty() ? "{}" : json;
     }
 
     static int checkedVersion(long version) {

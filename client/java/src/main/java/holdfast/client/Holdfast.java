@@ -248,7 +248,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
         return new StubChannel(pipeline);
     }
 
-    /** Ends all calls and watches. */
+    /** Ends all calls and watches. It first waits up to the timeout for invalidations that are not confirmed. */
     @Override
     public void close() {
         pipeline.close();

@@ -15,7 +15,8 @@ import tools.jackson.databind.module.SimpleModule;
 
 /**
  * Codecs for plain JSON, which the other languages read too. Add {@code tools.jackson.core:jackson-databind} to use them.
- * They throw an {@link UncacheableValueException} for a value that does not come back from its JSON unchanged.
+ * They throw an {@link UncacheableValueException} for a value that does not come back from its JSON unchanged. In a
+ * {@link LoadingCache}, stored JSON that lacks a field which the type would write counts as missing.
  */
 public final class JsonCodec {
     private static final JsonMapper MAPPER = JsonMapper.builder()
@@ -40,7 +41,7 @@ public final class JsonCodec {
     public static <T> Codec<T> ofType(Type type, JsonMapper mapper) {
         var writer = mapper.writerFor(mapper.constructType(type));
         var reader = mapper.readerFor(mapper.constructType(type));
-        return new Codec<>(value -> encode(value, writer, reader), bytes -> reader.readValue(bytes.toByteArray()));
+        return new Codec<>(value -> encode(value, writer, reader), new JsonDecoder<>(reader, writer));
     }
 
     private static ByteString encode(Object value, ObjectWriter writer, ObjectReader reader) {

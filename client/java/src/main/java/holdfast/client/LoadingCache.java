@@ -45,8 +45,8 @@ public final class LoadingCache<V> {
 
     /**
      * Returns the cached value, or calls the loader and caches its result, even an empty one. Each caller gets a copy of
-     * its own. A value that cannot be decoded counts as missing. After an {@link UncacheableValueException} of the
-     * codec, the caller gets the loaded object itself, and nothing is cached.
+     * its own. A value that cannot be decoded counts as missing. If the codec throws for a loaded value, as with an
+     * {@link UncacheableValueException}, the caller gets that object itself, and nothing is cached.
      *
      * @param loader runs on this thread, and must read what is committed now: from the primary, and not inside a
      *     transaction that is already open. Its exceptions are passed on, checked ones inside a CompletionException.
@@ -59,7 +59,7 @@ public final class LoadingCache<V> {
 
     /**
      * The first half of {@link #getOrLoad}, for frameworks that separate get from put. Every caller that misses must load
-     * for itself, and nothing limits these loads. You need not use the ticket.
+     * for itself, and nothing limits these loads. You need not use the ticket, which expires after the TTL.
      */
     public Lookup<V> lookUp(String key) {
         var read = new CacheRead<>(wholeKey(key), codec);
@@ -85,10 +85,38 @@ public final class LoadingCache<V> {
         try {
             var bytes = value.map(codec.encode());
             return () -> store.fill(whole, ticket, bytes);
-        } catch (UncacheableValueException refusal) {
-            warnOf(refusal);
+        } catch (RuntimeException ofCodec) {
+            store.telemetry.warnOfValue(ofCodec);
             return () -> false;
         }
+    }
+
+    /**
+     * Encodes a value now, and returns a step that stores it without a ticket, or else invalidates the key. The step
+     * tells whether it has stored the value. This is for values that no database has: of two writers, the one with the
+     * older row could come last. Write-behind ignores the value.
+     */
+    public BooleanSupplier prepareOverwrite(String key, Optional<V> value) {
+        var whole = wholeKey(key);
+        OpenTickets.close(whole);
+        BooleanSupplier write;
+        try {
+            var bytes = value.map(codec.encode());
+            write = () -> store.overwrite(whole, bytes);
+        } catch (RuntimeException ofCodec) {
+            store.telemetry.warnOfValue(ofCodec);
+            write = () -> false;
+        }
+        return orInvalidate(key, write);
+    }
+
+    private BooleanSupplier orInvalidate(String key, BooleanSupplier write) {
+        return () -> {
+            boolean isStored = write.getAsBoolean();
+            if (isStored) loads.detach(wholeKey(key));
+            else invalidate(key);
+            return isStored;
+        };
     }
 
     /**
@@ -125,14 +153,13 @@ public final class LoadingCache<V> {
      * because two writers could reach the database and the cache in different orders.
      */
     public void set(String key, V value) {
-        var bytes = codec.encode().apply(value);
-        var stored = bytes.startsWith(Markers.RESERVED) ? Markers.ESCAPED.concat(bytes) : bytes;
-        writeBehind(Operations.RAW.put(wholeKey(key), stored, store.settings.ttl()));
+        var stored = Markers.escaped(codec.encode().apply(value));
+        writeBehind(Operations.RAW.put(StoredKeys.ofRow(store.settings.prefix(), key), stored, store.settings.ttl()));
     }
 
     /** Deletes a value, and lets write-behind delete its row. It needs {@link CacheBuilder#writeBehind}. */
     public void remove(String key) {
-        writeBehind(Operations.RAW.remove(wholeKey(key)));
+        writeBehind(Operations.RAW.remove(StoredKeys.ofRow(store.settings.prefix(), key)));
     }
 
     /** The cluster has the only copy of such a write, so it is refused if no job would store it. */
@@ -150,12 +177,7 @@ public final class LoadingCache<V> {
     }
 
     private ByteString wholeKey(String key) {
-        var whole = store.settings.prefix().concat(Codec.UTF8.encode().apply(key));
-        require(
-                whole.size() <= OperationCall.KEY_BYTES_MAX,
-                "a key may have 1024 bytes with its prefix, not %s",
-                whole.size());
-        return whole;
+        return StoredKeys.of(store.settings.prefix(), key);
     }
 
     private Optional<V> load(Callable<Optional<V>> loader) {
@@ -174,13 +196,9 @@ public final class LoadingCache<V> {
     private void takeLoaded(CacheRead<V> read, Optional<V> loaded) {
         try {
             read.take(loaded.map(codec.encode()));
-        } catch (UncacheableValueException refusal) {
-            warnOf(refusal);
+        } catch (RuntimeException ofCodec) {
+            store.telemetry.warnOfValue(ofCodec);
             read.value = loaded;
         }
-    }
-
-    private void warnOf(UncacheableValueException refusal) {
-        store.telemetry.warn("a value is not cached: " + refusal.getMessage());
     }
 }

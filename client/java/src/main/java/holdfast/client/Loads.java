@@ -1,5 +1,6 @@
 package holdfast.client;
 
+import static holdfast.client.CacheStore.AWAITED_LOADS_MAX;
 import static holdfast.client.CacheStore.LOAD_WAIT_MS;
 import static holdfast.client.Options.require;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
@@ -72,8 +73,9 @@ final class Loads {
             checkCancellation();
             var own = new Flight(Clock.nowMs() + LOAD_WAIT_MS, isInsideLoader(), new CompletableFuture<>());
             var flight = flights.merge(read.key, own, Flight::orElse);
-            if (flight == own) lead(own, read, loader);
-            else follow(flight, read, loader);
+            if (flight != own) read.awaited++;
+            if (flight == own || read.awaited > AWAITED_LOADS_MAX) lead(own, read, loader);
+            else follow(flight, read);
         }
     }
 
@@ -86,16 +88,19 @@ final class Loads {
         flights.clear();
     }
 
-    private void follow(Flight flight, CacheRead<?> read, Runnable loader) {
+    private static void follow(Flight flight, CacheRead<?> read) {
         var shared = await(flight);
-        if (shared != null && shared.isUncacheable()) { // Further flights would serve only one caller at a time.
-            store.askForTicket(read, false);
-            if (!read.hasResult()) loadWithoutTicket(read, loader);
+        if (shared != null && shared.isUncacheable()) {
+            read.awaited = AWAITED_LOADS_MAX; // The next value would be no better.
             return;
         }
         if (shared == null || shared.currentAtNanos - read.beganNanos <= 0) return;
         if (shared.failure != null) throw shared.failure;
-        read.take(shared.bytes);
+        try {
+            read.take(shared.bytes);
+        } catch (RuntimeException ofCodec) { // This caller may have another type.
+            read.awaited = AWAITED_LOADS_MAX;
+        }
     }
 
     private static Shared await(Flight flight) {

@@ -16,6 +16,7 @@ import java.util.concurrent.ConcurrentHashMap;
 final class Markers {
     static final ByteString RESERVED = ByteString.copyFromUtf8("\0holdfast:");
     static final ByteString LOADING = ByteString.copyFromUtf8("\0holdfast:loading");
+    static final ByteString UNCLAIMED = ByteString.copyFromUtf8("\0holdfast:unclaimed");
     static final ByteString ABSENT = ByteString.copyFromUtf8("\0holdfast:absent");
     static final ByteString ESCAPED = ByteString.copyFromUtf8("\0holdfast:value:");
     private static final int HIDDEN_MAX = 10_000;
@@ -23,7 +24,11 @@ final class Markers {
     private final Set<ByteString> hidden = ConcurrentHashMap.newKeySet();
 
     static boolean isMarker(ByteString value) {
-        return LOADING.equals(value) || ABSENT.equals(value);
+        return LOADING.equals(value) || UNCLAIMED.equals(value) || ABSENT.equals(value);
+    }
+
+    static ByteString escaped(ByteString value) {
+        return value.startsWith(RESERVED) ? ESCAPED.concat(value) : value;
     }
 
     /** Returns whether the value is a marker. */

@@ -113,6 +113,15 @@ final class Pipeline implements Nodes.Events {
         return wasServed ? timeoutMs : firstTimeoutMs;
     }
 
+    /** The timeout once the cluster has answered. */
+    long usualTimeoutMs() {
+        return timeoutMs;
+    }
+
+    boolean wasServed() {
+        return wasServed;
+    }
+
     boolean isClosed() {
         return isClosed;
     }
@@ -197,6 +206,7 @@ final class Pipeline implements Nodes.Events {
     /** Ends all calls and connections. */
     void close() {
         if (isClosed) return;
+        invalidations.drain();
         guard.run(() -> {
             isClosed = true;
             calls.values().forEach(open -> open.forEach(call -> cancel(call, Failures.CLOSED)));
@@ -204,7 +214,7 @@ final class Pipeline implements Nodes.Events {
         });
         LockSupport.unpark(timer);
         telemetry.close();
-        invalidations.reportLost();
+        invalidations.close();
     }
 
     /** Why this thread must make no call, or null. */

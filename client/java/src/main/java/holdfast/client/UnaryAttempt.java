@@ -97,7 +97,8 @@ final class UnaryAttempt {
         pipeline.results.failed(call, call.interpret(failure), new Results.Origin(connection, true, true, 0));
     }
 
-    private void markUnproven() {
+    /** Notes that the caller learns something which no token covers. */
+    void markUnproven() {
         pipeline.tokens.markUnproven(pipeline.sender.shardPositionsOf(call));
     }
 }

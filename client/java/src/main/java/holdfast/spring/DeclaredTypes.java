@@ -25,7 +25,9 @@ final class DeclaredTypes {
         throw new IllegalStateException(message.formatted(first.method(), type.method(), first.name(), type.name()));
     }
 
-    Optional<ValueType> onlyOne() {
-        return byName.values().stream().findAny().filter(type -> byName.size() == 1);
+    /** The type with which a method has used the key, or else the only one of the cache. */
+    Optional<ValueType> of(String key) {
+        var ofKey = Optional.ofNullable(byKey.getIfPresent(key)).map(ValueType::withoutMethod);
+        return ofKey.or(() -> byName.values().stream().findAny().filter(type -> byName.size() == 1));
     }
 }

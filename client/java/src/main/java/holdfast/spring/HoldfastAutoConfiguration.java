@@ -8,6 +8,7 @@ import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.context.properties.ConfigurationPropertiesBindHandlerAdvisor;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
@@ -25,6 +26,11 @@ import org.springframework.util.ClassUtils;
 @Conditional(HoldfastAutoConfiguration.HasCaches.class)
 @EnableConfigurationProperties(HoldfastProperties.class)
 public final class HoldfastAutoConfiguration {
+    @Bean
+    static ConfigurationPropertiesBindHandlerAdvisor holdfastCacheNames() {
+        return DottedCacheNames::new;
+    }
+
     @Bean
     @Lazy
     @ConditionalOnMissingBean(Holdfast.class)

@@ -7,6 +7,7 @@ import java.lang.reflect.Type;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -15,13 +16,15 @@ import org.springframework.cache.support.SimpleValueWrapper;
 
 /**
  * Spring's view of a {@link LoadingCache}. A value is stored only with a ticket that is older than the snapshot from
- * which it was read. A put has no such ticket, so it evicts.
+ * which it was read. A put has no such ticket, so it evicts, unless the cache has the setting store-puts.
  */
 sealed class HoldfastCache implements Cache permits InvocationCache {
     /** The result of a hit, or null and what to do with the value that the caller then loads. */
     record Found(ValueWrapper hit, Consumer<Object> fill) {
         static final Found UNCACHEABLE = new Found(null, value -> {});
     }
+
+    private static final int PUT_ATTEMPTS_MAX = 3;
 
     private final Region region;
     private final ValueType type;
@@ -52,19 +55,16 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
     @Override
     @SuppressWarnings("unchecked") // The codec decodes to this class.
     public <T> T get(Object key, Class<T> wanted) {
-        var hit = find(key, wanted == null ? knownType() : ValueType.of(wanted, codecs)).hit;
+        var known = knownType(key);
+        boolean isKnown = wanted == null || wanted.isAssignableFrom(known.rawClass());
+        var hit = find(key, isKnown ? known.withoutMethod() : ValueType.of(wanted, codecs)).hit;
         return hit == null ? null : (T) hit.get();
     }
 
     @Override
     @SuppressWarnings("unchecked") // The codec decodes to the loader's type.
     public <T> T get(Object key, Callable<T> loader) {
-        if (transaction() == null && !PersistenceContexts.mayHoldEntities()) {
-            var wanted = knownType();
-            var typed = region.cache.withCodec(wanted.codec());
-            return (T)
-                    wanted.toResult(typed.getOrLoad(claim(key, wanted), () -> ValueType.fromResult(load(key, loader))));
-        }
+        if (transaction() == null && !PersistenceContexts.mayHoldEntities()) return (T) getOrLoad(key, loader);
         // Nobody else may use what a transaction reads. Nor may it wait for a load that needs its locks or connection.
         var found = find(key);
         if (found.hit != null) return (T) found.hit.get();
@@ -93,14 +93,36 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
 
     @Override
     public void put(Object key, Object value) {
-        region.warnOnce("put only evicts, because it could store an old row: use get(key, loader)");
-        evict(key);
+        if (!region.storesPuts) {
+            region.warnOnce("put and @CachePut only evict, because they could store an old row: " + remedy());
+            evict(key);
+            return;
+        }
+        var wanted = knownType(key);
+        var text = claim(key, wanted);
+        var write = region.cache.withCodec(wanted.codec()).prepareOverwrite(text, ValueType.fromResult(value));
+        if (defer(new Eviction(region, text))) transaction().deferFill(region, text, write::getAsBoolean);
+        else write.getAsBoolean();
     }
 
+    /** As in Spring's own caches, it does not wait for the end of a transaction. */
     @Override
     public ValueWrapper putIfAbsent(Object key, Object value) {
-        throw new UnsupportedOperationException(
-                "putIfAbsent could store an old row in \"" + region.name + "\": use get(key, loader)");
+        if (!region.storesPuts) {
+            throw new UnsupportedOperationException(
+                    "putIfAbsent could store an old row in \"" + region.name + "\": " + remedy());
+        }
+        var wanted = knownType(key);
+        var text = claim(key, wanted);
+        var typed = region.cache.withCodec(wanted.codec());
+        for (int attempt = 0; attempt < PUT_ATTEMPTS_MAX; attempt++) {
+            var lookup = typed.lookUp(text);
+            if (lookup.isHit()) return new SimpleValueWrapper(wanted.toResult(lookup.value()));
+            if (lookup.ticket().isEmpty()) break;
+            if (typed.fill(text, lookup.ticket().get(), ValueType.fromResult(value))) return null;
+        }
+        throw new IllegalStateException("putIfAbsent has neither found nor stored a value in \"" + region.name
+                + "\": the cluster does not answer, or the value cannot be cached, as the log says");
     }
 
     @Override
@@ -135,11 +157,28 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
     }
 
     final Found find(Object key) {
-        return find(key, knownType());
+        return find(key, knownType(key));
+    }
+
+    private Object getOrLoad(Object key, Callable<?> loader) {
+        var wanted = knownType(key);
+        var hasLoaded = new AtomicBoolean();
+        var value = region.cache.withCodec(wanted.codec()).getOrLoad(claim(key, wanted), () -> {
+            hasLoaded.set(true);
+            region.misses.increment();
+            return ValueType.fromResult(load(key, loader));
+        });
+        if (!hasLoaded.get()) region.hits.increment();
+        return wanted.toResult(value);
     }
 
     private Found find(Object key, ValueType wanted) {
-        var text = claim(key, wanted);
+        var found = lookUp(claim(key, wanted), wanted);
+        (found.hit == null ? region.misses : region.hits).increment();
+        return found;
+    }
+
+    private Found lookUp(String text, ValueType wanted) {
         var transaction = transaction();
         if (transaction != null && transaction.hasEvicted(region, text)) return Found.UNCACHEABLE;
         if (suspended().stream().anyMatch(outer -> outer.hasEvicted(region, text))) return Found.UNCACHEABLE;
@@ -157,9 +196,9 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         }
         return new Found(null, value -> {
             // It is encoded now, because the caller may change the object before the commit.
-            Runnable fill = typed.prepareFill(text, ticket, ValueType.fromResult(value))::getAsBoolean;
-            if (transaction == null) fill.run();
-            else transaction.deferFill(region, text, fill);
+            var fill = typed.prepareFill(text, ticket, ValueType.fromResult(value));
+            if (transaction == null) fill.getAsBoolean();
+            else transaction.deferFill(region, text, fill::getAsBoolean);
         });
     }
 
@@ -185,13 +224,13 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         return transaction != null && transaction.defer(eviction);
     }
 
-    private ValueType knownType() {
+    private ValueType knownType(Object key) {
         if (type != null) return type;
-        var declared = region.types.onlyOne();
-        if (declared.isPresent()) return declared.get();
-        throw new IllegalStateException("the type of the values in \"" + region.name
-                + "\" is not known here: call HoldfastCacheManager.getCache(name, type),"
-                + " or name the manager as the annotation's cacheResolver instead of its cacheManager");
+        return region.types.of(CacheKeys.textOf(key)).orElseGet(() -> ValueType.of(Object.class, codecs));
+    }
+
+    private String remedy() {
+        return "use get(key, loader), or set holdfast.caches." + region.name + ".store-puts=true";
     }
 
     private static <T> T load(Object key, Callable<T> loader) {

@@ -2,20 +2,24 @@ package holdfast.spring;
 
 import holdfast.client.Codec;
 import holdfast.client.Holdfast;
+import holdfast.client.SerializingCodecs;
 import java.lang.reflect.Proxy;
 import java.lang.reflect.Type;
+import java.util.ArrayList;
 import java.util.Collection;
+import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.cache.Cache;
 import org.springframework.cache.CacheManager;
+import org.springframework.cache.interceptor.CacheEvictOperation;
 import org.springframework.cache.interceptor.CacheOperationInvocationContext;
 import org.springframework.cache.interceptor.CacheResolver;
-import org.springframework.cache.interceptor.CacheableOperation;
 import org.springframework.core.MethodClassKey;
 
 /**
@@ -23,22 +27,24 @@ import org.springframework.core.MethodClassKey;
  * declares. Without Spring Boot, declare a {@link HoldfastCacheWiring} beside it.
  */
 public class HoldfastCacheManager implements CacheManager, CacheResolver {
-    private final Holdfast<?, ?> client;
-    private final HoldfastProperties properties;
+    final Holdfast<?, ?> client;
+    final HoldfastProperties properties;
+
     private final Function<Type, Codec<Object>> codecs;
     private final Map<String, Region> regions = new ConcurrentHashMap<>();
     private final Map<MethodClassKey, ValueType> types = new ConcurrentHashMap<>();
+    private final List<Consumer<Region>> observers = new ArrayList<>();
 
-    /** @param codecs gives the codec for a declared type, as {@code JsonCodec::ofType} does */
+    /** @param codecs gives the codec for a declared type, as {@code JsonCodec::ofType} does: see {@link SerializingCodecs} */
     public HoldfastCacheManager(
             Holdfast<?, ?> client, HoldfastProperties properties, Function<Type, Codec<Object>> codecs) {
         this.client = client;
         this.properties = properties;
-        this.codecs = codecs;
+        this.codecs = new SerializingCodecs(codecs);
         properties.caches().keySet().forEach(this::region);
     }
 
-    /** This view reads the type of the cache's methods, if those that have been called all declare the same one. */
+    /** This view uses the type that the cache's methods have declared. Without one, values must be Serializable. */
     @Override
     public Cache getCache(String name) {
         return new HoldfastCache(region(name), null, codecs);
@@ -62,10 +68,16 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver {
     @Override
     public Collection<? extends Cache> resolveCaches(CacheOperationInvocationContext<?> context) {
         ValueType.refuseReactive(context.getMethod());
-        var type = context.getOperation() instanceof CacheableOperation ? typeOf(context) : null;
+        var type = context.getOperation() instanceof CacheEvictOperation ? null : typeOf(context);
         return context.getOperation().getCacheNames().stream()
                 .map(name -> new InvocationCache(region(name), type, codecs))
                 .toList();
+    }
+
+    /** Shows the observer each cache that exists, and each that is created later. */
+    synchronized void observe(Consumer<Region> observer) {
+        observers.add(observer);
+        regions.values().forEach(observer);
     }
 
     private ValueType typeOf(CacheOperationInvocationContext<?> context) {
@@ -91,9 +103,10 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver {
                 throw new IllegalArgumentException(message.formatted(prefix, other.prefix, name));
             }
         }
-        var region =
-                new Region(name, prefix, properties.cacheBuilder(client, name).build(Codec.BYTES));
+        var cache = properties.cacheBuilder(client, name).build(Codec.BYTES);
+        var region = new Region(name, prefix, cache, properties.storesPuts(name));
         regions.put(name, region);
+        observers.forEach(observer -> observer.accept(region));
         return region;
     }
 }

@@ -6,12 +6,16 @@ import holdfast.client.Holdfast;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.function.Function;
+import java.util.stream.Stream;
 import org.springframework.boot.context.properties.ConfigurationProperties;
+import org.springframework.boot.context.properties.bind.ConstructorBinding;
 import org.springframework.util.unit.DataSize;
 
 /**
@@ -45,15 +49,34 @@ public record HoldfastProperties(
     /** @param prefixes are held in addition to those of the listed caches that have a staleness */
     public record NearCache(List<String> prefixes, DataSize maxSize, boolean receiveValues) {}
 
-    /** See {@link CacheBuilder}. The prefix defaults to the cache's name and a slash. */
+    /**
+     * See {@link CacheBuilder}. The prefix defaults to the cache's name and a slash.
+     *
+     * @param storePuts makes put, putIfAbsent and CachePut store their values, although those may be old rows
+     */
     public record Cache(
             String prefix,
             Duration ttl,
             Duration absentTtl,
             Double jitter,
             Duration maxStaleness,
-            Integer maxBypassLoads) {
+            Integer maxBypassLoads,
+            Boolean storePuts) {
         private static final Cache UNSET = new Cache(null, null, null, null, null, null);
+
+        @ConstructorBinding
+        public Cache {}
+
+        /** A cache without the setting store-puts. */
+        public Cache(
+                String prefix,
+                Duration ttl,
+                Duration absentTtl,
+                Double jitter,
+                Duration maxStaleness,
+                Integer maxBypassLoads) {
+            this(prefix, ttl, absentTtl, jitter, maxStaleness, maxBypassLoads, null);
+        }
     }
 
     public HoldfastProperties {
@@ -87,11 +110,20 @@ public record HoldfastProperties(
         return commonPrefix() + Objects.requireNonNullElse(own, name + "/");
     }
 
+    HoldfastProperties withCaches(Map<String, Cache> others) {
+        return new HoldfastProperties(
+                endpoints, namespace, timeout, outageTimeout, apiToken, tls, nearCache, cacheDefaults, others);
+    }
+
+    boolean storesPuts(String name) {
+        return setting(name, Cache::storePuts).orElse(false);
+    }
+
     CacheBuilder cacheBuilder(Holdfast<?, ?> client, String name) {
         var missing = "the cache \"%1$s\" has no TTL: set holdfast.caches.%1$s.ttl or holdfast.cache-defaults.ttl";
-        var ttl = setting(name, Cache::ttl).orElseThrow(() -> new IllegalArgumentException(missing.formatted(name)));
+        var ttl = limit(name, Cache::ttl).orElseThrow(() -> new IllegalArgumentException(missing.formatted(name)));
         var builder = client.cache(prefixOf(name), ttl);
-        setting(name, Cache::absentTtl).ifPresent(builder::absentTtl);
+        limit(name, Cache::absentTtl).ifPresent(builder::absentTtl);
         setting(name, Cache::jitter).ifPresent(builder::jitter);
         setting(name, Cache::maxStaleness).ifPresent(builder::maxStaleness);
         setting(name, Cache::maxBypassLoads).ifPresent(builder::maxBypassLoads);
@@ -113,6 +145,23 @@ public record HoldfastProperties(
 
     private static boolean allowsStaleness(Cache cache) {
         return cache.maxStaleness != null && !cache.maxStaleness.isZero();
+    }
+
+    /**
+     * A property's name loses characters such as ":", and an environment variable also its case. So for a cache that
+     * has no properties under its exact name, the times of similar names are limits too.
+     */
+    private Optional<Duration> limit(String name, Function<Cache, Duration> field) {
+        if (caches.containsKey(name)) return setting(name, field);
+        var similar = caches.keySet().stream().filter(other -> lettersOf(other).equals(lettersOf(name)));
+        return Stream.concat(similar.map(caches::get), Stream.of(cacheDefaults))
+                .map(field)
+                .filter(Objects::nonNull)
+                .min(Comparator.naturalOrder());
+    }
+
+    private static String lettersOf(String name) {
+        return name.replaceAll("[^\\p{L}\\p{N}]", "").toLowerCase(Locale.ROOT);
     }
 
     private <T> Optional<T> setting(String name, Function<Cache, T> field) {

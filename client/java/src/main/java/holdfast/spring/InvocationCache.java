@@ -28,7 +28,7 @@ final class InvocationCache extends HoldfastCache {
 
     @Override
     public void put(Object key, Object value) {
-        if (found == null) evict(key);
+        if (found == null) super.put(key, value);
         else found.fill().accept(value);
     }
 

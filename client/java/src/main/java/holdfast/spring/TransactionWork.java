@@ -51,6 +51,8 @@ final class TransactionWork {
     /** Returns false if the transaction is over, so that the caller must evict now. */
     synchronized boolean defer(Eviction eviction) {
         if (!isOver) evictions.add(eviction);
+        if (eviction.key() == null) fills.keySet().removeIf(key -> key.startsWith(eviction.region().prefix));
+        else fills.remove(eviction.region().prefix + eviction.key());
         return !isOver;
     }
 

@@ -18,11 +18,13 @@ import org.springframework.util.ObjectUtils;
  *
  * @param codec converts the declared type, without a CompletableFuture or an Optional around it
  * @param name of that type
+ * @param rawClass of that type
  * @param method declares the type, and is null for a read without an annotation
  */
-record ValueType(Codec<Object> codec, boolean isOptional, String name, Method method) {
+record ValueType(Codec<Object> codec, boolean isOptional, String name, Class<?> rawClass, Method method) {
     static ValueType of(Type type, Function<Type, Codec<Object>> codecs) {
-        return new ValueType(codecs.apply(type), false, type.getTypeName(), null);
+        var rawClass = ResolvableType.forType(type).toClass();
+        return new ValueType(codecs.apply(type), false, type.getTypeName(), rawClass, null);
     }
 
     static ValueType of(Method method, Class<?> targetClass, Function<Type, Codec<Object>> codecs) {
@@ -30,14 +32,12 @@ record ValueType(Codec<Object> codec, boolean isOptional, String name, Method me
         if (type.toClass() == CompletableFuture.class) type = type.getGeneric();
         boolean isOptional = type.toClass() == Optional.class;
         if (isOptional) type = type.getGeneric();
-        if (type.toClass() == Object.class || type.hasUnresolvableGenerics()) {
-            throw new IllegalStateException("the cached JSON of " + method + " cannot be decoded to " + type
-                    + ": declare a concrete return type");
-        }
+        if (type.hasUnresolvableGenerics() || type.toClass() == Object.class)
+            type = ResolvableType.forClass(Object.class);
         var name = type.hasGenerics()
                 ? type.toString()
                 : ClassUtils.resolvePrimitiveIfNecessary(type.toClass()).getTypeName();
-        return new ValueType(codecs.apply(type.getType()), isOptional, name, method);
+        return new ValueType(codecs.apply(type.getType()), isOptional, name, type.toClass(), method);
     }
 
     /** A reactive transaction is not bound to a thread, so the adapter could neither see its age nor await its commit. */
@@ -60,6 +60,6 @@ record ValueType(Codec<Object> codec, boolean isOptional, String name, Method me
     }
 
     ValueType withoutMethod() {
-        return new ValueType(codec, false, name, null);
+        return new ValueType(codec, false, name, rawClass, null);
     }
 }

@@ -1,22 +1,39 @@
 package holdfast.client;
 
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.fasterxml.jackson.annotation.JsonIgnore;
+import com.google.protobuf.ByteString;
 import java.math.BigDecimal;
 import java.sql.Timestamp;
 import java.time.ZonedDateTime;
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.TreeMap;
 import org.junit.jupiter.api.Test;
 
 class JsonCodecTest {
     static class Row {
         public Set<Row> children = Set.of();
         public List<int[]> numbers = List.of(new int[] {1});
+    }
+
+    static class Paged extends ArrayList<String> {
+        private static final long serialVersionUID = 1;
+        int total;
+
+        Paged() {}
+
+        Paged(int total) {
+            this.total = total;
+        }
     }
 
     record Account(String name, @JsonIgnore String hash) {}
@@ -36,6 +53,38 @@ class JsonCodecTest {
         assertRefused(ZonedDateTime.class, ZonedDateTime.parse("2020-01-01T00:00+01:00[Europe/Paris]"), "differs");
         assertRefused(Timestamp.class, Timestamp.valueOf("2020-01-01 00:00:00.123456"), "differs");
         assertRefused(Runnable.class, () -> {}, "Exception at value");
+    }
+
+    @Test
+    void aCollectionThatIsMoreThanItsItemsIsRefused() {
+        var anyCase = new TreeMap<String, String>(String.CASE_INSENSITIVE_ORDER);
+        anyCase.put("Key", "value");
+        assertRefused(Map.class, Collections.unmodifiableMap(anyCase), "value.keySet()");
+        assertRefused(List.class, new Paged(), "value.getClass()");
+        assertRefused(Paged.class, new Paged(3), "value.total");
+        assertRefused(Collection.class, Set.of(1), "value.getClass()");
+    }
+
+    @Test
+    void onlyACacheDemandsEveryField() {
+        var codec = JsonCodec.of(Account.class);
+        assertEquals(new Account(null, null), codec.decode().apply(ByteString.copyFromUtf8("{}")));
+        for (var stored : List.of("{}", "{\"Name\": \"a\"}", "{\"name\": 5}")) {
+            var bytes = ByteString.copyFromUtf8(stored);
+            assertThrows(IllegalArgumentException.class, () -> CheckingDecoder.decodeCached(codec, bytes), stored);
+        }
+    }
+
+    @Test
+    void serializationReadsOnlyClassesThatItHasWrittenAndOnlyWithTheSameFields() {
+        var writer = new SerializingCodecs(JsonCodec::ofType).apply(List.class);
+        var reader = new SerializingCodecs(JsonCodec::ofType).apply(List.class);
+        var bytes = writer.encode().apply(new Paged(3));
+        assertThrows(IllegalArgumentException.class, () -> reader.decode().apply(bytes));
+        reader.encode().apply(new Paged(4));
+        assertEquals(3, ((Paged) reader.decode().apply(bytes)).total);
+        var renamed = ByteString.copyFrom(bytes.toString(ISO_8859_1).replace("total", "count"), ISO_8859_1);
+        assertThrows(IllegalArgumentException.class, () -> reader.decode().apply(renamed));
     }
 
     @Test

@@ -8,7 +8,10 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import holdfast.client.FakeNode;
 import holdfast.client.Holdfast;
+import io.micrometer.core.instrument.binder.MeterBinder;
+import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import java.io.IOException;
+import java.time.Duration;
 import java.time.OffsetDateTime;
 import java.util.HashMap;
 import java.util.List;
@@ -17,6 +20,7 @@ import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -42,8 +46,15 @@ class SpringCacheTest {
     }
 
     private final FakeNode node = new FakeNode();
-    private final AnnotationConfigApplicationContext context =
-            start(Map.of("holdfast.cache-defaults.ttl", "1h", "holdfast.caches.rows.prefix", "row/"), Shop.class);
+    private final AnnotationConfigApplicationContext context = start(
+            Map.of(
+                    "holdfast.cache-defaults.ttl",
+                    "1h",
+                    "holdfast.caches.rows.prefix",
+                    "row/",
+                    "holdfast.caches.a.store-puts",
+                    "true"),
+            Shop.class);
     private final Shop.Rows rows = context.getBean(Shop.Rows.class);
     private final TransactionTemplate transactions = new TransactionTemplate(context.getBean(Shop.Transactions.class));
 
@@ -224,9 +235,9 @@ class SpringCacheTest {
         var message = assertThrows(IllegalStateException.class, () -> rows.list(key, List.of()))
                 .getMessage();
         assertTrue(message.contains(".plain(") && message.contains(".list("), message);
-        assertThrows(
-                IllegalStateException.class,
-                () -> context.getBean(CacheManager.class).getCache("rows").get(key));
+        assertEquals(
+                "text",
+                context.getBean(CacheManager.class).getCache("rows").get(key).get());
     }
 
     @Test
@@ -235,6 +246,59 @@ class SpringCacheTest {
         rows.number(2L);
         var numbers = context.getBean(CacheManager.class).getCache("numbers");
         assertEquals(1, numbers.get(1).get());
-        assertEquals(3, numbers.get(2, () -> 3));
+        assertEquals(2L, numbers.<Number>get(2, () -> 3));
+    }
+
+    @Test
+    void aCacheWithoutADeclaredTypeKeepsItsValuesAndTakesNoJsonForThem() {
+        var cache = context.getBean(CacheManager.class).getCache("untyped");
+        client.put("untyped/" + key, "{\"of\": \"a method in another process\"}");
+        assertEquals("loaded", cache.get(key, () -> "loaded"));
+        assertEquals("loaded", cache.get(key, String.class));
+    }
+
+    @Test
+    void withTheSettingAPutStoresAfterItsCommit() {
+        var cache = context.getBean(HoldfastCacheManager.class).getCache("a", Integer.class);
+        assertNull(cache.putIfAbsent(key, 1));
+        cache.put(key, 2);
+        assertEquals(2, cache.putIfAbsent(key, 3).get());
+        transactions.executeWithoutResult(status -> {
+            cache.put(key, 4);
+            assertEquals("2", client.get("a/" + key).orElseThrow().value());
+        });
+        assertEquals(4, cache.get(key).get());
+        transactions.executeWithoutResult(status -> {
+            cache.put(key, 5);
+            cache.evict(key);
+        });
+        assertNull(cache.get(key));
+    }
+
+    @Test
+    void thePropertiesOfACacheWithADotInItsNameApply() {
+        try (var own = start(Map.of("holdfast.caches.user.info.ttl", "10s"), Shop.class)) {
+            var caches = own.getBean(HoldfastProperties.class).caches();
+            assertEquals(Duration.ofSeconds(10), caches.get("user.info").ttl());
+        }
+    }
+
+    @Test
+    void theActuatorGetsMetricsOfLaterCachesAndHealth() {
+        var registry = new SimpleMeterRegistry();
+        context.getBean("holdfastCacheMetrics", MeterBinder.class).bindTo(registry);
+        var cache = context.getBean(HoldfastCacheManager.class).getCache(key, String.class);
+        for (int call = 0; call < 3; call++) cache.get("1", () -> "row");
+        var gets = Stream.of("hit", "miss")
+                .map(result -> registry.get("cache.gets").tags("cache", key, "result", result));
+        assertEquals(
+                List.of(2.0, 1.0),
+                gets.map(meter -> meter.functionCounter().count()).toList());
+        try (var own = start(Map.of("holdfast.caches.a.ttl", "1h"), Shop.class)) {
+            own.getBean(Holdfast.class).close();
+            assertEquals(
+                    "DEGRADED",
+                    own.getBean(CacheHealth.class).health().getStatus().getCode());
+        }
     }
 }
