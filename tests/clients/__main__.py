@@ -19,7 +19,7 @@ from pathlib import Path
 
 from holdfast_chaos.cluster.cluster import Cluster
 
-from tests.clients import faults, half_broken, near, services
+from tests.clients import faults, gateways, half_broken, near, services
 from tests.clients.driving import PACKAGES, Client, Driver, build_service, chosen, install, plant
 from tests.clients.histories import History
 from tests.clients.languages import Installed
@@ -95,6 +95,9 @@ async def run_device_faults(home: Path, packages: dict[str, list[str]]) -> None:
     async with faults.staged(Cluster(home), packages, {}, is_full=True, evicts=False) as stage:
         for fault in faults.FOR_DEVICES:
             report_history("devices", fault.__name__, await stage.run_with_devices(fault), [*packages])
+            for name, gateway in (await gateways.run(stage, fault)).items():
+                figure = f"{sum(gateway.reports.values())} syncs, {len(gateway.problems)} failed or missed"
+                report(f"syncs {fault.__name__}", name, figure, "none", not gateway.problems)
 
 
 def report_history(part: str, title: str, history: History, sessions: list[str]) -> None:

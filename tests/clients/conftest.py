@@ -13,6 +13,7 @@ import pytest
 from holdfast_chaos.cluster.node_process import NodeProcess
 
 from tests.certificates import variables
+from tests.clients.database import serving
 from tests.clients.driving import PACKAGES, Driver, chosen, install
 from tests.clients.languages import Installed
 from tests.integration.example_programs import Missing
@@ -121,4 +122,10 @@ def key():
 def plain(tmp_path_factory):
     with running(tmp_path_factory.mktemp("plain"), nodes=1) as started:
         command(started, "namespace create slow --max-rate 20 --replicas 1")
+        yield started
+
+
+@pytest.fixture
+def database():
+    with serving() as started:
         yield started

@@ -25,6 +25,7 @@ class Database(ThreadingHTTPServer):
         self.reads: Counter[str] = Counter()
         self.may_answer = threading.Event()
         self.may_answer.set()
+        self.answers = threading.Semaphore(0)
         self.lock = threading.Lock()
 
     @contextmanager
@@ -36,6 +37,10 @@ class Database(ThreadingHTTPServer):
         finally:
             self.may_answer.set()
 
+    def answer_one(self) -> None:
+        """Within `held`, answers one of the reads that wait."""
+        self.answers.release()
+
     def await_reads(self, count: int) -> None:
         eventually(lambda: self.reads.total() >= count, f"{count} reads of the database")
 
@@ -46,7 +51,8 @@ class _Handler(BaseHTTPRequestHandler):
         with database.lock:
             row = database.rows.get(key)
             database.reads[key] += 1
-        database.may_answer.wait()
+        while not (database.may_answer.wait(0.01) or database.answers.acquire(blocking=False)):
+            pass
         status = 404 if row is None else 500 if row is BROKEN else 200
         body = json.dumps({"version": row} if status == 200 else None).encode()
         with suppress(ConnectionError):

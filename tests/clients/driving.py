@@ -7,11 +7,12 @@ import itertools
 import json
 import os
 import shutil
+import signal
 import subprocess
 import threading
 from collections import defaultdict
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -85,6 +86,15 @@ def refusal(call, *words, **fields):
         call(*words, **fields)
     assert caught.value.outcome == "REFUSED", caught.value
     return caught.value.reason
+
+
+@contextmanager
+def frozen(cluster):
+    cluster.nodes[1].signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        cluster.nodes[1].signal(signal.SIGCONT)
 
 
 class Driver:

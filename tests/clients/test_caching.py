@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
-import signal
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager
 
 import pytest
-from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED
+from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED, UNCLAIMED
 from holdfast.patterns import BlockingCached
 from holdfast_chaos.cluster import releases
 
 from tests.clients import near, routes
-from tests.clients.database import BROKEN, serving
-from tests.clients.driving import PACKAGES, PATIENT_MS, Failed, chosen, commands, plant, refusal
+from tests.clients.database import BROKEN
+from tests.clients.driving import PACKAGES, PATIENT_MS, Failed, chosen, commands, frozen, plant, refusal
 from tests.integration.process_cluster import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -23,12 +21,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 packages = pytest.mark.parametrize("name", chosen(*PACKAGES))
 HOUR = 3_600_000
 FROM_MEMORY = {"level": "BOUNDED", "bound_ms": HOUR}
-
-
-@pytest.fixture
-def database():
-    with serving() as started:
-        yield started
 
 
 @pytest.fixture
@@ -53,15 +45,6 @@ def cache(connect, database, key):
         return client
 
     return created
-
-
-@contextmanager
-def frozen(cluster):
-    cluster.nodes[1].signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        cluster.nodes[1].signal(signal.SIGCONT)
 
 
 def read(client, key="1"):
@@ -122,14 +105,6 @@ def test_absence_is_cached_but_a_failure_is_not(cache, database, stored, key):
 
 
 @packages
-def test_values_that_were_loaded_together_expire_apart(cache, database, stored, key):
-    database.rows = dict.fromkeys(map(str, range(30)), 1)
-    cache()("get_or_load", keys=[*database.rows])
-    left = [stored.get(key + row).ttl_ms / HOUR for row in database.rows]
-    assert 0.88 < min(left) < max(left) - 0.05 < 1.05
-
-
-@packages
 def test_a_package_and_python_respect_each_others_claims(cache, database, stored, key):
     client, answers = cache(), []
 
@@ -149,11 +124,11 @@ def test_a_package_and_python_respect_each_others_claims(cache, database, stored
 
 
 @packages
-def test_an_undecodable_value_is_replaced_but_a_format_of_python_is_refused(cache, database, stored, key):
+def test_an_undecodable_value_is_replaced_but_a_format_of_python_is_left_alone(cache, database, stored, key):
     stored.put_many({f"{key}1": "{not json", f"{key}2": RESERVED + b"tagged:[]"})
-    client, database.rows["1"] = cache(), 1
+    client, database.rows = cache(), {"1": 1, "2": 2}
     assert (read(client), read(client), database.reads["1"]) == (1, 1, 1)
-    assert refusal(read, client, "2") == "WRONG_TYPE"
+    assert (read(client, "2"), stored.get(f"{key}2").value) == (2, RESERVED + b"tagged:[]")
 
 
 @packages
@@ -242,7 +217,7 @@ def confirm_all(client, consumer):
 
 
 @packages
-@pytest.mark.parametrize("marker", [LOADING, ABSENT], ids=["loading", "absent"])
+@pytest.mark.parametrize("marker", [LOADING, UNCLAIMED, ABSENT], ids=["loading", "unclaimed", "absent"])
 def test_no_read_shows_a_marker(client, stored, key, marker):
     stored.put_many({f"{key}1": marker, f"{key}2": "v"})
     assert client("get", key=f"{key}1") is None

@@ -55,6 +55,10 @@ public record Driver(JsonObject fields) {
             case "renew" -> client.renew(key, ttl());
             case "remove" -> client.remove(key);
             case "get_or_load" -> CACHES.get(text("client")).getAll(texts("keys"));
+            case "cached_call" -> Contract.cachedCall(client, this);
+            case "device_sync" -> new Fleet(client.devices(), this).sync();
+            case "device_list" -> new Fleet(client.devices(), this).list();
+            case "device_count" -> new Fleet(client.devices(), this).count();
             case "txn" -> txn(client.txn());
             case "get_many" -> {
                 var keys = List.of(texts("keys"));
@@ -179,6 +183,7 @@ public record Driver(JsonObject fields) {
                     }
                 }
             }
+            case "fleet_watch" -> new Fleet(client.devices(), this).watch();
             case "repeat" -> {
                 var read = read();
                 repeat(() -> client.get(key, read), () -> client.put(key, text("value")));

@@ -62,7 +62,10 @@ type request struct {
 	Key, Value, Prefix                                                             latin
 	Keys                                                                           keys
 	Items                                                                          map[latin]latin
-	Device, Desired, Since                                                         string
+	Device, Desired, Since, Name, Type                                             string
+	Row                                                                            json.RawMessage
+	Labels                                                                         map[string]string
+	Where, Paths                                                                   []string
 	Rate, Seconds                                                                  float64
 	If_version                                                                     *holdfast.IfVersion
 	Token                                                                          []byte
@@ -182,6 +185,10 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		return c.Remove(ctx, key)
 	case "cache", "get_or_load", "invalidate", "cache_set", "cache_remove":
 		return performOnCache(ctx, c, r)
+	case "cached_call":
+		return cachedCalls[r.Type](ctx, c, r)
+	case "device_sync", "device_list", "device_count", "fleet_watch":
+		return performOnFleet(ctx, c, r)
 	case "txn":
 		done, err := c.Txn(ctx, holdfast.Txn{If: each(r.Compares, compare), Then: each(r.Then, step), Else: each(r.Otherwise, step)})
 		return object{"succeeded": done.GetSucceeded(), "values": each(done.GetResults(), func(result *pb.Result) any {

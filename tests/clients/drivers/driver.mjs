@@ -4,6 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import grpc from "@grpc/grpc-js";
 import loader from "@grpc/proto-loader";
 import { connect, Holdfast, InvalidationPendingError, protoDirectory } from "holdfast-client";
+import { cachedCall, keyvCache } from "./contract.mjs";
 
 const format = { includeDirs: [protoDirectory], longs: String, enums: String, defaults: true };
 const stubs = (file) => grpc.loadPackageDefinition(loader.loadSync(`holdfast/v1/${file}.proto`, format)).holdfast.v1;
@@ -115,9 +116,11 @@ const operations = {
   touch: (client, { key, ttlMs }) => client.touch(key, ttlMs),
   renew: (client, { key, ttlMs }) => client.renew(key, ttlMs),
   remove: (client, { key }) => client.remove(key),
-  cache(client, { url, prefix, ...options }) {
-    caches.set(client, { url, cache: client.cache({ prefix: `${prefix}`, ...options }) });
+  cache(client, { url, prefix, adapter, ...given }) {
+    const options = { prefix: `${prefix}`, ...given };
+    caches.set(client, { url, cache: adapter ? keyvCache(client, options) : client.cache(options) });
   },
+  cached_call: cachedCall,
   async get_or_load(client, { keys }) {
     const { url, cache } = caches.get(client);
     const rows = await Promise.all(keys.map((key) => cache.getOrLoad(key, () => loadRow(url + key))));
@@ -197,6 +200,31 @@ const operations = {
   async device_watch(client, { device, ...options }, { id }) {
     for await (const { kind, patch, point } of client.devices.watch(device, options)) {
       print({ id, event: { kind, value: JSON.stringify(patch), point } });
+    }
+  },
+  async device_sync(client, { device, since, value }) {
+    const { kind, patch, point } = await client.devices.sync(device, { since, reported: value && JSON.parse(value) });
+    return { is_full: kind === "FULL", patch: JSON.stringify(patch), point };
+  },
+  async device_list(client, { prefix, ...selection }) {
+    const found = {};
+    for await (const { device, desired } of client.devices.list({ prefix: `${prefix}`, ...selection })) {
+      found[device] = JSON.stringify(desired.values);
+    }
+    return found;
+  },
+  async device_count(client, { prefix, paths, ...selection }) {
+    const { total, groups } = await client.devices.count({ prefix: `${prefix}`, by: paths, ...selection });
+    return { total, groups: groups.map(({ values, count }) => [values, count]) };
+  },
+  async fleet_watch(client, { prefix, since }, { id }) {
+    const shown = ({ device, reported, deleted }) => ({
+      device,
+      reported: JSON.stringify(reported),
+      is_deleted: deleted,
+    });
+    for await (const { changes, point } of client.devices.watchFleet({ prefix: `${prefix}`, since })) {
+      print({ id, event: { changes: changes.map(shown), point } });
     }
   },
   connect_bare(_, { endpoints, serviceConfig }, { client }) {

@@ -6,13 +6,14 @@ import json
 import sys
 from collections import Counter
 
+import contract
 import grpc
 import holdfast
 from holdfast import Compare, Step
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 
-clients = {}
+clients, caches, outage_timeouts = {}, {}, {}
 
 
 def raw(text):
@@ -97,6 +98,21 @@ async def perform_on_device(number, devices, op, given):
     return None
 
 
+async def perform_on_cache(name, op, given):
+    match op:
+        case "cache":
+            caches[name] = contract.row_cache(clients[name], **given, cache_timeout=outage_timeouts[name])
+        case "cached_call":
+            return await contract.cached_call(clients[name], **given)
+        case "get_or_load":
+            return [
+                row and row["version"] for row in await asyncio.gather(*map(caches[name].get, given["keys"]))
+            ]
+        case "invalidate":
+            await (caches[name].invalidate(given["key"]) if given else caches[name].invalidate_all())
+    return None
+
+
 async def perform(number, name, op, given):
     client = clients.get(name)
     if "ttl_ms" in given:  # the SDK's own `ttl_ms` is the field of the proto, where 0 means no expiry
@@ -107,7 +123,7 @@ async def perform(number, name, op, given):
                 given["timeout_s"] = given.pop("timeout_ms") / 1000
             if "near" in given:
                 given["near_cache"] = holdfast.NearCache(prefixes=given.pop("near")["prefixes"])
-            given.pop("outage_timeout_ms", None)
+            outage_timeouts[name] = given.pop("outage_timeout_ms", 300) / 1000
             clients[name] = await holdfast.connect(**given, wait=False)
         case "close":
             await client.aclose()
@@ -129,6 +145,8 @@ async def perform(number, name, op, given):
                 )
         case "burst":
             return await burst(client, **given)
+        case "cache" | "cached_call" | "get_or_load" | "invalidate":
+            return await perform_on_cache(name, op, given)
         case _ if op.startswith("device_"):
             return await perform_on_device(number, client.devices, op, given)
         case "connect_bare":

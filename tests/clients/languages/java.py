@@ -8,6 +8,7 @@ from tests.integration.example_programs import QUICK, ROOT, need, run
 
 PACKAGE = ROOT / "client/java"
 COPY_LIBRARIES = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+OPTIONAL = "-DincludeGroupIds=tools.jackson,com.fasterxml,org.springframework,commons-logging"
 
 
 def maven(home: Path, *words: str) -> None:
@@ -27,10 +28,13 @@ def install(home: Path) -> Installed:
     (home / "First.java").write_text(readme_program(readme, "java"))
     maven(home, "install", "-DskipTests", "-f", str(PACKAGE))
     maven(home, COPY_LIBRARIES)
-    path = ("-cp", f"{home}/target:{home}/target/dependency/*")
-    javac(home, *path, "First.java", *DRIVERS.glob("*.java"))
-    java = ["java", *QUICK, *path]
-    return Installed([*java, "Driver"], [*java, "First"], "SNAPSHOT, key=device/17/mode, value=eco")
+    maven(home, COPY_LIBRARIES, "-f", str(PACKAGE), f"-DoutputDirectory={home}/optional", OPTIONAL)
+    needed = f"{home}/target:{home}/target/dependency/*"
+    with_optional = f"{needed}:{home}/optional/*"
+    javac(home, "-cp", with_optional, "First.java", *DRIVERS.glob("*.java"))
+    java = ["java", *QUICK, "-cp"]
+    output = "SNAPSHOT, key=device/17/mode, value=eco"
+    return Installed([*java, with_optional, "Driver"], [*java, needed, "First"], output)
 
 
 def plant(installed: Installed, home: Path) -> list[str]:

@@ -1,5 +1,6 @@
 """The npm package of client/node."""
 
+import json
 import shutil
 from pathlib import Path
 
@@ -25,10 +26,12 @@ def install(home: Path) -> Installed:
     package = build(ROOT, checkout, "--ignore-scripts")  # `npm pack` compiles it
     (home / "package.json").write_text("{}")
     run(*NPM, "pack", package, cwd=home)
-    run(*NPM, "install", *home.glob("holdfast-client-*.tgz"), cwd=home)
+    keyv = json.loads((package / "package.json").read_text())["devDependencies"]["keyv"]
+    run(*NPM, "install", *home.glob("holdfast-client-*.tgz"), f"keyv@{keyv}", cwd=home)
     (home / "first.mjs").write_text(readme_program(package / "README.md", "js"))
     shutil.rmtree(checkout)  # the project must not need it
-    shutil.copy(DRIVERS / "driver.mjs", home)
+    for source in DRIVERS.glob("*.mjs"):
+        shutil.copy(source, home)
     return Installed(
         ["node", f"{home}/driver.mjs"], ["node", f"{home}/first.mjs"], "SNAPSHOT device/17/mode eco"
     )
