@@ -78,6 +78,7 @@ async def test_one_load_holds_up_others_for_30_s_but_can_still_store(cluster):
         await asyncio.sleep(1)
         assert await fill(cluster, first, renew=True)
         assert (await load(cluster, wait_ms=0)).state == State.STATE_LOAD
+    assert not await fill(cluster, response, give_up=True)
     assert await fill(cluster, first, value=b"slow")
     assert not await fill(cluster, response, value=b"later")
 

@@ -194,8 +194,14 @@ class LoadingService:
         if request.renew:
             return await self._renew(key, ticket, current)
         if value is None:
+            if self._is_guest(ticket) and values.is_loading(current.raw.value, current.raw.ttl_ms):
+                return pb.FillResponse(reason="you have given up, and another caller is still loading")
             return await self._give_up(key, ticket, "you have given up")
         return await self._store(key, ticket, value, ttl_ms)
+
+    def _is_guest(self, ticket: Ticket) -> bool:
+        """Returns whether the ticket is known to share the marker of another caller."""
+        return not ticket.claimed_ms and self._context.feature_level >= BOUNDED_LOADS_LEVEL
 
     async def _renew(self, key: CachedKey, ticket: Ticket, current: Success) -> pb.FillResponse:
         has_time_left = current.origin.stamp_ms < ticket.claimed_ms + values.HOLD_MS
