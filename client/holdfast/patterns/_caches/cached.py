@@ -386,7 +386,7 @@ class Cached(Generic[K, V]):
     def _row_key(self, key: K, field: str) -> bytes:
         if not self._settings.write_behind:
             raise invalid(field, "is for a cache with `write_behind=True`; this one changes no rows")
-        return self._settings.key_of(key)
+        return self._settings.row_key_of(key)
 
     async def write(self, key: K, value: V) -> None:
         """Writes a value to the database by calling `store`, and then invalidates the key.

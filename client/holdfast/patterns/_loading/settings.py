@@ -12,7 +12,8 @@ from holdfast._shared.cached_values import CLAIM_MS, PREFIX_BYTES_MAX, stored_ke
 from holdfast._shared.protocol.argument_types import flag, invalid, real, wrong_type
 from holdfast._shared.protocol.arguments import BOUND_MS_MAX, TTL_MS_MAX, TTL_MS_MIN
 from holdfast._shared.row_json import joined_key
-from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, key_bytes, name_of
+from holdfast.keys import KEY_BYTES_MAX
+from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, key_bytes, name_of
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S
 
 Ttl = Seconds | None | Callable[[Any], Seconds | None]
@@ -124,18 +125,25 @@ class Settings:
                 raise wrong_type(field, "a function", function)
 
     def key_of(self, key: object) -> bytes:
-        """Returns the full key in the cluster.
-
-        Only write-behind rows have tuple keys. Elsewhere, `invalidate((1, 2))` is a mistaken attempt to pass
-        two keys. Their keys are never shortened either, because the job reads a row's key from them.
-        """
-        if self.write_behind:
-            if isinstance(key, tuple) and len(key) > 1:
-                key = joined_key([full_key(b"", part, "a part of the key") for part in key])
-            return full_key(self.prefix, key)
-        stored = stored_key(self.prefix + key_bytes(key))
+        """Returns the full key in the cluster."""
+        stored = stored_key(self._whole_key(key))
         if not stored.startswith(self.prefix):
             raise invalid(
                 "prefix", f"may have {PREFIX_BYTES_MAX} bytes before a long key, not {len(self.prefix)}"
             )
         return stored
+
+    def row_key_of(self, key: object) -> bytes:
+        """Returns the key of a write-behind write, in full, because the job finds the row by it."""
+        if len(whole := self._whole_key(key)) > KEY_BYTES_MAX:
+            raise invalid("key", f"may have {KEY_BYTES_MAX} bytes with its prefix, not {len(whole)}")
+        return whole
+
+    def _whole_key(self, key: object) -> bytes:
+        """Only write-behind rows have tuple keys.
+
+        Elsewhere, `invalidate((1, 2))` is a mistaken attempt to pass two keys.
+        """
+        if isinstance(key, tuple) and len(key) > 1 and self.write_behind:
+            key = joined_key([key_bytes(part, "a part of the key") for part in key])
+        return self.prefix + key_bytes(key)

@@ -15,6 +15,8 @@ import contextlib
 import json
 from typing import Any, Final
 
+import msgspec
+
 from holdfast._shared.cached_values import RESERVED, ROW
 from holdfast._shared.row_json import AS_TEXT, split_zone
 from holdfast.patterns._values import rows, typed
@@ -42,7 +44,7 @@ class DefaultSerializer:
     def __init__(self, returned: ReturnType, *, may_use_typed: bool) -> None:
         self._read = typed.reader(returned)
         self._convert = typed.converter(returned)
-        self._is_json = returned.is_json
+        self._returned, self._is_json = returned, returned.is_json
         self._tries_typed = may_use_typed and not returned.is_json and typed.is_passive(returned)
         self._typed_mark = b"%b%b:" % (TYPED, digest(map(label_of, returned.classes)).encode())
         self._tagged = Tagged(KnownClasses(returned))
@@ -100,15 +102,22 @@ class DefaultSerializer:
         if data.startswith(self._typed_mark) and self._tries_typed:
             return self._read(data[len(self._typed_mark) :])
         if data.startswith(TAGGED):
-            return self._tagged.loads(data[len(TAGGED) :])
+            return self._complete(self._tagged.loads(data[len(TAGGED) :]))
         if data.startswith(ROW):
-            return self._convert(self._tagged.loads(data[len(ROW) :]))
-        return json.loads(data) if split_zone(data)[0].endswith(AS_IT_IS) else self._read(data)
+            return self._complete(self._convert(self._tagged.loads(data[len(ROW) :])))
+        return (
+            self._complete(json.loads(data)) if split_zone(data)[0].endswith(AS_IT_IS) else self._read(data)
+        )
+
+    def _complete(self, value: Any) -> Any:
+        if self._returned.lacks_key(value):
+            raise ValueError("it lacks a key that its TypedDict requires")
+        return value
 
     def _can_read(self, data: bytes) -> bool:
         try:
             self._read(data)
-        except ValueError:
+        except (ValueError, msgspec.MsgspecError):
             return False
         return True
 

@@ -13,7 +13,7 @@ import types
 import typing
 import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Annotated, Any, Final, ForwardRef, Literal, get_args, get_origin
+from typing import Annotated, Any, Final, ForwardRef, Literal, NotRequired, Required, get_args, get_origin
 
 from holdfast.patterns._values.classes import annotations_of, declared_fields
 
@@ -47,10 +47,33 @@ class ReturnType:
         self.names: set[str] = set()
         self.is_json = True
         self._seen: dict[int, Any] = {}
+        self._typed_dicts: dict[Any, dict[str, Any]] = {}
         self.annotation = _awaited(self._resolved(annotation, namespace))
         if is_batch:
             self.annotation = _value_type(self.annotation)
         self._visit(self.annotation)
+
+    def lacks_key(self, value: Any) -> bool:
+        """Returns whether a dict in the value lacks a key that its `TypedDict` requires."""
+        return bool(self._typed_dicts) and self._lacks_key(self.annotation, value)
+
+    def _lacks_key(self, annotation: Any, value: Any) -> bool:
+        origin, inner = get_origin(annotation), get_args(annotation)
+        if origin in (Annotated, Required, NotRequired):
+            return self._lacks_key(inner[0], value)
+        if origin in _UNIONS:
+            return all(self._lacks_key(each, value) for each in inner if each is not types.NoneType)
+        if isinstance(value, list | tuple) and (len(inner) == 1 or inner[1:] == (...,)):
+            return any(self._lacks_key(inner[0], item) for item in value)
+        if not isinstance(value, dict):
+            return False
+        if _is_mapping(annotation):
+            return any(self._lacks_key(inner[1], item) for item in value.values())
+        kind = origin or annotation
+        return any(
+            self._lacks_key(field, value[name]) if name in value else _is_required(kind, name, field)
+            for name, field in self._typed_dicts.get(kind, {}).items()
+        )
 
     def _resolved(self, annotation: Any, namespace: dict[str, Any]) -> Any:
         holder = types.SimpleNamespace(__annotations__={"it": annotation})
@@ -86,11 +109,21 @@ class ReturnType:
         if kind in _JSON_TYPES or kind.__module__ == "collections.abc":
             self.is_json &= not issubclass(kind, collections.abc.Set)
             return ()
-        if not hasattr(kind, "__required_keys__"):  # a TypedDict is a dict
+        fields = [
+            (name, self._resolved(each, _globals_of(owner))) for owner, name, each in declared_fields(kind)
+        ]
+        if hasattr(kind, "__required_keys__"):  # a TypedDict is a dict
+            self._typed_dicts[kind] = dict(fields)
+        else:
             self.is_json = False
             self.classes.add(kind)
-        fields = [self._resolved(each, _globals_of(owner)) for owner, _, each in declared_fields(kind)]
-        return *fields, *getattr(kind, "__pydantic_generic_metadata__", {}).get("args", ())
+        arguments = getattr(kind, "__pydantic_generic_metadata__", {}).get("args", ())
+        return *(each for _, each in fields), *arguments
+
+
+def _is_required(kind: Any, name: str, field: Any) -> bool:
+    """With postponed annotations, `__required_keys__` also has the keys that are `NotRequired`."""
+    return name in kind.__required_keys__ and field is not Any and get_origin(field) is not NotRequired
 
 
 def annotation_of(function: Callable[..., Any] | None) -> tuple[Any, dict[str, Any]]:

@@ -16,7 +16,7 @@ from collections.abc import Awaitable
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -425,3 +425,20 @@ def test_stored_text_is_not_taken_for_base64():
     codec = Codec(bytes, None)
     assert [codec.decode(b'"abcd"'), codec.decode(b'{"a":1}')] == ["abcd", {"a": 1}]
     assert codec.decode(codec.encode(b"\xff", b"key").data) == b"\xff"
+
+
+class Before(TypedDict):
+    id: int
+    note: NotRequired[str]
+
+
+class After(Before):
+    email: str
+
+
+@pytest.mark.parametrize("row", [{"id": 1}, {"id": 1, "more": 2}, {"id": None}, {"id": Decimal(1)}], ids=str)
+def test_a_dict_without_a_new_required_key_is_a_miss_in_every_stored_form(row):
+    data = Codec(list[Before] | None, None).encode([row], b"k").data
+    assert Codec(list[Before], None).decode(data) == [row]
+    with pytest.raises((ValueError, msgspec.MsgspecError)):
+        Codec(list[After] | None, None).decode(data)
