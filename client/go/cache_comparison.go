@@ -4,10 +4,13 @@ import (
 	"encoding"
 	"encoding/json"
 	"reflect"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 )
+
+var timeType = reflect.TypeFor[time.Time]()
 
 // comparison finds out whether a value has survived its encoding. Unlike reflect.DeepEqual, it says where they differ,
 // and does not mind how a time or a library's number is represented.
@@ -82,24 +85,58 @@ func compareKnownType(a, b reflect.Value) (isSame, isKnown bool) {
 		return false, false
 	}
 	switch kind := a.Type(); {
-	case kind == reflect.TypeFor[time.Time]():
-		return isSameTime(a.Interface().(time.Time), b.Interface().(time.Time)), true
-	case kind.Kind() == reflect.Pointer && kind.Implements(reflect.TypeFor[proto.Message]()):
+	case kind.ConvertibleTo(timeType):
+		return isSameTime(a.Convert(timeType).Interface().(time.Time), b.Convert(timeType).Interface().(time.Time)), true
+	case isMessage(a):
 		return proto.Equal(a.Interface().(proto.Message), b.Interface().(proto.Message)), true
 	case kind == reflect.TypeFor[json.RawMessage](): // encoding/json removes its white space, and turns nil into null.
 		return a.IsNil() == b.IsNil() && isSameJSON(a, b), true
 	case isOpaque(kind):
-		return isSameJSON(a, b), true
+		return isSameJSON(a, b) && isSameAmount(pointerToCopy(a), pointerToCopy(b)), true
 	}
 	return false, false
 }
 
-// isSameTime accepts an offset in place of a zone only if that offset never changes again.
+// isMessage excludes a struct that only embeds a message.
+func isMessage(value reflect.Value) bool {
+	if value.Kind() != reflect.Pointer || value.IsNil() {
+		return false
+	}
+	_, hasMethods := value.Interface().(proto.Message)
+	return hasMethods && !hasEmbeddedField(value.Type().Elem())
+}
+
+func hasEmbeddedField(kind reflect.Type) bool {
+	return kind.Kind() == reflect.Struct && slices.ContainsFunc(slices.Collect(kind.Fields()), func(field reflect.StructField) bool {
+		return field.Anonymous
+	})
+}
+
+// isSameAmount asks the method Cmp, if the type has one as big.Float does.
+func isSameAmount(a, b reflect.Value) bool {
+	method := a.MethodByName("Cmp")
+	for _, other := range []reflect.Value{b, b.Elem()} {
+		if method.IsValid() && method.Type() == reflect.FuncOf([]reflect.Type{other.Type()}, []reflect.Type{reflect.TypeFor[int]()}, false) {
+			return method.Call([]reflect.Value{other})[0].Int() == 0
+		}
+	}
+	return true
+}
+
+// pointerToCopy returns something that has all methods of the type.
+func pointerToCopy(value reflect.Value) reflect.Value {
+	pointer := reflect.New(value.Type())
+	pointer.Elem().Set(value)
+	return pointer
+}
+
+// isSameTime ignores the monotonic clock, and accepts another zone that behaves the same from then on.
 func isSameTime(a, b time.Time) bool {
-	_, offset := a.Zone()
-	_, otherOffset := b.Zone()
+	name, offset := a.Zone()
+	otherName, otherOffset := b.Zone()
 	_, changesAt := a.ZoneBounds()
-	return a.Equal(b) && offset == otherOffset && (changesAt.IsZero() || a.Location() == b.Location())
+	_, otherChangesAt := b.ZoneBounds()
+	return a.Equal(b) && offset == otherOffset && (name == "" || name == otherName) && changesAt.Equal(otherChangesAt)
 }
 
 // isOpaque reports whether a struct shows its contents only by encoding them, as big.Int and netip.Addr do.
@@ -119,9 +156,7 @@ func isOpaque(kind reflect.Type) bool {
 
 func isSameJSON(a, b reflect.Value) bool {
 	encode := func(value reflect.Value) string {
-		addressable := reflect.New(value.Type())
-		addressable.Elem().Set(value)
-		data, _ := json.Marshal(addressable.Interface())
+		data, _ := json.Marshal(pointerToCopy(value).Interface())
 		return string(data)
 	}
 	return encode(a) == encode(b)

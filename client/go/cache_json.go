@@ -53,18 +53,33 @@ func findLack(wanted, stored any) (path string, isLacking bool) {
 		if !isArray || len(items) != len(wanted) {
 			return "", true
 		}
-		for i, item := range wanted {
-			if path, isLacking = findLack(item, items[i]); isLacking {
-				return "[]" + path, true
-			}
-		}
-		return "", false
+		return findLackInItems(wanted, items)
 	case json.Number:
 		if number, isNumber := stored.(json.Number); isNumber {
 			return "", !isSameNumber(wanted, number)
 		}
 	}
 	return "", wanted != nil && stored == nil
+}
+
+// findLackInItems allows for a set, which may write its items in another order each time.
+func findLackInItems(wanted, stored []any) (path string, isLacking bool) {
+	var texts map[string]bool
+	for i, item := range wanted {
+		if path, isLacking = findLack(item, stored[i]); !isLacking {
+			continue
+		}
+		if texts == nil {
+			texts = map[string]bool{}
+			for _, other := range stored {
+				texts[fmt.Sprintf("%#v", other)] = true
+			}
+		}
+		if !texts[fmt.Sprintf("%#v", item)] {
+			return "[]" + path, true
+		}
+	}
+	return "", false
 }
 
 // findField ignores case if it must, as encoding/json does.

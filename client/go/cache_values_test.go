@@ -2,13 +2,32 @@ package holdfast
 
 import (
 	"encoding/json"
+	"maps"
 	"math/big"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 	_ "time/tzdata"
+
+	pb "holdfast.invalid/holdfast/holdfastv1"
 )
+
+// numberSet writes its items in a random order.
+type numberSet map[int]bool
+
+func (s numberSet) MarshalJSON() ([]byte, error) { return json.Marshal(slices.Collect(maps.Keys(s))) }
+
+func (s *numberSet) UnmarshalJSON(data []byte) error {
+	var numbers []int
+	err := json.Unmarshal(data, &numbers)
+	*s = numberSet{}
+	for _, number := range numbers {
+		(*s)[number] = true
+	}
+	return err
+}
 
 func isCacheable[V any](value V) bool {
 	config := CacheConfig{Marshal: json.Marshal, Unmarshal: unmarshalWhole}
@@ -27,9 +46,11 @@ func TestOnlyAValueThatSurvivesJSONIsCached(t *testing.T) {
 	loop.Next = loop
 	for name, isCached := range map[string]bool{
 		"the present time": isCacheable(time.Now()),
-		"a fixed zone":     isCacheable(time.Now().In(time.FixedZone("", 3600))),
+		"a fixed zone":     isCacheable(time.Now().In(time.FixedZone("", 4500))),
 		"a big integer":    isCacheable(new(big.Int).Lsh(big.NewInt(1), 100)),
 		"an address":       isCacheable(map[int]netip.Addr{1: netip.MustParseAddr("10.0.0.1")}),
+		"a message":        isCacheable(&pb.Token{ClusterId: "c"}),
+		"a set":            isCacheable(numberSet{1: true, 2: true, 3: true, 4: true, 5: true, 6: true, 7: true, 8: true, 9: true}),
 		"raw JSON":         isCacheable(json.RawMessage(`{"a": [1, 2]}`)),
 		"unused fields":    isCacheable(&row{Next: &row{}}),
 		"a nil pointer":    isCacheable[*row](nil),
@@ -43,7 +64,12 @@ func TestOnlyAValueThatSurvivesJSONIsCached(t *testing.T) {
 		"an integer in an any": isCacheable(map[string]any{"n": 1}),
 		"text that is damaged": isCacheable("\xff"),
 		"summer time":          isCacheable(time.Now().In(must(time.LoadLocation("Australia/Lord_Howe")))),
-		"a cycle":              isCacheable(loop),
+		"a rounded float":      isCacheable(big.NewFloat(0.1)),
+		"a field beside a message": isCacheable(&struct {
+			*pb.Key
+			owner string
+		}{&pb.Key{}, "ada"}),
+		"a cycle": isCacheable(loop),
 	} {
 		equal(t, name+" is cached", isCached, false)
 	}

@@ -20,9 +20,11 @@ const (
 	maxHiddenMarkers = 10_000
 )
 
-func isMarker(value []byte) bool {
-	return string(value) == loadingMarker || string(value) == unclaimedMarker || string(value) == absentMarker
+func awaitsValue(value []byte) bool {
+	return string(value) == loadingMarker || string(value) == unclaimedMarker
 }
+
+func isMarker(value []byte) bool { return awaitsValue(value) || string(value) == absentMarker }
 
 func isReserved(value []byte) bool { return bytes.HasPrefix(value, []byte(reservedPrefix)) }
 

@@ -171,7 +171,7 @@ func (n *nearCache) fetch(ctx context.Context, key nearKey, level Level) (*call,
 
 // keep needs the lock.
 func (n *nearCache) keep(key nearKey, result *pb.Result, readAt time.Time, proof *proof) {
-	if string(result.Value) == loadingMarker {
+	if awaitsValue(result.Value) {
 		n.entries.Invalidate(key)
 		return
 	}
