@@ -46,7 +46,7 @@ test("what JSON lacks comes back, and stays plain JSON for other languages", () 
   const value = [new Date(0), -(2n ** 63n), Buffer.of(1), undefined, bare({}), bare({ a: -0 }), 2 ** 60, "\n\r\r\n1"];
   const text = exact.stringify(value);
   assert.deepStrictEqual(exact.parse(text), value);
-  assert.deepEqual(JSON.parse(text).slice(0, 4), ["1970-01-01T00:00:00.000Z", -(2 ** 63), "AQ==", null]);
+  assert.deepEqual(JSON.parse(text).slice(0, 4), ["1970-01-01T00:00:00.000Z", -(2 ** 63), ":base64:AQ==", null]);
   assert.deepStrictEqual(
     exact.parse(exact.stringify(JSON.parse('{"__proto__": 1e300}'))),
     JSON.parse('{"__proto__": 1e300}'),

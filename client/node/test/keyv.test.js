@@ -28,7 +28,7 @@ for (const [keyv, prefix] of [
     const row = [":)", ":base64:", Buffer.from("b"), null];
     const [, { key, put }] = await Promise.all([manager.set("1", row), answer({ revision: 1 })]);
     assert.deepEqual([`${key}`, put.cached, put.ttlMs], [`${prefix}1`, true, 60_000]);
-    assert.equal(`${put.value}`.trimEnd(), '[":)","::base64:",":base64:Yg==",null]');
+    assert.equal(JSON.stringify(JSON.parse(put.value)), '[":)",":base64:",":base64:Yg==",null]');
     for (const read of [() => manager.get("1"), () => store.wrap(1, assert.fail)]) {
       const [found, get] = await Promise.all([read(), answer({ revision: 1, value: put.value })]);
       assert.deepEqual([found, get.key], [row, key]);
@@ -114,4 +114,26 @@ test("under write-behind, a miss is reported only if the row is current", async 
   const { node, store, answer } = await startStore(context, { writeBehind: true });
   node.calls.serve(({ respond }) => respond(refusedStatus("READ_ONLY")));
   await Promise.all([assert.rejects(store.get("1"), { reason: "READ_ONLY" }), answer({})]);
+});
+
+test("under Keyv 6, a second namespace cannot take the store over", async (context) => {
+  const { store } = await startStore(context, { keyv: { namespace: "tokens" } });
+  void [store.capabilities, store.capabilities];
+  assert.throws(() => Object.assign(store, { namespace: "nonces" }), { field: "namespace" });
+});
+
+test("what another serializer has written comes back as it is", async (context) => {
+  const { store, answer } = await startStore(context);
+  for (const text of ['{"value":9223372036854775807}', '{"value":":)"}', "compressed"]) {
+    const [, { put }] = await Promise.all([store.set("keyv:1", text), answer({ revision: 1 })]);
+    const [found] = await Promise.all([store.get("keyv:1"), answer({ revision: 1, value: put.value })]);
+    assert.equal(found, text);
+  }
+});
+
+test("without Keyv's prefix, a key that begins with the namespace is another key", async (context) => {
+  const { manager, answer } = await startStore(context, { keyv: { namespace: "user", useKeyPrefix: false } });
+  const [, { put }] = await Promise.all([manager.set("17", "A"), answer({ revision: 1 })]);
+  const [found] = await Promise.all([manager.get("user:17"), answer({ revision: 1, value: put.value })]);
+  assert.equal(found, undefined);
 });

@@ -5,10 +5,14 @@ import { isDate } from "node:util/types";
 
 const MARK = "\n\r\r";
 /** The number of spaces after MARK. A newline follows them. */
-const KINDS = { date: 0, bigint: 1, buffer: 2, undefined: 3, bareObject: 4 };
-const TOKEN = /(?:\n\r\r( *)\n)?("[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*|null|\{\}?)/g;
+const KINDS = { date: 0, bigint: 1, buffer: 2, undefined: 3, bareObject: 4, text: 5 };
+/** Keyv writes a Buffer like this, and release 0.6.0 has stored it without a mark. */
+export const BUFFER_TAG = ":base64:";
+const TAGGED = /^:+(base64|bigint):/;
+const TOKEN = /(?:\n\r\r( *)\n)?("[^"\\]*(?:\\.[^"\\]*)*"?|-?\d[\d.eE+-]*|null|\{\}?)/g;
 /** A shorter number is always exact. */
 const LONG_NUMBER = /[\d.]{16}/;
+const NEEDS_CARE = /\n\r\r|[\d.]{16}|":+(base64|bigint):/;
 /** Stands for a marked part during `JSON.parse`. No stored text can know it. */
 const STAND_IN = randomUUID();
 
@@ -21,11 +25,12 @@ export class InexactError extends TypeError {}
 /** Throws InexactError, or RangeError if the value contains itself. `convert` may replace each part. */
 export function stringify(value: unknown, convert = asItIs, path = "value"): string {
   const part = convert(value);
+  if (typeof part === "string" && TAGGED.test(part)) return marked("text", JSON.stringify(part));
   if (typeof part === "string" || typeof part === "boolean" || part === null) return JSON.stringify(part);
   if (typeof part === "number" && Number.isFinite(part)) return numberText(part);
   if (typeof part === "bigint") return marked("bigint", `${part}`);
   if (part === undefined) return marked("undefined", "null");
-  if (Buffer.isBuffer(part)) return marked("buffer", `"${part.toString("base64")}"`);
+  if (Buffer.isBuffer(part)) return marked("buffer", `"${BUFFER_TAG}${part.toString("base64")}"`);
 
   // Classes are known by name, because test runners load a program in a realm of its own.
   const prototype = typeof part === "object" ? Object.getPrototypeOf(part) : undefined;
@@ -40,26 +45,24 @@ export function stringify(value: unknown, convert = asItIs, path = "value"): str
   }
   if ((className === "Object" || prototype === null) && !hiddenCount) {
     const fields = Object.entries(part as object).map(
-      ([name, field]) => `${JSON.stringify(name)}:${stringify(field, convert, `${path}.${name}`)}`,
+      ([name, field]) => `${stringify(name)}:${stringify(field, convert, `${path}.${name}`)}`,
     );
     return prototype ? `{${fields.join()}}` : marked("bareObject", `{${fields.join()}}`);
   }
   throw new InexactError(`${path}, of type ${className ?? typeof part}, would not survive JSON`);
 }
 
-/** Throws if the text is not JSON, or has a number that JavaScript would round. `convert` may replace each string. */
-export function parse(text: string, convert?: Convert): unknown {
-  if (!convert && !text.includes(MARK) && !LONG_NUMBER.test(text)) return JSON.parse(text);
+/** Throws if the text is not JSON, or has a number that JavaScript would round. */
+export function parse(text: string): unknown {
+  if (!NEEDS_CARE.test(text)) return JSON.parse(text);
   const parts: unknown[] = [];
   const plain = text.replace(TOKEN, (_, spaces: string | undefined, token: string) => {
-    if (spaces === undefined) return checkNumber(token);
+    if (spaces === undefined) return checked(token);
     if (spaces.length === KINDS.bareObject) return `{"${STAND_IN}":0${token === "{}" ? "}" : ","}`;
     return `"${STAND_IN}${parts.push(unmarked(spaces.length, token)) - 1}"`;
   });
   const restore = (part: unknown): unknown => {
-    if (typeof part === "string") {
-      return part.startsWith(STAND_IN) ? parts[Number(part.slice(STAND_IN.length))] : (convert ?? asItIs)(part);
-    }
+    if (typeof part === "string" && part.startsWith(STAND_IN)) return parts[Number(part.slice(STAND_IN.length))];
     if (typeof part !== "object" || part === null) return part;
     const fields = part as Record<string, unknown>;
     if (STAND_IN in fields) delete Object.setPrototypeOf(fields, null)[STAND_IN];
@@ -76,7 +79,8 @@ function marked(kind: keyof typeof KINDS, json: string): string {
 function unmarked(kind: number, token: string): unknown {
   if (kind === KINDS.date) return new Date(JSON.parse(token));
   if (kind === KINDS.bigint) return BigInt(token);
-  if (kind === KINDS.buffer) return Buffer.from(JSON.parse(token), "base64");
+  if (kind === KINDS.buffer) return Buffer.from(JSON.parse(token).slice(BUFFER_TAG.length), "base64");
+  if (kind === KINDS.text) return JSON.parse(token);
   if (kind === KINDS.undefined) return undefined;
   throw new InexactError("it has the mark of a later release");
 }
@@ -87,7 +91,9 @@ function numberText(number: number): string {
   return Number.isInteger(number) && !Number.isSafeInteger(number) ? number.toExponential() : `${number}`;
 }
 
-function checkNumber(token: string): string {
+/** Checks a token that has no mark. */
+function checked(token: string): string {
+  if (TAGGED.test(token.slice(1))) throw new InexactError("it has a string that may stand for a Buffer or a bigint");
   if (token.startsWith('"') || !LONG_NUMBER.test(token)) return token;
   const number = Number(token);
   const isExact = /[.eE]/.test(token) ? digitsOf(token) === digitsOf(`${number}`) : Number.isSafeInteger(number);

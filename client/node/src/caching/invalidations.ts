@@ -50,15 +50,15 @@ export class Invalidations {
   }
 
   /** Returns whether anything was deleted. Throws InvalidationPendingError if it will be retried. */
-  async send(what: Invalidation): Promise<boolean> {
+  send(what: Invalidation): Promise<boolean> {
+    return this.track(this.attempt(what));
+  }
+
+  /** Makes `drain` wait for work that removes old values. */
+  async track<Value>(work: Promise<Value>): Promise<Value> {
     this.firstAttempts++;
     try {
-      return await (what.key ? this.deleteKey(what.key, false) : this.deleteAll(what.prefix, false));
-    } catch (caught) {
-      const error = caught as HoldfastError;
-      if (MISTAKES.has(error.reason) || this.cluster.isClosed) throw error;
-      this.add(what);
-      throw new InvalidationPendingError(error);
+      return await work;
     } finally {
       this.firstAttempts--;
     }
@@ -96,6 +96,17 @@ export class Invalidations {
     this.prefixes.pending.clear();
     this.releaseProcess();
   };
+
+  private async attempt(what: Invalidation): Promise<boolean> {
+    try {
+      return await (what.key ? this.deleteKey(what.key, false) : this.deleteAll(what.prefix, false));
+    } catch (caught) {
+      const error = caught as HoldfastError;
+      if (MISTAKES.has(error.reason) || this.cluster.isClosed) throw error;
+      this.add(what);
+      throw new InvalidationPendingError(error);
+    }
+  }
 
   private releaseProcess(): void {
     clearTimeout(this.exitDelay);

@@ -10,6 +10,7 @@ import { mayPass } from "../pipeline/attempts";
 import { clearInterval, setInterval } from "../timers";
 import { LEVEL_NUMBERS } from "../wire/frames";
 import { NO_BYTES } from "../wire/protobuf";
+import { InexactError } from "./exact-json";
 import { AWAITED_LOADS_MAX, LOAD_WAIT_MS_MAX, type Loaded, type Row, Uncached } from "./flights";
 import { enclose, enclosingLoads } from "./nesting";
 import type { Lookup, Scope, Wanted } from "./scope";
@@ -99,7 +100,8 @@ export class Loading {
       return true;
     } catch (error) {
       // The message of JSON.parse would quote the value.
-      this.scope.warn(`a value cannot be decoded (${(error as Error)?.name}), so it is loaded again`);
+      const why = error instanceof InexactError ? error.message : (error as Error)?.name;
+      this.scope.warn(`a value cannot be decoded (${why}), so it is loaded again`);
       return false;
     }
   }

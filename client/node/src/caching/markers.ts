@@ -3,13 +3,17 @@ import type { Binary } from "../wire/protobuf";
 
 const RESERVED = "\0holdfast:";
 const ESCAPED = Buffer.from(`${RESERVED}value:`);
-export const LOADING = Buffer.from(`${RESERVED}loading`);
+const LOADING = Buffer.from(`${RESERVED}loading`);
 const UNCLAIMED = Buffer.from(`${RESERVED}unclaimed`);
 export const ABSENT = Buffer.from(`${RESERVED}absent`);
 const HIDDEN_MAX = 10_000;
 
+export function awaitsValue(value: Buffer | undefined): boolean {
+  return value?.[0] === 0 && (value.equals(LOADING) || value.equals(UNCLAIMED));
+}
+
 export function isMarker(value: Buffer | undefined): boolean {
-  return value?.[0] === 0 && (value.equals(LOADING) || value.equals(UNCLAIMED) || value.equals(ABSENT));
+  return value?.[0] === 0 && (awaitsValue(value) || value.equals(ABSENT));
 }
 
 export function isReserved(value: Buffer): boolean {

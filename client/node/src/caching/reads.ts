@@ -81,7 +81,8 @@ export class Reads {
     if (enclosingLoads().some(({ cluster, key }) => cluster === scope.cluster && key === lookup.key)) {
       check.invalid("loader", `of "${toBuffer(lookup.key)}" asks for its own key: let it read the database`);
     }
-    const { outcome } = await this.flights.share(lookup, () => new Loading(scope, this.slots, lookup, wanted).run());
+    const load = () => new Loading(scope, this.slots, lookup, wanted).run();
+    const { outcome } = await (wanted.isAlias ? load() : this.flights.share(lookup, load));
     if (outcome.status === "rejected") throw outcome.reason;
     const row = outcome.value;
     return row instanceof Uncached ? row.value : row && scope.decode(wanted.codec, row);

@@ -55,6 +55,8 @@ export interface Wanted {
   readonly ttlMs?: number;
   /** What stands for a missing row, if the usual marker could be that of another caller's key. */
   readonly absent?: Buffer;
+  /** Another key of this cache is stored in the same place, so no load may be shared. */
+  readonly isAlias?: boolean;
 }
 
 export class Scope {
@@ -125,7 +127,7 @@ export class Scope {
       if (!this.hasWarnedOfValue) {
         // The message of another error could quote the value.
         const why = error instanceof exact.InexactError ? error.message : `its codec throws ${(error as Error)?.name}`;
-        const remedy = "return plain objects, arrays, dates, buffers and bigints, or pass a codec";
+        const remedy = "return plain objects, arrays, dates, buffers and bigints, or give client.cache a codec";
         this.cluster.settings.log("warn", `in the cache "${this.label}", a value is not cached (${why}): ${remedy}`);
       }
       this.hasWarnedOfValue = true;

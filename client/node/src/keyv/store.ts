@@ -6,11 +6,15 @@ import type { Holdfast } from "../client";
 import { InvalidationPendingError } from "../errors";
 import type { CacheKey, CacheOptions, Loader } from "../types";
 import type { Binary } from "../wire/protobuf";
-import { belongsTo, codecOf, fromEnvelope, ownerMark, toEnvelope } from "./values";
+import { belongsTo, codecOf, fromEnvelope, type Owners, ownerMark, toEnvelope } from "./values";
 
 /** Keyv 5 has this namespace by default, and NestJS and Keyv 6 have none. All of them get the same keys. */
 const DEFAULT_NAMESPACE = "keyv";
 const TTL_MS_MIN = 10;
+const TTL_MS_MAX = 315_360_000_000;
+/** They follow the namespace in the names of owners: see `#placeOf`. */
+const ALIAS = "\0alias";
+const BARE = "\0bare";
 
 /** `ttlMs` applies to values that are given no TTL of their own. */
 export type KeyvHoldfastOptions = Omit<CacheOptions, "codec">;
@@ -18,10 +22,11 @@ export type KeyvHoldfastOptions = Omit<CacheOptions, "codec">;
 /** Where a key of Keyv is stored. */
 interface Place {
   readonly key: Binary;
-  /** It follows the value, and is empty if no other namespace can have this key. */
-  readonly mark: string;
+  readonly owners: Owners;
   /** Whether it has a colon that could be that of a namespace. */
   readonly isAmbiguous: boolean;
+  /** Whether Keyv 5 takes it for another key. */
+  readonly isAlias: boolean;
 }
 
 /**
@@ -29,12 +34,14 @@ interface Place {
  * cache-manager, can store a row that was invalidated in between. Each Keyv needs a store of its own.
  */
 export class KeyvHoldfast extends EventEmitter {
-  /** Keyv sets it. It follows the prefix in each key. */
-  namespace: string | undefined = undefined;
   /** Keyv 5 reads these. */
   readonly opts = { dialect: "holdfast", url: "" };
   readonly #parts: CacheParts;
-  #isInKeyv6 = false;
+  #namespace: string | undefined;
+  /** How many instances of Keyv 6 have taken this store. */
+  #keyv6Count = 0;
+  /** Whether Keyv 5 has passed a key without its namespace, as it does with `useKeyPrefix: false`. */
+  #getsBareKeys = false;
 
   constructor(client: Holdfast, options: KeyvHoldfastOptions) {
     super();
@@ -45,26 +52,38 @@ export class KeyvHoldfast extends EventEmitter {
 
   /** Only Keyv 6 asks for these, and nothing else tells a store which version it serves. */
   get capabilities(): undefined {
-    this.#isInKeyv6 = true;
+    this.#keyv6Count++;
     return undefined;
+  }
+
+  /** Keyv sets it. It follows the prefix in each key. */
+  get namespace(): string | undefined {
+    return this.#namespace;
+  }
+
+  set namespace(name: string | undefined) {
+    if (this.#keyv6Count > 1 && name !== this.#namespace) {
+      check.invalid("namespace", "would change for another Keyv too: give each Keyv a store of its own");
+    }
+    this.#namespace = name;
   }
 
   /** `Cache.getOrLoad` on the keys of this store, so a `del`, `set` or `clear` always wins over a running load. */
   async wrap<Value>(key: CacheKey, loader: Loader<Value>, ttlMs?: number): Promise<Value | undefined> {
     check.callable(loader, "loader");
     const place = this.#placeOf(key, true);
-    const expiresTooSoon = ttlMs && ttlMs > 0 && ttlMs < TTL_MS_MIN;
+    const expiresTooSoon = ttlMs && ttlMs < TTL_MS_MIN;
     if (expiresTooSoon && !this.#parts.scope.hasWriteBehind(place.key)) return (await loader()) ?? undefined;
-    const codec = codecOf(place.mark);
+    const codec = codecOf(place.owners);
     const absent = place.isAmbiguous ? Buffer.from(codec.encode(undefined)) : undefined;
-    const wanted = { loader, codec, absent, ttlMs: ttlMs ? this.#ttlOf(ttlMs) : undefined };
+    const wanted = { loader, codec, absent, isAlias: place.isAlias, ttlMs: ttlMs ? this.#ttlOf(ttlMs) : undefined };
     return (await this.#parts.reads.getOrLoad(place.key, wanted)) as Value | undefined;
   }
 
   async get(key: string): Promise<string | undefined> {
     return this.#logged(() => {
       const place = this.#placeOf(key);
-      return this.#parts.reads.get(place.key, (data, ttlMs) => toEnvelope(data, ttlMs, place.mark));
+      return this.#parts.reads.get(place.key, (data, ttlMs) => toEnvelope(data, ttlMs, place.owners, this.#isInKeyv6));
     });
   }
 
@@ -73,12 +92,12 @@ export class KeyvHoldfast extends EventEmitter {
     const store = () => {
       const place = this.#placeOf(key);
       return this.#parts.writes.setCopy(place.key, () => {
-        const json = fromEnvelope(envelope, place.mark);
+        const json = fromEnvelope(check.anyText(envelope, "value"), place.owners, this.#isInKeyv6);
         const expiresTooSoon = ttlMs && ttlMs < TTL_MS_MIN;
         return json === undefined || expiresTooSoon ? undefined : { json, ttlMs: this.#ttlOf(ttlMs) };
       });
     };
-    return (await this.#logged(store)) ?? false;
+    return (await this.#logged(() => this.#unconfirmed(store()))) ?? false;
   }
 
   /** Returns false if the key did not exist, or if its invalidation is pending. It never deletes a row. */
@@ -88,9 +107,9 @@ export class KeyvHoldfast extends EventEmitter {
 
   /** Invalidates the keys with the store's prefix and Keyv's namespace. In an outage, it may also hit other namespaces. */
   async clear(): Promise<void> {
-    const marks = [this.#owner, `${this.#owner}\0`].map(ownerMark);
-    const isOwn = (data: Buffer) => marks.some((mark) => belongsTo(data, mark));
-    await this.#logged(() => this.#parts.writes.invalidateSome(this.#placeOf("").key, isOwn));
+    const owners = ["", ALIAS, BARE].map((kind) => ownerMark(this.#owner + kind));
+    const isOwn = (data: Buffer) => belongsTo(data, owners);
+    await this.#logged(() => this.#unconfirmed(this.#parts.writes.invalidateSome(this.#placeOf("", true).key, isOwn)));
   }
 
   /** Without this, Keyv 6 would list no keys and report no error. */
@@ -123,32 +142,44 @@ export class KeyvHoldfast extends EventEmitter {
     return this.#isInKeyv6 ? results : results.every(Boolean);
   }
 
+  get #isInKeyv6(): boolean {
+    return this.#keyv6Count > 0;
+  }
+
   get #owner(): string {
     return this.namespace === DEFAULT_NAMESPACE ? "" : (this.namespace ?? "");
   }
 
   /**
-   * Keyv 5 puts its namespace before a key unless it is there already, so it takes "user:17" for "17". A key of `wrap`
-   * must be where Keyv would delete it, but gets an owner of its own.
+   * Keyv 5 puts its namespace before a key unless it is there already, or `useKeyPrefix` is off. So "user:17" must be
+   * stored in the place of "17", where Keyv would delete it. If the two can be told apart, they get different owners.
    */
   #placeOf(key: CacheKey, isOfWrap = false): Place {
     const name = check.cacheKey(key);
     const lead = `${this.namespace}:`;
-    const hasLead = !this.#isInKeyv6 && Boolean(this.namespace) && name.startsWith(lead);
+    const mayHaveLead = !this.#isInKeyv6 && Boolean(this.namespace);
+    const hasLead = mayHaveLead && name.startsWith(lead);
+    this.#getsBareKeys ||= mayHaveLead && !hasLead && !isOfWrap;
     const bare = hasLead ? name.slice(lead.length) : name;
-    const isAlias = hasLead && isOfWrap;
     const owner = this.#owner;
+    const isAlias = hasLead && isOfWrap;
     const isAmbiguous = isAlias || `${owner}${bare}`.includes(":");
-    return {
-      key: this.#parts.scope.keyOf(owner ? lead + bare : bare),
-      mark: owner || isAmbiguous ? ownerMark(isAlias ? `${owner}\0` : owner) : "",
-      isAmbiguous,
-    };
+    const usual = owner || isAmbiguous ? ownerMark(owner) : "";
+    let owners = [usual];
+    if (isAlias) owners = [ownerMark(owner + ALIAS)];
+    else if (mayHaveLead && !hasLead)
+      owners = this.#getsBareKeys ? [ownerMark(owner + BARE)] : [usual, ownerMark(owner + BARE)];
+    return { key: this.#parts.scope.keyOf(owner ? lead + bare : bare), owners, isAmbiguous, isAlias };
+  }
+
+  /** A `set` or `clear` removes old values, so closing the client waits for it. */
+  #unconfirmed<Value>(write: Promise<Value>): Promise<Value> {
+    return this.#parts.scope.cluster.invalidations.track(write);
   }
 
   #ttlOf(ttlMs: number | undefined): number {
     if (!ttlMs) return this.#parts.scope.ttlMs;
-    return check.ttlMs(ttlMs, "ttl");
+    return check.ttlMs(ttlMs > TTL_MS_MAX ? TTL_MS_MAX : ttlMs, "ttl");
   }
 
   /** Keyv and cache-manager swallow most errors, so they are logged here. A pending invalidation is none. */

@@ -2,7 +2,7 @@
 //
 // Invariant: each entry was read while the present watch of its prefix was in place, so that watch's proof covers it.
 import { LRUCache } from "lru-cache";
-import { LOADING } from "../caching/markers";
+import { awaitsValue } from "../caching/markers";
 import type { Cluster } from "../cluster";
 import type { Failure } from "../errors";
 import type { Event__Output } from "../generated/holdfast/v1/Event";
@@ -191,7 +191,7 @@ export class NearCache {
   }
 
   private keep(id: string, { value, revision, ttlMs, document }: Content, readAt: Moment): void {
-    if (value?.equals(LOADING)) {
+    if (awaitsValue(value)) {
       this.drop(id);
       return;
     }
