@@ -7,8 +7,10 @@ import holdfast.client.CacheRead.Outcome;
 import holdfast.v1.CacheOuterClass.FillRequest;
 import holdfast.v1.CacheOuterClass.LoadRequest;
 import holdfast.v1.CacheOuterClass.LoadResponse;
+import holdfast.v1.Types;
 import holdfast.v1.Types.Level;
 import holdfast.v1.Types.Reason;
+import java.io.InvalidClassException;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -109,14 +111,36 @@ final class CacheStore {
         return send(new LoadCalls.Fill(key, ticket, request));
     }
 
-    /** Stores a value or its absence without a ticket, and returns whether that has succeeded. */
+    /**
+     * Replaces what the key holds, and returns false if that may have stayed. The write names the revision or marker that
+     * it replaces, so an attempt that arrives late cannot undo an invalidation. If another write wins, that is as good.
+     */
     boolean overwrite(ByteString key, Optional<ByteString> value) {
         var bytes = value.map(Markers::escaped).orElse(Markers.ABSENT);
         long ttlMs = value.isPresent() ? settings.ttl().ms : settings.absentTtlMs();
         if (ttlMs == 0 || bytes.size() > Operations.VALUE_BYTES_MAX) return false;
-        var put = Operations.RAW.put(key, bytes, Options.ttl(Duration.ofMillis(ttlMs)), Options.CACHED);
-        put.usesBreaker = true;
-        return caller.detach(put).join() == null;
+        var request =
+                LoadRequest.newBuilder().setWaitMs(0).setWithoutClaim(true).setTicketMs(ttlMs);
+        var load = new LoadCalls.Load(key, request);
+        if (attempt(load) != null) return false;
+        var found = load.result;
+        if (!found.getTicket().isEmpty()) {
+            var fill = FillRequest.newBuilder().setTtlMs(ttlMs).setJitter(0);
+            value.ifPresentOrElse(fill::setValue, () -> fill.setAbsent(true));
+            var call = new LoadCalls.Fill(key, found.getTicket(), fill);
+            return send(call) || call.result != null;
+        }
+        if (found.getRevision() == 0) return false;
+        var ttl = Options.ttl(Duration.ofMillis(ttlMs));
+        var failure =
+                attempt(Operations.RAW.put(key, bytes, ttl, Options.CACHED, Options.ifRevision(found.getRevision())));
+        return failure == null || failure.getReason() == Reason.REASON_CONDITION_FAILED;
+    }
+
+    /** Returns the failure, or null. */
+    private Types.Error attempt(Call<?> call) {
+        call.usesBreaker = true;
+        return caller.detach(call).join();
     }
 
     void giveUp(ByteString key, String ticket) {
@@ -184,7 +208,8 @@ final class CacheStore {
             read.take(Optional.of(response.getValue()));
             return true;
         } catch (RuntimeException ofCodec) {
-            telemetry.warn("a value cannot be decoded, so it is loaded again: " + ofCodec);
+            boolean isUsual = ofCodec.getCause() instanceof InvalidClassException; // after each start
+            if (!isUsual) telemetry.warn("a value cannot be decoded, so it is loaded again: " + ofCodec);
             request.setRejectedRevision(response.getRevision());
             return false;
         }

@@ -1,46 +1,78 @@
 package holdfast.client;
 
+import java.lang.reflect.Field;
 import java.lang.reflect.Modifier;
 import java.util.ArrayList;
 import java.util.Collection;
-import java.util.Comparator;
+import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.LinkedList;
 import java.util.List;
-import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
-import java.util.SortedMap;
-import java.util.SortedSet;
+import java.util.UUID;
 
 /** Compares a value with its decoded copy, field by field, because equals may be missing or look only at an id. */
 final class Comparison {
-    static final String HIBERNATE_COLLECTIONS = "org.hibernate.collection.";
-    /** Collections from these packages are only their items, so any other such collection may stand in for them. */
-    private static final List<String> PLAIN_COLLECTIONS = List.of(
-            "java.util.",
-            HIBERNATE_COLLECTIONS,
-            "kotlin.collections.",
-            "com.google.common.collect.RegularImmutable",
-            "com.google.common.collect.SingletonImmutable");
+    /** Far more than a value of 1 MiB needs, unless its sets have many items that look alike. */
+    private static final int STEPS_MAX = 5_000_000;
 
-    /** The pairs that match, or are still being compared. A cycle ends at them. */
+    /** The fields that are neither static nor transient. Those of the JDK's collections only hold the items. */
+    private static final ClassValue<Shape> SHAPES = new ClassValue<>() {
+        @Override
+        protected Shape computeValue(Class<?> type) {
+            return Shape.of(type);
+        }
+    };
+
+    /** @param needsEquals whether it may keep its contents in transient fields, as Guava's classes do */
+    private record Shape(List<Field> fields, boolean needsEquals) {
+        static Shape of(Class<?> whole) {
+            boolean isCollection = Collection.class.isAssignableFrom(whole) || Map.class.isAssignableFrom(whole);
+            var fields = new ArrayList<Field>();
+            boolean hasTransient = false;
+            boolean hasEquals = false;
+            for (Class<?> type = whole; type != null && type != Object.class; type = type.getSuperclass()) {
+                if (isCollection && isOfJdk(type)) break;
+                for (var method : type.getDeclaredMethods()) hasEquals |= "equals".equals(method.getName());
+                for (var field : type.getDeclaredFields()) {
+                    if (Modifier.isStatic(field.getModifiers())) continue;
+                    if (Modifier.isTransient(field.getModifiers())) hasTransient = true;
+                    else if (field.trySetAccessible()) fields.add(field);
+                    else return new Shape(fields, true); // Its module is closed.
+                }
+            }
+            return new Shape(fields, hasTransient && hasEquals);
+        }
+    }
+
+    /** The pairs that are being compared, at which a cycle ends. */
+    private final Map<Object, Object> enclosing = new IdentityHashMap<>();
+    /** The pairs that have matched, so that a shared part is compared once. */
     private final Map<Object, Object> matched = new IdentityHashMap<>();
-    /** Their values, in the order in which they were met. */
+    /** Their values, in order. */
     private final List<Object> trail = new ArrayList<>();
+
+    private int steps;
 
     /** Returns the path of the first difference, such as ".lines[2].price". */
     @SuppressWarnings("PMD.CompareObjectsWithEquals") // A cycle is recognised by identity.
     Optional<String> difference(Object value, Object copy) {
         if (value == null || copy == null || value == copy) return hereUnless(value == copy);
+        if (enclosing.containsKey(value)) return hereUnless(enclosing.get(value) == copy);
         if (matched.get(value) == copy) return Optional.empty();
+        steps++;
+        if (steps > STEPS_MAX) return Optional.of(", which is too intricate to compare,");
         int start = trail.size();
-        matched.put(value, copy);
-        trail.add(value);
+        enclosing.put(value, copy);
         var path = inContent(value, copy);
-        if (path.isPresent()) { // The pairs inside have assumed that this one matches.
+        enclosing.remove(value);
+        if (path.isEmpty()) {
+            matched.put(value, copy);
+            trail.add(value);
+        } else { // The pairs inside have assumed that this one matches.
             var assumed = trail.subList(start, trail.size());
             assumed.forEach(matched::remove);
             assumed.clear();
@@ -49,44 +81,30 @@ final class Comparison {
     }
 
     private Optional<String> inContent(Object value, Object copy) {
-        if (isPlainCollection(value) && isPlainCollection(copy)) return inItems(value, copy);
+        if (CollectionKinds.isLazy(value)) return Optional.of(", which is lazy and not loaded,");
+        if (CollectionKinds.mayStandIn(value, copy)) return inItems(value, copy);
         if (value.getClass() != copy.getClass()) return Optional.of(".getClass()");
-        if (isCollection(value)) return inItems(value, copy).or(() -> inFields(value, copy));
+        if (CollectionKinds.isCollection(value)) return inItems(value, copy).or(() -> inFields(value, copy));
         if (value instanceof Optional<?> optional)
             return difference(optional.orElse(null), ((Optional<?>) copy).orElse(null));
         if (value instanceof Object[] items) return inArray(items, (Object[]) copy);
         // The JDK's classes have sound equals methods, and fields that only hold what they have computed.
-        if (value.getClass().isArray() || value.getClass().getName().startsWith("java."))
-            return hereUnless(Objects.deepEquals(value, copy));
+        if (value.getClass().isArray() || isOfJdk(value.getClass())) return hereUnless(Objects.deepEquals(value, copy));
         return inFields(value, copy);
     }
 
     private Optional<String> inItems(Object value, Object copy) {
-        if (difference(comparatorOf(value), comparatorOf(copy)).isPresent()) return Optional.of(".comparator()");
-        if (value instanceof Map<?, ?> map && copy instanceof Map<?, ?> other) return inMap(map, other);
-        if (value instanceof Set<?> set && copy instanceof Set<?> other) return inSet(set, other);
-        if (value instanceof Collection<?> items && copy instanceof Collection<?> other) {
-            boolean isSameKind = !(value instanceof Set || copy instanceof Set);
-            if (isSameKind) return inArray(items.toArray(), other.toArray());
-        }
-        return Optional.of(".getClass()");
-    }
-
-    /** An unmodifiable view hides its comparator, so this tries whether both ignore case. */
-    private static boolean findTheSame(Set<?> keys, Set<?> copy) {
-        for (var key : keys) {
-            if (!(key instanceof String text)) return true;
-            for (var other : List.of(text.toUpperCase(Locale.ROOT), text.toLowerCase(Locale.ROOT))) {
-                if (!other.equals(text)) return keys.contains(other) == copy.contains(other);
-            }
-        }
-        return true;
+        var ofOrder = difference(CollectionKinds.comparatorOf(value), CollectionKinds.comparatorOf(copy));
+        if (ofOrder.isPresent()) return Optional.of(".comparator()");
+        if (value instanceof Map<?, ?> map) return inMap(map, (Map<?, ?>) copy);
+        if (value instanceof Set<?> set) return inSet(set, (Set<?>) copy);
+        if (!(copy instanceof Collection<?> items)) return Optional.of(".getClass()");
+        return inArray(((Collection<?>) value).toArray(), items.toArray());
     }
 
     /** The path leaves out the key, which may be personal data. */
     private Optional<String> inMap(Map<?, ?> map, Map<?, ?> copy) {
-        boolean hasSameKeys = copy.keySet().equals(map.keySet()) && findTheSame(map.keySet(), copy.keySet());
-        if (!hasSameKeys) return Optional.of(".keySet()");
+        if (!CollectionKinds.haveTheSameKeys(map, copy)) return Optional.of(".keySet()");
         for (var entry : map.entrySet()) {
             var path = difference(entry.getValue(), copy.get(entry.getKey()));
             if (path.isPresent()) return Optional.of("[*]" + path.get());
@@ -95,11 +113,15 @@ final class Comparison {
     }
 
     private Optional<String> inSet(Set<?> set, Set<?> copy) {
-        var unmatched = new LinkedList<Object>(copy);
-        for (var item : set) {
-            if (!removeMatch(item, unmatched)) return Optional.of("[*]");
+        if (set.size() != copy.size()) return Optional.of(".size()");
+        var unmatched = new HashMap<Integer, List<Object>>();
+        for (var item : copy) {
+            unmatched.computeIfAbsent(hashOf(item), hash -> new LinkedList<>()).add(item);
         }
-        return hereUnless(unmatched.isEmpty() && findTheSame(set, copy));
+        for (var item : set) {
+            if (!removeMatch(item, unmatched.getOrDefault(hashOf(item), List.of()))) return Optional.of("[*]");
+        }
+        return hereUnless(CollectionKinds.treatCaseAlike(set, copy));
     }
 
     private boolean removeMatch(Object item, List<Object> candidates) {
@@ -122,34 +144,38 @@ final class Comparison {
     }
 
     private Optional<String> inFields(Object value, Object copy) {
-        for (Class<?> type = value.getClass(); type != null; type = type.getSuperclass()) {
-            if (isCollection(value) && type.getName().startsWith("java.")) break; // These fields hold the items.
-            for (var field : type.getDeclaredFields()) {
-                if (Modifier.isStatic(field.getModifiers()) || Modifier.isTransient(field.getModifiers())) continue;
-                field.trySetAccessible();
-                try {
-                    var path = difference(field.get(value), field.get(copy));
-                    if (path.isPresent()) return Optional.of("." + field.getName() + path.get());
-                } catch (IllegalAccessException ofClosedModule) {
-                    return hereUnless(value.equals(copy));
-                }
-            }
+        var shape = SHAPES.get(value.getClass());
+        for (var field : shape.fields) {
+            var path = difference(read(field, value), read(field, copy));
+            if (path.isPresent()) return Optional.of("." + field.getName() + path.get());
         }
-        return Optional.empty();
+        return hereUnless(!shape.needsEquals || value.equals(copy));
     }
 
-    private static boolean isCollection(Object value) {
-        return value instanceof Collection || value instanceof Map;
+    /** A hash that an item shares with its copy. Its own hashCode may be that of its identity. */
+    private static int hashOf(Object item) {
+        if (item == null || isOfJdk(item.getClass()) || item instanceof Enum) return hashOfScalar(item);
+        int hash = 0;
+        for (var field : SHAPES.get(item.getClass()).fields) hash = 31 * hash + hashOfScalar(read(field, item));
+        return hash;
     }
 
-    private static boolean isPlainCollection(Object value) {
-        return isCollection(value)
-                && PLAIN_COLLECTIONS.stream().anyMatch(value.getClass().getName()::startsWith);
+    private static int hashOfScalar(Object part) {
+        boolean isScalar =
+                part instanceof String || part instanceof Number || part instanceof UUID || part instanceof Enum;
+        return isScalar ? part.toString().hashCode() : 0;
     }
 
-    private static Comparator<?> comparatorOf(Object value) {
-        if (value instanceof SortedMap<?, ?> map) return map.comparator();
-        return value instanceof SortedSet<?> set ? set.comparator() : null;
+    private static Object read(Field field, Object owner) {
+        try {
+            return field.get(owner);
+        } catch (IllegalAccessException impossible) {
+            throw new IllegalStateException("a shape has only accessible fields", impossible);
+        }
+    }
+
+    private static boolean isOfJdk(Class<?> type) {
+        return type.getName().startsWith("java.");
     }
 
     private static Optional<String> hereUnless(boolean isSame) {

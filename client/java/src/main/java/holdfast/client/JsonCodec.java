@@ -19,6 +19,7 @@ import tools.jackson.databind.module.SimpleModule;
  * {@link LoadingCache}, stored JSON that lacks a field which the type would write counts as missing.
  */
 public final class JsonCodec {
+    private static final int PLACE_CHARS_MAX = 300;
     private static final JsonMapper MAPPER = JsonMapper.builder()
             .polymorphicTypeValidator(BasicPolymorphicTypeValidator.builder().build()) // It allows no class name.
             .disable(DateTimeFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
@@ -50,11 +51,12 @@ public final class JsonCodec {
         try {
             json = writer.writeValueAsBytes(value);
             path = new Comparison().difference(value, reader.readValue(json));
-        } catch (RuntimeException failure) {
+        } catch (RuntimeException | StackOverflowError failure) {
             var place = failure instanceof JacksonException known
                             && !known.getPath().isEmpty()
                     ? known.getPathReference()
                     : "value";
+            if (place.length() > PLACE_CHARS_MAX) place = place.substring(0, PLACE_CHARS_MAX) + "...";
             throw refusal(reader, failure.getClass().getSimpleName() + " at " + place, failure);
         }
         if (path.isPresent()) throw refusal(reader, "value" + path.get() + " differs", null);

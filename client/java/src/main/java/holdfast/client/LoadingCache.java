@@ -93,7 +93,7 @@ public final class LoadingCache<V> {
 
     /**
      * Encodes a value now, and returns a step that stores it without a ticket, or else invalidates the key. The step
-     * tells whether it has stored the value. This is for values that no database has: of two writers, the one with the
+     * returns false in that case. This is for values that no database has: of two writers, the one with the
      * older row could come last. Write-behind ignores the value.
      */
     public BooleanSupplier prepareOverwrite(String key, Optional<V> value) {

@@ -23,8 +23,12 @@ final class Markers {
 
     private final Set<ByteString> hidden = ConcurrentHashMap.newKeySet();
 
+    static boolean awaitsValue(ByteString value) {
+        return LOADING.equals(value) || UNCLAIMED.equals(value);
+    }
+
     static boolean isMarker(ByteString value) {
-        return LOADING.equals(value) || UNCLAIMED.equals(value) || ABSENT.equals(value);
+        return awaitsValue(value) || ABSENT.equals(value);
     }
 
     static ByteString escaped(ByteString value) {

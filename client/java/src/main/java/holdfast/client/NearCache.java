@@ -228,7 +228,7 @@ final class NearCache {
     }
 
     private void keep(Fetch fetch, Result result) {
-        if (Markers.LOADING.equals(result.getValue())) {
+        if (Markers.awaitsValue(result.getValue())) {
             entries.invalidate(fetch.key);
             return;
         }

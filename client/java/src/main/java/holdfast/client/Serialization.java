@@ -3,6 +3,7 @@ package holdfast.client;
 import com.google.protobuf.ByteString;
 import java.io.IOException;
 import java.io.InvalidClassException;
+import java.io.NotSerializableException;
 import java.io.ObjectInputFilter;
 import java.io.ObjectInputStream;
 import java.io.ObjectOutputStream;
@@ -57,10 +58,10 @@ final class Serialization {
                 return output.toByteString();
             }
             problem = "value" + path.get() + " differs";
-        } catch (IOException | ClassNotFoundException | RuntimeException failure) {
+        } catch (IOException | ClassNotFoundException | RuntimeException | StackOverflowError failure) {
             problem = failure.toString();
         }
-        var message = "%s. Java serialization fails too (%s): declare a concrete type, or make the value Serializable";
+        var message = "%s. Java serialization fails too (%s): it needs Serializable parts, and no lazy ones";
         throw new UncacheableValueException(message.formatted(whyNotJson, problem), null);
     }
 
@@ -105,8 +106,9 @@ final class Serialization {
 
         /** Hibernate's collections would bring their snapshots and the state of their session along. */
         @Override
-        protected Object replaceObject(Object part) {
-            if (!part.getClass().getName().startsWith(Comparison.HIBERNATE_COLLECTIONS)) return part;
+        protected Object replaceObject(Object part) throws NotSerializableException {
+            if (!CollectionKinds.isOfHibernate(part)) return part;
+            if (CollectionKinds.isLazy(part)) throw new NotSerializableException("a lazy association is not loaded");
             if (part instanceof SortedSet<?> set) return new TreeSet<>(set);
             if (part instanceof SortedMap<?, ?> map) return new TreeMap<>(map);
             if (part instanceof Set<?> set) return new LinkedHashSet<>(set);

@@ -74,7 +74,7 @@ final class CacheKeys {
         }
         throw new IllegalArgumentException("a " + key.getClass().getName()
                 + " cannot be a cache key, because its text may differ between processes:"
-                + " use strings, numbers, enums, UUIDs, times, lists, sets or records, as in key = \"#user.id\"");
+                + " use strings, numbers, enums, UUIDs, java.time, lists, sets or records, as in key = \"#user.id\"");
     }
 
     private static Stream<Field> fieldsOf(Class<?> type) {

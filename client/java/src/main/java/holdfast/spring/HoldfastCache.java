@@ -209,7 +209,8 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
     }
 
     private void evictAfterCommit(Eviction eviction) {
-        if (!defer(eviction)) eviction.run();
+        // Spring may evict for a method with REQUIRES_NEW after its commit, when the outer transaction is back.
+        if (!defer(eviction) || transaction().wasSuspended) eviction.run();
     }
 
     private void evictNowAndAfterCommit(Eviction eviction) {

@@ -79,6 +79,7 @@ final class TransactionHooks implements TransactionExecutionListener {
         @Override
         public void suspend() {
             SUSPENDED.get().add(work);
+            work.wasSuspended = true;
         }
 
         @Override

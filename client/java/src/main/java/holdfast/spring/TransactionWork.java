@@ -21,6 +21,8 @@ final class TransactionWork {
     private final Set<Eviction> evictions = new LinkedHashSet<>();
     private final Map<String, Runnable> fills = new HashMap<>();
     private boolean isOver;
+    /** Whether an inner transaction, or code outside any, may have committed something meanwhile. */
+    volatile boolean wasSuspended;
 
     /** @param beganNanos is empty if nothing that the transaction reads may be cached */
     TransactionWork(OptionalLong beganNanos) {

@@ -6,17 +6,23 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.fasterxml.jackson.annotation.JsonIgnore;
+import com.google.common.collect.ArrayListMultimap;
 import com.google.protobuf.ByteString;
+import java.io.Serializable;
 import java.math.BigDecimal;
 import java.sql.Timestamp;
 import java.time.ZonedDateTime;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.PriorityQueue;
+import java.util.Queue;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 
 class JsonCodecTest {
@@ -33,6 +39,16 @@ class JsonCodecTest {
 
         Paged(int total) {
             this.total = total;
+        }
+    }
+
+    static class Linked implements Serializable {
+        private static final long serialVersionUID = 1;
+        final Set<Linked> others = new HashSet<>();
+        final int id;
+
+        Linked(int id) {
+            this.id = id;
         }
     }
 
@@ -63,6 +79,20 @@ class JsonCodecTest {
         assertRefused(List.class, new Paged(), "value.getClass()");
         assertRefused(Paged.class, new Paged(3), "value.total");
         assertRefused(Collection.class, Set.of(1), "value.getClass()");
+        assertRefused(Queue.class, new PriorityQueue<>(List.of(3, 1, 2)), "value.getClass()");
+        assertRefused(Map.class, new TreeMap<>(Map.of("a", 1)), "value.getClass()");
+        var groups = ArrayListMultimap.<String, String>create();
+        groups.put("ada", "admin");
+        assertRefused(ArrayListMultimap.class, groups, "value differs");
+    }
+
+    @Test
+    void entitiesThatAreLinkedBothWaysAreSerialized() {
+        var all = Stream.iterate(0, id -> id + 1).limit(12).map(Linked::new).toList();
+        for (var each : all) each.others.addAll(all);
+        var codec = new SerializingCodecs(JsonCodec::ofType).apply(Linked.class);
+        var copy = (Linked) codec.encode().andThen(codec.decode()).apply(all.get(0));
+        assertEquals(12, copy.others.size());
     }
 
     @Test

@@ -229,6 +229,16 @@ class SpringCacheTest {
     }
 
     @Test
+    void anEvictionThatFollowsAnInnerCommitDoesNotWaitForTheOuterOne() {
+        client.put("row/" + key, "old");
+        transactions.executeWithoutResult(outer -> {
+            transactions.executeWithoutResult(inner -> {});
+            rows.evict(key);
+            assertNull(stored());
+        });
+    }
+
+    @Test
     void twoTypesMayShareACacheButNoKey() {
         rows.plain(key, () -> "text");
         rows.list(key + "/all", List.of());
