@@ -15,8 +15,6 @@ import contextlib
 import json
 from typing import Any, Final
 
-import msgspec
-
 from holdfast._shared.cached_values import RESERVED, ROW
 from holdfast._shared.row_json import AS_TEXT, split_zone
 from holdfast.patterns._values import rows, typed
@@ -117,7 +115,7 @@ class DefaultSerializer:
     def _can_read(self, data: bytes) -> bool:
         try:
             self._read(data)
-        except (ValueError, msgspec.MsgspecError):
+        except Exception:  # noqa: BLE001 - the errors of msgspec 0.19 are no ValueErrors
             return False
         return True
 

@@ -58,6 +58,7 @@ export function parse(text: string): unknown {
   const parts: unknown[] = [];
   const plain = text.replace(TOKEN, (_, spaces: string | undefined, token: string) => {
     if (spaces === undefined) return checked(token);
+    if (spaces.length === KINDS.text) return token; // It may be the name of a field.
     if (spaces.length === KINDS.bareObject) return `{"${STAND_IN}":0${token === "{}" ? "}" : ","}`;
     return `"${STAND_IN}${parts.push(unmarked(spaces.length, token)) - 1}"`;
   });
@@ -80,7 +81,6 @@ function unmarked(kind: number, token: string): unknown {
   if (kind === KINDS.date) return new Date(JSON.parse(token));
   if (kind === KINDS.bigint) return BigInt(token);
   if (kind === KINDS.buffer) return Buffer.from(JSON.parse(token).slice(BUFFER_TAG.length), "base64");
-  if (kind === KINDS.text) return JSON.parse(token);
   if (kind === KINDS.undefined) return undefined;
   throw new InexactError("it has the mark of a later release");
 }
