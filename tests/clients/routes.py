@@ -54,6 +54,10 @@ async def use(name: str, driver: Driver, address: str) -> None:
     assert (await asked(client, "device_update", device=f"{name}-lamp", desired=NEW))["version"] == 1, name
     found = await asked(client, "device_get", device=f"{name}-lamp", level="SESSION")
     assert json.loads(found["desired"]) == json.loads(NEW), name
+    if name != "python":
+        missed = await asked(client, "device_sync", device=f"{name}-lamp", value=NEW)
+        assert json.loads(missed["patch"]) == json.loads(NEW), name
+        assert (await asked(client, "device_count", prefix=f"{name}-"))["total"] == 1, name
     await asked(client, "close")
 
 

@@ -92,6 +92,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
     private static final ByteString CUT = ByteString.copyFromUtf8("m");
 
     volatile Function<Arrival, Fate> fate = arrival -> Fate.SERVE;
+    volatile LoadRequest lastLoad;
     /** False: it is of release 0.4.0. */
     volatile boolean forwards = true;
     /** False: it is of release 0.5.0 or earlier. */
@@ -225,6 +226,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
     /** Nobody waits for another load. A ticket is the revision of the marker. */
     @Override
     public synchronized void load(LoadRequest request, StreamObserver<LoadResponse> responses) {
+        lastLoad = request;
         var key = request.getKey().getKey();
         if (!stored.containsKey(key) || stored.get(key).getRevision() == request.getRejectedRevision())
             store(key, Markers.LOADING);

@@ -72,6 +72,13 @@ class LoadsTest {
     }
 
     @Test
+    void aTicketThatMayStayUnusedLastsNoLongerThanTheTtl() {
+        client.get("connected");
+        client.cache("short/", Duration.ofSeconds(10)).build(Codec.UTF8).lookUp("a");
+        assertEquals(10_000, node.lastLoad.getTicketMs());
+    }
+
+    @Test
     void aBypassIsLoggedOnce() {
         node.fate = arrival -> FakeNode.Fate.REFUSE_WITHOUT_QUORUM;
         var messages = new CopyOnWriteArrayList<String>();
