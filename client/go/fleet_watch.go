@@ -15,7 +15,8 @@ import (
 type FleetWatch struct {
 	// Prefix selects devices by their names.
 	Prefix string
-	// Since is the Point of earlier FleetChanges of the same prefix, also from another process. Default: start now.
+	// Since is the Point of earlier FleetChanges of the same prefix, also from another process. Default: start now,
+	// or a moment earlier.
 	Since string
 }
 
