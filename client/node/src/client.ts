@@ -196,9 +196,14 @@ export class Holdfast {
 
   /**
    * Ends watches, retries and the calls that were not sent yet. An idle client does not keep the process alive anyway.
-   * If some invalidations are not confirmed, it first waits for them, up to `timeoutMs`. It never rejects.
+   * If some invalidations are not confirmed, it first waits for them, up to `timeoutMs`.
    */
-  close(): Promise<void> {
+  close(): void {
+    void this.shutdown();
+  }
+
+  /** The same as `close`, but resolves when it has finished, so that `process.exit()` may follow. It never rejects. */
+  shutdown(): Promise<void> {
     return this.#cluster.close();
   }
 

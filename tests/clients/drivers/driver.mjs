@@ -101,7 +101,7 @@ async function loadRow(url) {
 
 const operations = {
   connect: (_, { near, ...options }, { client }) => void clients.set(client, connect({ ...options, nearCache: near })),
-  close: (client) => client.close(),
+  close: (client) => client.shutdown(),
   async get(client, { key, ...options }) {
     const item = await client.get(key, options);
     return item && { value: text(item.value), revision: item.revision, ttl_ms: item.ttlMs ?? 0 };
