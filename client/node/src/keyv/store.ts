@@ -34,8 +34,8 @@ interface Place {
  * cache-manager, can store a row that was invalidated in between. Each Keyv needs a store of its own.
  */
 export class KeyvHoldfast extends EventEmitter {
-  /** Keyv 5 reads these. */
-  readonly opts = { dialect: "holdfast", url: "" };
+  /** The types of Keyv 5 demand it. */
+  readonly opts = {};
   readonly #parts: CacheParts;
   #namespace: string | undefined;
   /** How many instances of Keyv 6 have taken this store. */
@@ -48,6 +48,7 @@ export class KeyvHoldfast extends EventEmitter {
     if (typeof client?.cache !== "function") check.invalid("client", "must be the result of connect()");
     if ("codec" in Object(options)) check.invalid("codec", "is not an option of a Keyv store: use client.cache");
     this.#parts = partsOf(client.cache(options));
+    Object.assign(this.opts, { dialect: "holdfast", url: "" }); // Keyv 5 reads these if a store has `iterator`.
   }
 
   /** Only Keyv 6 asks for these, and nothing else tells a store which version it serves. */
@@ -136,10 +137,10 @@ export class KeyvHoldfast extends EventEmitter {
     return Promise.all(entries.map(({ key, value, ttl }) => this.set(key, value, ttl)));
   }
 
-  // biome-ignore lint/suspicious/noExplicitAny: Keyv 5 wants one boolean, and Keyv 6 one for each key.
-  async deleteMany(keys: string[]): Promise<any> {
+  /** Keyv 6, which does not look at this type, gets one boolean for each key. */
+  async deleteMany(keys: string[]): Promise<boolean> {
     const results = await Promise.all(keys.map((key) => this.delete(key)));
-    return this.#isInKeyv6 ? results : results.every(Boolean);
+    return this.#isInKeyv6 ? (results as never) : results.every(Boolean);
   }
 
   get #isInKeyv6(): boolean {
