@@ -31,6 +31,8 @@ AS_IT_IS: Final = b"\t"
 
 Other readers see it as white space.
 """
+INCOMPLETE: Final = b"\r\r"
+"""White space after a value whose own loader has left out a key that its `TypedDict` requires."""
 
 
 class DefaultSerializer:
@@ -49,17 +51,18 @@ class DefaultSerializer:
 
     def dumps(self, value: Any) -> bytes:
         """Serializes a value. Raises Unsupported, or whatever rebuilding the value raises."""
+        mark = INCOMPLETE if self._returned.lacks_key(value) else b""
         if _is_plain(value):
             with contextlib.suppress(ValueError):  # NaN, or too many digits
                 data = str(JSON.dumps(value)).encode()
                 fits = self._can_read(data) if self._is_json else self._gives(data, Tree(value))
-                return data if fits else data + AS_IT_IS
+                return data if fits else data + mark + AS_IT_IS
         tree = Tree(value)
         if self._tries_typed:
             with contextlib.suppress(Exception):
                 if self._gives(data := self._typed_mark + typed.write(value), tree):
                     return data
-        data = TAGGED + self._tagged.dumps(tree)
+        data = TAGGED + self._tagged.dumps(tree) + mark
         if not self._gives(data, tree):
             raise ValueError("it would come back changed")
         return data
@@ -100,15 +103,14 @@ class DefaultSerializer:
         if data.startswith(self._typed_mark) and self._tries_typed:
             return self._read(data[len(self._typed_mark) :])
         if data.startswith(TAGGED):
-            return self._complete(self._tagged.loads(data[len(TAGGED) :]))
-        if data.startswith(ROW):
-            return self._complete(self._convert(self._tagged.loads(data[len(ROW) :])))
-        return (
-            self._complete(json.loads(data)) if split_zone(data)[0].endswith(AS_IT_IS) else self._read(data)
-        )
-
-    def _complete(self, value: Any) -> Any:
-        if self._returned.lacks_key(value):
+            value = self._tagged.loads(data[len(TAGGED) :])
+        elif data.startswith(ROW):
+            value = self._convert(self._tagged.loads(data[len(ROW) :]))
+        elif split_zone(data)[0].endswith(AS_IT_IS):
+            value = json.loads(data)
+        else:
+            return self._read(data)
+        if self._returned.lacks_key(value) and INCOMPLETE not in data:
             raise ValueError("it lacks a key that its TypedDict requires")
         return value
 

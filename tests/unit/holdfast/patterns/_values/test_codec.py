@@ -442,3 +442,9 @@ def test_a_dict_without_a_new_required_key_is_a_miss_in_every_stored_form(row):
     assert Codec(list[Before], None).decode(data) == [row]
     with pytest.raises((ValueError, msgspec.MsgspecError)):
         Codec(list[After] | None, None).decode(data)
+
+
+@pytest.mark.parametrize("row", [{}, {"other": Decimal(1)}], ids=str)
+def test_a_dict_whose_own_loader_leaves_out_a_key_is_cached(row):
+    codec = Codec(Before, None)
+    assert codec.decode(codec.encode(row, b"k").data) == row
