@@ -325,9 +325,15 @@ class TestRelease030(TestRelease020):
     ) -> None:
         """The rules of a higher level must accept a job that was stored without them."""
         worker.close()
-        eventually(lambda: not command(cluster, "cluster upgrade")["waits_for"], "all nodes report")
+        answers = []
 
-        assert command(cluster, "cluster upgrade --finalize")["changed"] == (self.level < LEVEL_MAX)
+        def is_finalized() -> bool:
+            """A node that was just restarted can still be marked as down, even after it was listed as up."""
+            answers.append(command(cluster, "cluster upgrade --finalize", status=None))
+            return answers[-1].get("reason") != "CONDITION_FAILED"
+
+        eventually(is_finalized, "all nodes report")
+        assert answers[-1]["changed"] == (self.level < LEVEL_MAX)
 
         eventually(
             lambda: not command(cluster, "cluster upgrade")["groups_behind"], "all shards have the level"
