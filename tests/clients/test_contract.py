@@ -119,7 +119,7 @@ def test_a_value_comes_back_equal_and_an_ordinary_one_is_cached(subject, extras)
         row = profile(rng, extras)
         assert not subject.is_hit(str(number), "profile", row)
         hits += subject.is_hit(str(number), "profile", row)
-    print(f"{subject.name}: {hits} hits in {VALUES} second calls")  # noqa: T201
+    print(f"{subject.name}: {hits} hits in {VALUES} second calls")  # noqa: T201 - a figure for `-rP`
     assert hits == VALUES or extras is ODD_EXTRAS
 
 
@@ -135,7 +135,7 @@ def test_a_value_of_another_type_or_language_is_right_or_a_miss(connect, present
         row = profile(rng)
         writer.is_hit(f"{number}", "profile", row)
         hits.append(reader.is_hit(f"{number}", "profile", row))
-    print(f"{sum(hits)} hits in {len(hits)} calls")  # noqa: T201
+    print(f"{sum(hits)} hits in {len(hits)} calls")  # noqa: T201 - a figure for `-rP`
 
 
 @pytest.mark.parametrize("name", SUBJECTS)

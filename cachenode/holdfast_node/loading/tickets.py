@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from holdfast_node.requests.messages import invalid
 
 _MARKER: Final = struct.Struct(">QQQ")
+_TIME_BYTES: Final = 8
 _CHECKSUM_BYTES: Final = 4
 
 
@@ -30,7 +31,9 @@ class Ticket(NamedTuple):
     claimed_ms: int = 0
 
     def encode(self, namespace: str, key: bytes) -> str:
-        fields = _MARKER.pack(*self[:3]) + (self.claimed_ms.to_bytes(8) if self.claimed_ms else b"")
+        fields = _MARKER.pack(self.incarnation, self.group, self.revision)
+        if self.claimed_ms:
+            fields += self.claimed_ms.to_bytes(_TIME_BYTES)
         checksum = zlib.crc32(b"%b%b\0%b" % (fields, namespace.encode(), key))
         return base64.urlsafe_b64encode(fields + checksum.to_bytes(_CHECKSUM_BYTES)).decode()
 
@@ -40,7 +43,8 @@ class Ticket(NamedTuple):
         try:
             fields = base64.urlsafe_b64decode(text)[:-_CHECKSUM_BYTES]
             incarnation, group, revision = _MARKER.unpack_from(fields)
-            ticket = cls(incarnation, group, revision, int.from_bytes(fields[_MARKER.size :][:8]))
+            claimed_ms = int.from_bytes(fields[_MARKER.size : _MARKER.size + _TIME_BYTES])
+            ticket = cls(incarnation, group, revision, claimed_ms)
         except (ValueError, struct.error):
             ticket = None
         if ticket is None or ticket.encode(namespace, key) != text:

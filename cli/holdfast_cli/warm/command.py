@@ -77,7 +77,9 @@ def register(root: click.Group) -> None:
     default="",
     help="Prefix to add to each key. With --cluster: read only the keys with this prefix.",
 )
-@click.option("--ttl", "ttl_ms", type=TTL_MS, help="TTL for keys that do not have one, less up to 10 %.")
+@click.option(
+    "--ttl", "ttl_ms", type=TTL_MS, help="TTL for keys that do not have one, shortened by up to 10 %."
+)
 @click.option(
     "--stale-for", "stale_ms", type=MILLISECONDS, help="Extra time to add to --ttl, as `Cached` does."
 )

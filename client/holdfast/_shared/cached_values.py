@@ -22,7 +22,7 @@ from holdfast.keys import KEY_BYTES_MAX
 RESERVED: Final = b"\0holdfast:"
 LOADING: Final = RESERVED + b"loading"
 UNCLAIMED: Final = RESERVED + b"unclaimed"
-"""Like a placeholder, but with any time to live, from which no age follows."""
+"""A placeholder that may have any time to live, so readers cannot compute its age."""
 ABSENT: Final = RESERVED + b"absent"
 ESCAPED: Final = RESERVED + b"value:"
 ROW: Final = RESERVED + b"row:"
@@ -50,7 +50,7 @@ def is_claim(value: bytes | None, ttl_ms: int) -> bool:
 
 
 def is_loading(value: bytes | None, ttl_ms: int) -> bool:
-    """Returns whether a cached value is the marker of a load in progress, be it a claim or open."""
+    """Returns whether a cached value is the marker of a load in progress: a claim, or an open one."""
     return value == LOADING and 0 < ttl_ms <= OPEN_MS + _CLOCK_SLACK_MS
 
 
