@@ -17,7 +17,7 @@ import {
   Table,
   Text,
   textOf,
-  useEffect,
+  useLayoutEffect,
   useSession,
   useState,
 } from "../kit.js";
@@ -56,7 +56,7 @@ const isOnlyByName = (filter) =>
 
 function Search({ filter, onSearch, children }) {
   const [draft, setDraft] = useState(filter);
-  useEffect(() => setDraft(filter), [JSON.stringify(filter)]);
+  useLayoutEffect(() => setDraft(filter), [JSON.stringify(filter)]);
   const search = (changes) => {
     const changed = { ...draft, ...changes, where: conditionsOf(draft).join("\n") };
     setDraft(changed);

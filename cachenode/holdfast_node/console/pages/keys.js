@@ -16,7 +16,7 @@ import {
   Table,
   Text,
   textOf,
-  useEffect,
+  useLayoutEffect,
   useState,
 } from "../kit.js";
 import { Key } from "./fleet/key.js";
@@ -94,7 +94,8 @@ function Browser({ namespace, prefix, pattern }) {
   const given = { way: pattern ? "pattern" : "prefix", text: pattern || prefix };
   const [{ way, text }, setDraft] = useState(given);
   const [searches, setSearches] = useState(0);
-  useEffect(() => setDraft(given), [prefix, pattern]);
+  // A deferred effect would discard what the user has entered since the page appeared.
+  useLayoutEffect(() => setDraft(given), [prefix, pattern]);
   const search = () => {
     setParams({ namespace, prefix: null, pattern: null, [way]: text });
     setSearches(searches + 1);
