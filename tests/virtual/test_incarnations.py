@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import patch
 
 import holdfast
 import pytest
 from holdfast import Level, MarkKind, Reason
+from holdfast._admin.clients import connected_cluster
+from holdfast._shared import system
+from holdfast_chaos.cluster import layout
 from holdfast_node.feature_levels import LEVEL_MAX
 
+from tests.virtual.cluster import VirtualNode
 from tests.virtual.other_clusters import rebuild
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_of
@@ -99,3 +104,23 @@ async def test_points_of_two_incarnations_start_a_whole_snapshot(cluster):
     async with client.watch(prefix="", from_=[new, old], or_snapshot=True) as watch:
         assert (await anext(watch)).kind is MarkKind.SNAPSHOT_BEGINS
         assert (await anext(watch)).key == b"z"
+
+
+@with_cluster(1)
+async def test_clusters_of_one_name_that_start_in_the_same_millisecond_are_told_apart(cluster):
+    """Otherwise one would accept the other's tokens, and could not mirror it."""
+    nodes = []
+    for number in (8, 9):
+        spec = cluster._spec(number, number)
+        nodes.append(VirtualNode(cluster.world, spec, layout.initial_config(spec, [spec], (), "")))
+        cluster.at_end.callback(nodes[-1].kill)
+    with patch.object(system, "wall", return_value=system.wall()):
+        for node in nodes:
+            node.start(init=True)
+            await node.ready()
+    clients = [await cluster.client(endpoints=node.address) for node in nodes]
+
+    one, other = [(await connected_cluster(client)).incarnation for client in clients]
+
+    assert one // 1000 == other // 1000
+    assert one != other

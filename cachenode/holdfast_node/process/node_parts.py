@@ -196,13 +196,15 @@ class NodeParts:
 
     def _make_core(self, saved_metadata: node_messages.ClusterMetadata | None) -> NodeCore:
         directory = self._directory
+        # Random microseconds tell apart clusters of one name that a script starts together.
+        new_incarnation = 1000 * self._clock.wall_ms() + directory.identity.incarnation // 2 % 1000
         return NodeCore(
             self,
             self.config.node,
             directory.identity.incarnation,
             self._driver,
             self._clock,
-            initial_cluster.of_config(self.config, directory.active_level, self._clock.wall_ms() * 1000),
+            initial_cluster.of_config(self.config, directory.active_level, new_incarnation),
             saved_metadata=saved_metadata,
             stats=self._stats,
             levels=directory,
