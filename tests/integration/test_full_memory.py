@@ -12,7 +12,7 @@ import pytest
 from holdfast.errors import OutOfSpaceError
 
 from tests.integration.command_line import Holdfast
-from tests.integration.process_cluster import ProcessCluster, eventually, with_client
+from tests.integration.process_cluster import ProcessCluster, eventually, running, with_client
 
 pytestmark = pytest.mark.slow
 
@@ -106,3 +106,30 @@ def test_a_backup_that_fits_only_compressed_is_restored(tmp_path: Path) -> None:
 
         with holdfast.connect_blocking(cluster.endpoints, namespace="copy", timeout_s=60) as client:
             assert {item.key.decode(): item.value for item in client.scan()} == values
+
+
+def test_a_cache_that_does_not_fit_evicts_and_lets_the_rest_be_restored(tmp_path: Path) -> None:
+    """The settings take more than the 70 MiB from which the new node counts as full."""
+    backups, sizes = str(tmp_path / "backups"), {"cache": 30, "settings": 74}
+    with running(tmp_path / "large", nodes=1) as cluster:
+        command = Holdfast(cluster.endpoints)
+        command.json("namespace", "create", "cache", "--replicas", "1")
+        command.json("namespace", "create", "settings", "--noevict", "--replicas", "1")
+        for name, count in sizes.items():
+            with holdfast.connect_blocking(cluster.endpoints, namespace=name, timeout_s=60) as client:
+                client.put_many({f"k{number}": VALUE for number in range(count)})
+        command.json("backup", "create", backups, "--load", "100")
+    with closing(ProcessCluster(tmp_path / "small", nodes=1)) as cluster:
+        node, command = cluster.nodes[1], Holdfast(cluster.endpoints)
+        node.config.write_text(f'memory_limit_bytes = "256MiB"\n{node.config.read_text()}')
+        node.flags += ("--restore",)
+        cluster.start(init=True)
+
+        assert "may not fit" in command.json("backup", "restore", backups, "--dry-run")["notes"][-1]
+        restored = command.json("backup", "restore", backups)
+
+        with holdfast.connect_blocking(cluster.endpoints, namespace="settings", timeout_s=60) as client:
+            assert sum(item.value == VALUE for item in client.scan()) == sizes["settings"]
+    assert restored["missing_keys"].keys() == {"cache"}
+    assert restored["keys"] == sum(sizes.values()) - restored["missing_keys"]["cache"] > sizes["settings"]
+    assert any("cache lacks" in note for note in restored["notes"])

@@ -152,7 +152,7 @@ def fingerprint(seed, monkeypatch, dictionaries=()):
     for _ in range(ENTRIES):
         start = b""
         for dictionary in dictionaries:
-            start = state.pages.recompress(start or b"", dictionary)
+            start = state.pages.repack(start or b"", dictionary)
         entry = log.next(state.revision)
         digest_before = state.digest() if log.rng.random() < 0.15 else None
         image = digest_before and state.freeze()

@@ -8,6 +8,7 @@ import pytest
 from holdfast._shared.device_prefixes import DEFLATED
 from holdfast.admin import Limits
 from holdfast_node.placement.cluster import PlannerRule
+from holdfast_node.process import repacking
 from holdfast_node.quotas import disk
 
 from tests.virtual.scenarios import with_cluster
@@ -55,14 +56,51 @@ async def test_values_of_a_new_form_get_a_new_dictionary(cluster):
     client = await cluster.client()
     await client.put_many(values(1))
     assert await real_share(cluster) < 0.3
-    await client.put_many(values(2))
-    assert await real_share(cluster) > 0.9
 
-    for _ in range(3):
-        await client.put_many(values(2))
+    await client.put_many(values(2))
 
     assert await real_share(cluster) < 0.3
     assert await content(client) == values(2)
+
+
+@with_cluster(1)
+async def test_a_few_keys_that_grow_get_a_new_dictionary_while_writes_go_on(cluster):
+    client = await cluster.client()
+    await client.put_many(values(1))
+    assert await real_share(cluster) < 0.3
+    chain = random.Random(2).randbytes(7000)
+
+    async def write_steadily():
+        while True:
+            await client.put("busy", "x")
+            await asyncio.sleep(0.3)
+
+    cluster.at_end.callback(asyncio.create_task(write_steadily()).cancel)
+    await client.put_many({f"k{number}": b"%d%b" % (number, chain) for number in range(0, 1300, 40)})
+
+    assert await real_share(cluster) < 0.15
+
+
+@with_cluster(1)
+async def test_memory_does_not_depend_on_the_order_of_writes_or_on_deleted_keys(cluster, monkeypatch):
+    """Sorted writes leave pages half empty, and deletes leave them emptier."""
+    monkeypatch.setattr(repacking, "SHARD_BYTES_MIN", 1)
+    records = {f"{number:05}": b"on" for number in range(600)}
+    histories = {
+        "sorted": list(records),
+        "shuffled": random.Random(1).sample(list(records), len(records)),
+        "thinned": sorted([*records, *(f"{key}-gone" for key in records)]),
+    }
+    for name, keys in histories.items():
+        await cluster.create(name, replicas=1, uncompressed=True)
+        client = await cluster.client(name)
+        await client.put_many(dict.fromkeys(keys, b"on"))
+        await asyncio.gather(*(client.delete(key) for key in keys if key not in records))
+
+    shares = [await real_share(cluster, name) for name in histories]
+
+    assert max(shares) < 1.07 * min(shares)
+    assert await content(client) == records
 
 
 @with_cluster(1)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 
+import grpc
 import holdfast
 import pytest
 from holdfast.v1 import backup_pb2
@@ -73,3 +75,23 @@ async def test_health_reports_a_single_replica_while_a_node_is_cordoned(cluster)
     await cluster.ask("SetNamespace", name="single", replicas=3)
 
     await cluster.finds("only 1 of 3 replicas", kind="replicas-pending")
+
+
+@with_cluster()
+async def test_restored_shards_are_spread_by_their_size(cluster):
+    backup, sizes = BackupStub(cluster.stubs(1).channel), [size << 20 for size in (60, 10, 10, 60, 50, 10)]
+    request = backup_pb2.StageNamespaceRequest(
+        id=1, namespace={"name": "restored", "replicas": 1}, cuts=[b"b", b"c", b"d", b"e", b"f"]
+    )
+    await backup.BeginRestore(backup_pb2.BeginRestoreRequest(id=1, namespaces=["restored"]))
+    request.shard_bytes[:] = sizes[1:]
+    with pytest.raises(grpc.RpcError, match="needs 6 sizes or none, but has 5"):
+        await backup.StageNamespace(request)
+
+    request.shard_bytes[:] = sizes
+    await backup.StageNamespace(request)
+
+    held = Counter()
+    for (node,), size in zip(await placed(cluster, "restored"), sizes, strict=True):
+        held[node] += size >> 20
+    assert sorted(held.values()) == [60, 70, 70]

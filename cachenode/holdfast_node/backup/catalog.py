@@ -208,6 +208,9 @@ class CatalogCalls:
             consumers=tuple(map(Consumer.of, request.namespace.consumers)),
             device_rules=DeviceRules.of(request.namespace.device_rules),
         )
+        cuts, shard_bytes = tuple(request.cuts), tuple(request.shard_bytes)
+        if shard_bytes and len(shard_bytes) != len(cuts) + 1:
+            raise invalid("shard_bytes", f"needs {len(cuts) + 1} sizes or none, but has {len(shard_bytes)}")
         async with self._writer.lock:
             restore = require_restore(leading.state.access, request.id)
             if namespace.name not in restore.namespaces:
@@ -219,7 +222,7 @@ class CatalogCalls:
                 raise convert.refusal(rest)
             if down := [node for node in rest.members() if not leading.loads.node(node).is_up]:
                 raise error(Reason.BUSY, f"nodes {ids(down)} do not report: start them, or remove them")
-            command = new_namespace(rest, leading.loads, leading.now_ms, namespace, 1, tuple(request.cuts))
+            command = new_namespace(rest, leading.loads, leading.now_ms, namespace, 1, cuts, shard_bytes)
             if isinstance(command, Refusal):
                 raise convert.refusal(command)
             await self._check_empty(leading, restore, namespace.name)

@@ -215,5 +215,5 @@ class BackupService:
         if (refusal := shard.refusal_of_growth()) is not None:
             raise refusal
         size_bytes = sum(map(counted_bytes, keys.places, keys.records))
-        if bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
+        if size_bytes and bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
             raise error(Reason.OUT_OF_SPACE, bound.why)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_node import limits
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.keyspace.dictionary import DICTIONARY_BYTES
+from holdfast_node.cache.keyspace.page import Page
 from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.sessions import Sessions
 from holdfast_node.feature_levels import PAGES_LEVEL
@@ -103,6 +104,12 @@ class Sizes:
     def history_bytes(self) -> int:
         """The size of the history as counted against its bound."""
         return self._space.history.byte_count
+
+
+def page_memory_bytes(page: Page, page_count: float = 1) -> float:
+    """Estimates the memory of a page's keys, if they take up this many pages."""
+    outside_bytes = page.outside_bytes() + len(page.outside or ()) * _OUTSIDE_MEMORY_BYTES
+    return len(page.data) + outside_bytes + page_count * _PAGE_MEMORY_BYTES
 
 
 def _unpacked_bytes(pages: Pages) -> int:

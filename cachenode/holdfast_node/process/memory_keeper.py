@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from holdfast.v1.backup_pb2 import Restore
 from holdfast_raft.consensus.log import LogLimits
 
 from holdfast_node import limits
@@ -87,6 +88,7 @@ class MemoryKeeper:
         fit_buffers: Callable[[int], None],
         disk: DiskKeeper,
         resident_bytes: Callable[[], int],
+        restore: Callable[[], Restore | None] = lambda: None,
     ) -> None:
         """Attaches the keeper to the core and its driver.
 
@@ -99,6 +101,7 @@ class MemoryKeeper:
             fit_buffers: Limits requests, responses and watches, given the free memory.
             disk: Divides the disk space.
             resident_bytes: Returns this process's memory use, more quickly than `measure`.
+            restore: Returns the restore that is under way, if any.
         """
         self._core = core
         self._driver = core.driver
@@ -108,6 +111,7 @@ class MemoryKeeper:
         self._fit_buffers = fit_buffers
         self._disk = disk
         self._resident_bytes = resident_bytes
+        self._restore = restore
         self._silent: set[int] = set()  # the nodes that counted as down at the last check
         self._ceiling = division.Ceiling()
         self._stored = store.read_by_node(MEMORY_LIMITS, int)
@@ -234,7 +238,9 @@ class MemoryKeeper:
 
     def _give_bound(self, shard: Shard) -> None:
         members, disks = shard.group.members, self._disk.reports
-        reports: Reports = [(node, self._reports[node]) for node in members if node in self._reports]
+        reports: Reports = [
+            (node, self._report_for(shard, node)) for node in members if node in self._reports
+        ]
         # A disk with no capacity at all has never held the keys, so it is no reason to evict them elsewhere.
         reports += [(node, disks[node]) for node in members if node in disks and disks[node].keys_bytes_max]
         bound = bound_of(shard, reports, self._shard_count) if reports else UNBOUNDED
@@ -242,6 +248,14 @@ class MemoryKeeper:
             history_bytes = min(bound.history_bytes or FULL_DISK_HISTORY_BYTES, FULL_DISK_HISTORY_BYTES)
             bound = bound._replace(why_no_growth=why, history_bytes=history_bytes)
         shard.want_memory_bound(bound)
+
+    def _report_for(self, shard: Shard, node: int) -> MemoryReport:
+        """Returns a node's report as it applies to the shard. For a restore, a node is full later."""
+        report, restore = self._reports[node], self._restore()
+        if report.is_full and restore is not None and shard.entry.namespace in restore.staged:
+            share = 1 if restore.whole_cluster else division.RESTORE_SHARE
+            return report._replace(is_full=report.kept_bytes >= share * report.keys_bytes_max)
+        return report
 
     def _is_silent(self, node: int) -> bool:
         if not self._driver.is_connected(node):

@@ -63,7 +63,6 @@ from holdfast_node.placement import node_messages
 from holdfast_node.process.background import keep_running
 from holdfast_node.process.buffer_shares import fit_buffers
 from holdfast_node.process.caller_review import CallerReview
-from holdfast_node.process.compression import Compression
 from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.identity import IdentityRules, own_hello
 from holdfast_node.process.machine import Machine
@@ -73,6 +72,7 @@ from holdfast_node.process.metadata_store import MetadataStore
 from holdfast_node.process.namespace_updates import NamespaceUpdates
 from holdfast_node.process.node_stats import NodeStats
 from holdfast_node.process.probe_pages import probe_pages
+from holdfast_node.process.repacking import Repacking
 from holdfast_node.process.start_progress import StartProgress
 from holdfast_node.queues.queues import Queues
 from holdfast_node.queues.service import ChangesService
@@ -468,7 +468,7 @@ class NodeParts:
         background = [self._health.run(), self._address_updates.run(), self._reachability.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
         background += [self._make_keeper().run(), self._namespaces.mark_counters()]
-        background += [Compression(self._core).run(), self._indexes.run()]
+        background += [Repacking(self._core).run(), self._indexes.run()]
         background += self._machine.chores(self.config.data_dir)
         background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:
@@ -490,6 +490,7 @@ class NodeParts:
             partial(fit_buffers, self._context, self._server, self._budget),
             DiskKeeper(self._core, self._directory.hints, self._wal.options),
             gauges.resident_bytes,
+            lambda: self._context.authorizer.restore,
         )
 
     async def _watch_replicas(self) -> None:

@@ -37,6 +37,11 @@ OVERWRITES_SHARE: Final = 15 / 16
 
 Overwrites need memory when the new values compress worse than the old ones.
 """
+RESTORE_SHARE: Final = 0.92
+"""The share of the memory for keys that a restore may fill, because it may pack a little worse than before.
+
+It leaves room for the overwrites of other namespaces. A cluster that serves none yet may be filled entirely.
+"""
 
 
 class Footprint(NamedTuple):

@@ -5,6 +5,7 @@ Invariants:
   possible to create.
 - Clients never see a part of the keys. After a failure the namespaces stay closed, until the restore is
   retried or aborted.
+- A cache that does not fit loses keys, which is no failure.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import asyncio
 import secrets
 import time
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
@@ -29,19 +31,22 @@ from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.backup.refusals import not_empty
 
-from holdfast_cli.backup import jobs, limits, permissions
+from holdfast_cli.backup import jobs, limits, memory, permissions
 from holdfast_cli.backup.manifest import Manifest, image_ranges
 from holdfast_cli.backup.retries import RETRY_TIMEOUT_FACTOR, call_idempotent, with_retries
 from holdfast_cli.backup.store import Folder
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError
+from holdfast_cli.output import count_text
 from holdfast_cli.progress_display import Show
 
 WRITES_IN_FLIGHT = 4
 FULL_PAUSE_S = 0.5
 """The pause before retrying a write to a full node.
 
-Nodes compress a new shard a few seconds after its first keys arrive, so they may be full only until then.
+Nodes repack a shard a few seconds after its keys arrive, so they may be full only until then.
 """
+FULL_CACHE_S = 5.0
+"""How long a shard that evicts waits for that. Its remaining keys are then left out."""
 REVISIONS_AFTER_BACKUP = 1 << 32
 """An upper bound on the revisions that a shard used between its backup and its loss.
 
@@ -114,9 +119,8 @@ async def restore(
     else:
         saved.ClearField("access")
         saved.access_enabled = False
-    if saved.access_enabled and any(
-        node.tls not in ("", "require") for node in (await survey.nodes(admin))[0]
-    ):
+    nodes, _ = await survey.nodes(admin)
+    if saved.access_enabled and any(node.tls not in ("", "require") for node in nodes):
         raise _refused(
             "the backup has access control on, which needs TLS on all nodes: set up TLS, or add --no-users"
         )
@@ -125,6 +129,7 @@ async def restore(
     await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
     notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
     notes += _keep_consumers(work)
+    notes += memory.shortage(saved, known.catalog, names, nodes) if dry_run else []
     if names.get(JOBS_NAMESPACE) == JOBS_NAMESPACE:
         paths, more = jobs.of_other_namespaces(work.records(JOBS_NAMESPACE), names, saved, known.catalog)
         work, notes = work._replace(jobs_left_out=paths), notes + more
@@ -132,9 +137,15 @@ async def restore(
     await steps.check_creatable(work)
     if not dry_run:
         await steps.run(work, show)
+    notes += [
+        f"namespace {name} lacks {count_text(count, 'key')} of the backup: a cache evicts what does not fit"
+        " the nodes, and drops what has expired"
+        for name, count in steps.missing.items()
+    ]
     summary = manifest.summary(folder.key)
     return {
-        "backup": folder.shown, "namespaces": sorted(names.values()), "keys": keys,
+        "backup": folder.shown, "namespaces": sorted(names.values()),
+        "keys": keys - sum(steps.missing.values()), "missing_keys": steps.missing,
         "whole_cluster": known.restore.whole_cluster, "users": users, "dry_run": dry_run,
         "rights_enabled": has_permissions,
         "incarnation": summary.incarnation, "created_ms": summary.created_ms, "user_count": summary.users,
@@ -179,7 +190,7 @@ async def abort(admin: Connection) -> list[str]:
     try:
         for namespace in (await _catalog(admin)).catalog.namespaces:
             if namespace.name in staged:
-                await steps.stage(namespace, [])
+                await steps.stage(namespace, [], [])
         await steps.end(pb.EndRestoreRequest(abort=True, emptied=staged))
     except HoldfastError as exc:  # earlier steps have had their effect, even if this one was refused
         raise CommandError(f"{exc.message}; {UNFINISHED}", EXIT_UNKNOWN) from None
@@ -213,10 +224,16 @@ def _check_no_consumers(names: Collection[str], known: pb.GetCatalogResponse) ->
 
 
 class _Steps:
-    """Performs the steps of one restore against the cluster."""
+    """Performs the steps of one restore against the cluster.
+
+    Attributes:
+        missing: The number of keys that each cache lacks at the end, if it lacks any.
+    """
 
     def __init__(self, admin: Connection, known: pb.GetCatalogResponse) -> None:
-        self._keys = 0
+        self.missing: dict[str, int] = {}
+        self._sent: Counter[str] = Counter()
+        self._full_groups: set[int] = set()
         self._admin = admin
         self._id = secrets.randbits(52) + 1
         self._staged: Collection[str] = known.restore.staged
@@ -266,9 +283,12 @@ class _Steps:
                         await self.end(pb.EndRestoreRequest(abort=True))
                         has_begun = False
                     raise not_empty(name)
-            for namespace in manifest.catalog.namespaces:
-                if namespace.name in names:
-                    await self._fill(work, namespace, show)
+            restored = [each for each in manifest.catalog.namespaces if each.name in names]
+            for namespace in memory.in_order(manifest, restored):
+                await self._fill(work, namespace, show)
+            for name in (names[each.name] for each in restored if memory.evicts(each)):
+                if (missing := self._sent[name] - await self._count(name, revision=0)) > 0:
+                    self.missing[name] = missing
             for each in work.settings:
                 request = access_pb2.SetNamespaceAccessRequest(namespace=each)
                 await call_idempotent(self._admin, Admin.set_namespace_access, request)
@@ -285,8 +305,8 @@ class _Steps:
         request = pb.BeginRestoreRequest(id=self._id, namespaces=names, access_enabled=access_enabled)
         return (await call_idempotent(self._admin, Admin.begin_restore, request)).restore
 
-    async def stage(self, namespace: placement_pb2.Namespace, cuts: list[bytes]) -> None:
-        request = pb.StageNamespaceRequest(id=self._id, namespace=namespace, cuts=cuts)
+    async def stage(self, namespace: placement_pb2.Namespace, cuts: list[bytes], sizes: list[int]) -> None:
+        request = pb.StageNamespaceRequest(id=self._id, namespace=namespace, cuts=cuts, shard_bytes=sizes)
         self._epoch = (await call_idempotent(self._admin, Admin.stage_namespace, request)).epoch
         await self._refresh_map()
 
@@ -305,18 +325,19 @@ class _Steps:
         namespace.name = name
         if name != saved.name:  # the other cluster knows nothing of this copy
             namespace.ClearField("mirror")
-        await self.stage(namespace, _cuts(manifest, saved.name))
+        await self.stage(namespace, _cuts(manifest, saved.name), memory.of_shards(manifest, saved))
         revision = max(
             time.time_ns() // 1000, *(image.revision + REVISIONS_AFTER_BACKUP for image in manifest.images)
         )
         await self._count(name, revision)  # so that empty shards get the revision too
         total = sum(image.keys for image in manifest.images)
+        write = partial(self._write, name, memory.evicts(saved))
         writing: list[asyncio.Task[None]] = []
         try:
             for records, stamp_ms in work.records(saved.name):
-                writing.append(asyncio.create_task(self._write(name, records, stamp_ms, revision)))
-                self._keys += len(records.places)
-                show(self._keys, total, f"{self._keys} keys")
+                writing.append(asyncio.create_task(write(records, stamp_ms, revision)))
+                self._sent[name] += len(records.places)
+                show(self._sent.total(), total, f"{self._sent.total()} keys")
                 if len(writing) >= WRITES_IN_FLIGHT:
                     await writing.pop(0)
             await asyncio.gather(*writing)
@@ -336,18 +357,28 @@ class _Steps:
             if not place:
                 return keys
 
-    async def _write(self, name: str, records: pb.Records, stamp_ms: int, revision: int) -> None:
-        remaining_s = RETRY_TIMEOUT_FACTOR * self._admin.timeout_s
+    async def _write(
+        self, name: str, evicts: bool, records: pb.Records, stamp_ms: int, revision: int
+    ) -> None:
+        """Writes records, waiting for room where a node is full. A shard that evicts waits only once."""
+        waited_s = 0.0
         while records.places:
             send = partial(self._send, name, records.places[0], records, stamp_ms, revision)
             try:
                 end, _ = await with_retries(self._admin, send)
             except HoldfastError as exc:
-                if exc.reason is not Reason.OUT_OF_SPACE or remaining_s <= 0:
+                shard = self._map.at(name, records.places[0])
+                if exc.reason is not Reason.OUT_OF_SPACE or shard is None:
                     raise
-                remaining_s -= FULL_PAUSE_S
-                await asyncio.sleep(FULL_PAUSE_S)
-                continue
+                patience_s = FULL_CACHE_S if evicts else RETRY_TIMEOUT_FACTOR * self._admin.timeout_s
+                if waited_s < patience_s and shard.group not in self._full_groups:
+                    waited_s += FULL_PAUSE_S
+                    await asyncio.sleep(FULL_PAUSE_S)
+                    continue
+                if not evicts:
+                    raise
+                self._full_groups.add(shard.group)
+                end = shard.range.end
             records = _within(records, KeyRange(end, b"")) if end else pb.Records()
 
     async def _send(

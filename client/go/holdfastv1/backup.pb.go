@@ -742,7 +742,9 @@ type StageNamespaceRequest struct {
 	Id        uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Namespace *Namespace             `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The places at which the namespace is split into shards.
-	Cuts          [][]byte `protobuf:"bytes,3,rep,name=cuts,proto3" json:"cuts,omitempty"`
+	Cuts [][]byte `protobuf:"bytes,3,rep,name=cuts,proto3" json:"cuts,omitempty"`
+	// Optional: the memory that a replica of each shard is expected to take, so that the nodes fill up evenly.
+	ShardBytes    []uint64 `protobuf:"varint,4,rep,packed,name=shard_bytes,json=shardBytes,proto3" json:"shard_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -794,6 +796,13 @@ func (x *StageNamespaceRequest) GetNamespace() *Namespace {
 func (x *StageNamespaceRequest) GetCuts() [][]byte {
 	if x != nil {
 		return x.Cuts
+	}
+	return nil
+}
+
+func (x *StageNamespaceRequest) GetShardBytes() []uint64 {
+	if x != nil {
+		return x.ShardBytes
 	}
 	return nil
 }
@@ -1155,11 +1164,13 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"namespaces\x12%\n" +
 	"\x0eaccess_enabled\x18\x03 \x01(\bR\raccessEnabled\"F\n" +
 	"\x14BeginRestoreResponse\x12.\n" +
-	"\arestore\x18\x01 \x01(\v2\x14.holdfast.v1.RestoreR\arestore\"q\n" +
+	"\arestore\x18\x01 \x01(\v2\x14.holdfast.v1.RestoreR\arestore\"\x92\x01\n" +
 	"\x15StageNamespaceRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\tnamespace\x18\x02 \x01(\v2\x16.holdfast.v1.NamespaceR\tnamespace\x12\x12\n" +
-	"\x04cuts\x18\x03 \x03(\fR\x04cuts\".\n" +
+	"\x04cuts\x18\x03 \x03(\fR\x04cuts\x12\x1f\n" +
+	"\vshard_bytes\x18\x04 \x03(\x04R\n" +
+	"shardBytes\".\n" +
 	"\x16StageNamespaceResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\xb8\x01\n" +
 	"\x13WriteRecordsRequest\x12\x0e\n" +

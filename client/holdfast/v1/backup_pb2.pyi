@@ -395,6 +395,7 @@ class StageNamespaceRequest(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     NAMESPACE_FIELD_NUMBER: _builtins.int
     CUTS_FIELD_NUMBER: _builtins.int
+    SHARD_BYTES_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     @_builtins.property
     def namespace(self) -> _placement_pb2.Namespace: ...
@@ -402,16 +403,21 @@ class StageNamespaceRequest(_message.Message):
     def cuts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The places at which the namespace is split into shards."""
 
+    @_builtins.property
+    def shard_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Optional: the memory that a replica of each shard is expected to take, so that the nodes fill up evenly."""
+
     def __init__(
         self,
         *,
         id: _builtins.int = ...,
         namespace: _placement_pb2.Namespace | None = ...,
         cuts: _abc.Iterable[_builtins.bytes] | None = ...,
+        shard_bytes: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cuts", b"cuts", "id", b"id", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cuts", b"cuts", "id", b"id", "namespace", b"namespace", "shard_bytes", b"shard_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -214,6 +214,18 @@ def cell_of(key: bytes, record: bytes, dictionary: Dictionary | None) -> Cell:
     )
 
 
+def data_size(cell: Cell) -> int:
+    """Returns what the cell adds to the data of its page."""
+    key, form, _, stored = cell
+    return 1 + _WIDTH + len(key) + (0 if form & OUTSIDE else len(stored))
+
+
+def counted_size(cell: Cell) -> int:
+    """Returns the size of the cell's key and value as it counts against a budget."""
+    key, form, _, stored = cell
+    return KEY_OVERHEAD_BYTES + len(key) + (form & ~OUTSIDE or len(stored) - (HEADER_BYTES if form else 0))
+
+
 def _shifted(cell: Cell, shift_ms: int) -> Cell:
     key, form, header, stored = cell
     return key, form, shifted(header, shift_ms), shifted(stored, shift_ms) if form & OUTSIDE else stored

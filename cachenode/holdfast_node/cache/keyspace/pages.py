@@ -16,10 +16,10 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, islice, pairwise
 
-from holdfast_node.cache.keyspace.dictionary import VALUE_BYTES, Dictionary
+from holdfast_node.cache.keyspace.dictionary import Dictionary
 from holdfast_node.cache.keyspace.expiry import Deadlines
-from holdfast_node.cache.keyspace.page import Cell, Location, Page, cell_of, page_of
-from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES
+from holdfast_node.cache.keyspace.page import Cell, Location, Page, cell_of, counted_size, data_size, page_of
+from holdfast_node.cache.keyspace.record import HEADER
 
 PAGE_KEYS_MAX = 48
 PAGE_BYTES_MAX = 8 << 10
@@ -29,6 +29,8 @@ PAGE_COUNTED_BYTES_MAX = 128 << 10
 
 A page must fit into a snapshot chunk, and be read in one step.
 """
+REPACKED_FILL = 7 / 8
+"""How full a repack leaves a page. The rest lets it grow a little before it is split."""
 _HALVED_PAGES_MIN = 64
 _SAMPLED_PAGES_MAX = 256
 """The most pages to sample for the stats that a leader regularly reports for each of its shards."""
@@ -162,15 +164,13 @@ class Pages:
         ends = list(accumulate([page.counted_bytes for page in self._pages[::step]]))
         return self._starts[step * min(bisect_left(ends, ends[-1] // 2) + 1, len(ends) - 1)]
 
-    def sample(self, page_count: int, size_bytes: int) -> Iterator[tuple[bytes, int]]:
-        """Yields values from about `page_count` evenly spread pages, each with its stored size."""
-        for page in self._pages[:: max(1, len(self._pages) // page_count)]:
-            bytes_left = size_bytes // page_count
-            for cell in page.cells():
-                if bytes_left > 0:
-                    value = page.record_of(cell)[HEADER_BYTES : HEADER_BYTES + VALUE_BYTES.stop]
-                    bytes_left -= len(value)
-                    yield value, len(cell[3])
+    def sample(self, count: int) -> list[Page]:
+        """Returns pages at evenly spread places of the counted bytes, so a large page may appear twice."""
+        if not self.key_count:
+            return []
+        pages = self._pages[:: len(self._pages) // (4 * count) + 1]
+        ends = list(accumulate([page.counted_bytes for page in pages]))
+        return [pages[bisect_right(ends, ends[-1] * at // count)] for at in range(count)]
 
     def first_dictionary(self) -> Dictionary | None:
         return self._pages[0].dictionary
@@ -209,14 +209,21 @@ class Pages:
                 self._replace(at, page_of(kept, page.dictionary))
         return before - self.key_count
 
-    def recompress(self, start: bytes, dictionary: Dictionary | None) -> bytes | None:
-        """Recompresses the page at `start` with the dictionary, and returns the next page's start, if any."""
+    def repack(self, start: bytes, dictionary: Dictionary | None) -> bytes | None:
+        """Compresses the page at `start` with the dictionary, and fills it up from the following pages.
+
+        Returns the next page's start, if any.
+        """
+        if not self.key_count:
+            return None
         at = bisect_right(self._starts, start) - 1
-        following = self._starts[at + 1] if at + 1 < len(self._starts) else None
-        if self._pages[at].key_count and self._pages[at].dictionary is not dictionary:
-            self._replace(at, page_of(_cells_for(self._pages[at], dictionary), dictionary))
-        self._join(at)
-        return following
+        cells = cells_for(self._pages[at], dictionary)
+        while (count := _count_fitting(cells)) == len(cells) and at + 1 < len(self._pages):
+            cells += cells_for(self._delete(at + 1), dictionary)
+        self._put(at, page_of(cells[:count], dictionary))
+        if count < len(cells):
+            self._insert(at + 1, cells[count][0], page_of(cells[count:], dictionary))
+        return self._starts[at + 1] if at + 1 < len(self._starts) else None
 
     def _put(self, at: int, page: Page) -> Page:
         """Stores a page at an index, updates the counts, and returns the page that it replaces."""
@@ -278,8 +285,8 @@ class Pages:
             self._put(0, _EMPTY)  # This drops the dictionary, which contains fragments of the values.
         elif not page.key_count:
             self._delete(at)
-        elif at + 1 < len(pages) and _fill_half_a_page(page, pages[at + 1]):
-            cells = page.cells() + _cells_for(self._delete(at + 1), page.dictionary)
+        elif at + 1 < len(pages) and fill_of(page) + fill_of(pages[at + 1]) <= 1 / 2:
+            cells = page.cells() + cells_for(self._delete(at + 1), page.dictionary)
             self._replace(at, page_of(cells, page.dictionary))
 
     # ---- building a new state ----
@@ -342,21 +349,29 @@ class Pages:
         return count
 
 
-def _fill_half_a_page(one: Page, other: Page) -> bool:
-    """Returns whether the two pages together fill at most half a page."""
-    key_count, size_bytes = one.key_count + other.key_count, len(one.data) + len(other.data)
-    return (
-        key_count <= PAGE_KEYS_MAX // 2
-        and size_bytes <= PAGE_BYTES_MAX // 2
-        and one.counted_bytes + other.counted_bytes <= PAGE_COUNTED_BYTES_MAX // 2
+def fill_of(page: Page) -> float:
+    """Returns how full the page is, by the limit that it is closest to."""
+    return max(
+        page.key_count / PAGE_KEYS_MAX,
+        len(page.data) / PAGE_BYTES_MAX,
+        page.counted_bytes / PAGE_COUNTED_BYTES_MAX,
     )
+
+
+def _count_fitting(cells: Sequence[Cell]) -> int:
+    """Returns how many of the first cells make a repacked page. It is at least one."""
+    cells = cells[: int(REPACKED_FILL * PAGE_KEYS_MAX)]
+    by_data = bisect_right(list(accumulate(map(data_size, cells))), REPACKED_FILL * PAGE_BYTES_MAX)
+    counted = list(accumulate(map(counted_size, cells)))
+    return max(1, min(by_data, bisect_right(counted, REPACKED_FILL * PAGE_COUNTED_BYTES_MAX)))
 
 
 def _within(page: Page, start: bytes, end: bytes) -> list[Cell]:
     return [cell for cell in page.cells() if start <= cell[0] and (not end or cell[0] < end)]
 
 
-def _cells_for(page: Page, dictionary: Dictionary | None) -> list[Cell]:
+def cells_for(page: Page, dictionary: Dictionary | None) -> list[Cell]:
+    """Returns the page's cells, compressed with this dictionary."""
     if page.dictionary is dictionary:
         return page.cells()
     return [cell_of(key, record, dictionary) for key, record in page.items()]

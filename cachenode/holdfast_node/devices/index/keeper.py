@@ -20,6 +20,7 @@ from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.text import count_text
 from holdfast.v1.placement_pb2 import IndexFigures
 
+from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_node.devices.index.searcher import RolloutExaminer, Searcher
 from holdfast_node.devices.index.shard_index import ShardIndex
 from holdfast_node.limits import KEPT_SHARE
@@ -31,7 +32,7 @@ from holdfast_node.shard.shard import Shard
 
 CHECK_S: Final = 0.5
 BUILD_SLICE_S: Final = 0.004
-SAMPLE_PAGES, SAMPLE_BYTES = 8, 8
+SAMPLE_PAGES: Final = 8
 """A shard is sampled for documents by the first value of a few pages."""
 KEY_BYTES_GUESS: Final = 40
 """The memory that an index is assumed to need for each key, until one has been dropped."""
@@ -148,8 +149,8 @@ class IndexKeeper(Indexes):
         if self._sampled.get(shard, (0, 0)) == (progress := (state.revision, state.key_count)):
             return False
         self._sampled[shard] = progress
-        sample = state.pages.sample(SAMPLE_PAGES, SAMPLE_BYTES)
-        return any(value.startswith((PLAIN, DEFLATED)) for value, _ in sample)
+        records = (page.record_of(page.cells()[0]) for page in state.pages.sample(SAMPLE_PAGES))
+        return any(record.startswith((PLAIN, DEFLATED), HEADER_BYTES) for record in records)
 
     def _free_bytes(self, share: float) -> float:
         """Returns the memory that is left for indexes, if only `share` of the node's bounds may be used."""

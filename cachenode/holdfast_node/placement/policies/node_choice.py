@@ -223,11 +223,12 @@ def new_namespace(
     namespace: Namespace,
     shards: int | None = 1,
     cuts: Sequence[bytes] = (),
+    shard_bytes: Sequence[int] = (),
 ) -> CreateNamespace | Refusal:
     """Builds the command that creates a namespace, and chooses the nodes of its shards.
 
     Without `cuts`, a hashed namespace is divided evenly. If `shards` is None, there is one shard for each
-    node that can take replicas now.
+    node that can take replicas now. `shard_bytes` has the memory that each shard will take, if that is known.
     """
     cluster = ProjectedCluster(content, loads, now_ms)
     count = _initial_replicas(cluster, namespace)
@@ -246,7 +247,7 @@ def new_namespace(
             "cuts",
         )
     # The shards of a hashed namespace get equal shares of its keys and calls.
-    placed = _initial_nodes(cluster, takers, count, len(cuts) + 1, is_even=is_even)
+    placed = _initial_nodes(cluster, takers, count, shard_bytes or [0] * (len(cuts) + 1), is_even=is_even)
     # If no nodes were found, validate with any member: a taken name or a bad cut is the more useful error.
     replicas = placed or [(min(content.members()),)] * (len(cuts) + 1)
     ranges = itertools.pairwise((b"", *cuts, b""))
@@ -257,17 +258,20 @@ def new_namespace(
 
 
 def _initial_nodes(
-    cluster: ProjectedCluster, takers: Sequence[Node], count: int, shards: int, *, is_even: bool
+    cluster: ProjectedCluster, takers: Sequence[Node], count: int, sizes: Sequence[int], *, is_even: bool
 ) -> list[tuple[int, ...]] | None:
-    """Returns the nodes of each new shard, the leader first, or None if one would lack a running majority."""
+    """Returns the nodes of each new shard, the leader first, or None if one would lack a running majority.
+
+    The largest shards are placed first, so that the small ones can fill the gaps.
+    """
     if not cluster.hosts.filled((), [node.id for node in takers], count):
         return None
-    held, topology = cluster.held(), cluster.topology
+    held, topology = cluster.held_in_memory() if any(sizes) else cluster.held(), cluster.topology
     are_in_service = set(takers) <= set(cluster.participants())
-    rounds = shards // len(takers) if is_even and are_in_service else 0
+    rounds = len(sizes) // len(takers) if is_even and are_in_service else 0
     even = _one_for_each(cluster, takers, count) * rounds if rounds else []
-    placed: list[tuple[int, ...]] = []
-    for number in range(shards):
+    placed: list[tuple[int, ...]] = [()] * len(sizes)
+    for number, at in enumerate(sorted(range(len(sizes)), key=lambda at: -sizes[at])):
         chosen = even[number] if number < len(even) else filled_up(cluster, (), takers, count, held)
         if not chosen or 2 * sum(map(cluster.is_up, chosen)) <= count:
             return None
@@ -277,10 +281,10 @@ def _initial_nodes(
             _unavailability(cluster, node) == _unavailability(cluster, chosen[0]) for node in chosen
         )
         turn = 0 if number < len(even) else number % leaders
-        placed.append((*chosen[turn:], *chosen[:turn]))
+        placed[at] = (*chosen[turn:], *chosen[:turn])
         topology.add(chosen)
         for node in chosen:
-            held[node] += SHARD_BYTES
+            held[node] += SHARD_BYTES + sizes[at]
     return placed
 
 

@@ -324,6 +324,14 @@ class ProjectedCluster:
                 held[node] += shard.size
         return held
 
+    def held_in_memory(self) -> dict[int, int]:
+        """Like `held`, but for the memory that the shards take after compression."""
+        held = dict.fromkeys(self.content.nodes, 0)
+        for shard in self.shards.values():
+            for node in shard.replicas:
+                held[node] += SHARD_BYTES + shard.memory_bytes
+        return held
+
     def everything(self) -> Iterator[ProjectedShard]:
         """Yields the placement group, on which all other plans depend, and then the shards by group."""
         yield self.placement

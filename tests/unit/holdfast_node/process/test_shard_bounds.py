@@ -28,7 +28,7 @@ def small_cluster(compressing=(1, 2, 3), level=7, eviction="noevict"):
     cluster.world.run_for(2)
     nodes = sorted(cluster.on(), key=lambda node: node is not cluster.led())
     for at in compressing:
-        nodes[at - 1].shard(SOURCE).state.pages.recompress(b"", trained(1))
+        nodes[at - 1].shard(SOURCE).state.pages.repack(b"", trained(1))
     cluster.limit(LIMIT, *(node.number for node in nodes[1:]))
     return cluster
 

@@ -185,7 +185,7 @@ def test_compressed_pages_are_stored_as_they_are_only_from_level_7(level: int) -
     state.apply(commands.encode_level(STAMP, level))
     digest = state.digest()
     for seed, key in enumerate([b"k00100", b"k02000"]):
-        state.pages.recompress(key, trained(seed))
+        state.pages.repack(key, trained(seed))
 
     twin, chunks = copy_of(state), chunks_of(state)
 

@@ -79,7 +79,7 @@ def test_pages_behave_like_a_sorted_dict_and_never_change_for_those_who_share_th
                     expected[key] = inside[key][:9] + (at + 1).to_bytes(8, "little") + inside[key][17:]
             case 4:
                 for key in rng.sample(keys, 9):
-                    pages.recompress(key, rng.choice(dictionaries))
+                    pages.repack(key, rng.choice(dictionaries))
             case _:
                 for key in rng.sample(keys, 30):
                     expected[key] = pack_record(1, revision, rng.randrange(7), any_value(rng))
@@ -108,12 +108,29 @@ def test_a_cut_shares_all_pages_but_those_at_its_bounds():
 def test_a_dictionary_shrinks_values_and_goes_with_the_last_of_them():
     pages, dictionary, record = Pages(), trained(1), pack_record(0, 1, 0, settings(random.Random(9)))
     pages.set(b"k", record)
-    pages.recompress(b"", dictionary)
+    pages.repack(b"", dictionary)
     dictionary = weakref.ref(dictionary)
 
     assert len(pages.image()[1][0].data) < 0.7 * len(record)
     assert pages.remove(b"k") == record
     assert dictionary() is None
+
+
+@pytest.mark.parametrize("size", [0, 300, 1024, 20_000])
+def test_a_repack_gives_the_same_pages_whatever_the_order_of_writes(size):
+    expected = {b"%04d" % number: pack_record(0, 1, 0, bytes(size)) for number in range(200)}
+    layouts = []
+    for keys in (list(expected), random.Random(1).sample(list(expected), 200)):
+        pages, start = Pages(), b""
+        for key in keys:
+            pages.set(key, expected[key])
+        while start is not None:
+            start = pages.repack(start, None)
+        check(pages, expected)
+        layouts.append([page.data for page in pages.image()[1]])
+        assert all(0.75 <= pages_module.fill_of(page) <= 7 / 8 for page in pages.image()[1][:-1])
+
+    assert layouts[0] == layouts[1]
 
 
 def test_a_damaged_dictionary_is_refused(dictionaries):

@@ -1,0 +1,51 @@
+"""Estimates the memory that a restore needs, from the memory that the keys took when they were saved."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from holdfast.v1.backup_pb2 import Catalog
+from holdfast.v1.placement_pb2 import Namespace, Node
+from holdfast_node.limits import KEPT_SHARE
+from holdfast_node.quotas.memory import capacity
+
+from holdfast_cli.backup.manifest import Manifest, image_ranges
+from holdfast_cli.output import size_text
+
+
+def evicts(namespace: Namespace) -> bool:
+    return namespace.eviction != namespace.EVICTION_NOEVICT
+
+
+def of_shards(manifest: Manifest, namespace: Namespace) -> list[int]:
+    """Divides a namespace's memory between its shards, in proportion to their files."""
+    sizes = [image.size if image else 0 for _, image in image_ranges(manifest.images, namespace.name)]
+    total_bytes = max(1, sum(sizes))
+    return [size * (namespace.memory_bytes or total_bytes) // total_bytes for size in sizes]
+
+
+def in_order(manifest: Manifest, namespaces: Iterable[Namespace]) -> list[Namespace]:
+    """Sorts namespaces for a restore: large shards are the hardest to place, and caches take what is left."""
+    return sorted(namespaces, key=lambda each: (evicts(each), -max(of_shards(manifest, each), default=0)))
+
+
+def shortage(saved: Catalog, present: Catalog, names: Mapping[str, str], nodes: Sequence[Node]) -> list[str]:
+    """Returns a warning if the nodes seem too small for the keys that cannot be evicted.
+
+    It is no reason to refuse, because the keys may have been packed badly when they were saved.
+    """
+    namespaces = [each for each in saved.namespaces if each.name in names]
+    namespaces += [each for each in present.namespaces if each.name not in names.values()]
+    kept = [each for each in namespaces if not evicts(each)]
+    if not all(node.memory_limit_bytes for node in nodes):
+        return []
+    needed_bytes = sum(each.memory_bytes * min(each.replicas or 3, len(nodes)) for each in kept)
+    one_copy_bytes = sum(each.memory_bytes for each in kept)  # more is of no use to a node
+    room_bytes = sum(min(one_copy_bytes, int(KEPT_SHARE * capacity(n.memory_limit_bytes))) for n in nodes)
+    if needed_bytes <= room_bytes:
+        return []
+    warning = (
+        f"the restore may not fit: the replicas that never evict took {size_text(needed_bytes)} of memory,"
+        f" and these nodes have room for {size_text(room_bytes)}. Give them more memory, or add nodes"
+    )
+    return [warning]
