@@ -14,7 +14,6 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 from weakref import WeakKeyDictionary, WeakSet
@@ -26,8 +25,8 @@ from holdfast_node.feature_levels import PAGES_LEVEL
 from holdfast_node.limits import KEPT_SHARE, MIB
 from holdfast_node.node.node import NodeCore
 from holdfast_node.process.repack_trial import Trial
-from holdfast_node.quotas.memory import HIGH_SHARE
-from holdfast_node.run_in_slices import collect_in_slices
+from holdfast_node.quotas.memory import BUFFER_SHARE, HIGH_SHARE, PINNED_SHARE
+from holdfast_node.run_in_slices import Slices
 from holdfast_node.shard.shard import Shard
 
 CHECK_S: Final = 1.0
@@ -183,16 +182,22 @@ class Repacking:
         return next(filter(None, (shard.state.pages.first_dictionary() for shard in shards)), None)
 
     async def _pack(self, shard: Shard, dictionary: Dictionary | None) -> None:
-        await collect_in_slices(self._pack_steps(shard, dictionary))
+        unpacks = dictionary is None and shard.state.pages.compressed_count > 0
+        slices = Slices(system.monotonic)
+        start: bytes | None = b""
+        while start is not None and self._serves(shard) and (not unpacks or self._has_spare_memory()):
+            if self._pins_too_much(shard):
+                await asyncio.sleep(CHECK_S / 10)
+            else:  # the lazy call lets the slice measure it
+                (start,) = await slices.collect(map(shard.state.pages.repack, [start], [dictionary]))
         self._without_snapshot.add(shard)
         self._request_snapshots()
 
-    def _pack_steps(self, shard: Shard, dictionary: Dictionary | None) -> Iterator[None]:
-        unpacks = dictionary is None and shard.state.pages.compressed_count > 0
-        start: bytes | None = b""
-        while start is not None and self._serves(shard) and (not unpacks or self._has_spare_memory()):
-            start = shard.state.pages.repack(start, dictionary)
-            yield
+    def _pins_too_much(self, shard: Shard) -> bool:
+        """Returns whether memory is short while a snapshot or backup holds on to the replaced pages."""
+        memory = self._core.agent.memory
+        is_short = memory.used_bytes > (HIGH_SHARE - BUFFER_SHARE) * memory.limit_bytes > 0
+        return is_short and shard.state.pinned_bytes > PINNED_SHARE * memory.limit_bytes
 
     def _request_snapshots(self) -> None:
         """Requests a snapshot of each repacked shard. One that is under way may still have the old pages."""
