@@ -2970,7 +2970,9 @@ func (x *SplitShardResponse) GetPlan() *Plan {
 type MergeShardsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The plan that was started. With `dry_run`, the plan that would be started, with the id 0.
-	Plan          *Plan `protobuf:"bytes,1,opt,name=plan,proto3" json:"plan,omitempty"`
+	Plan *Plan `protobuf:"bytes,1,opt,name=plan,proto3" json:"plan,omitempty"`
+	// Human-readable warnings, such as that the new shard exceeds its budget and will evict keys.
+	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3008,6 +3010,13 @@ func (*MergeShardsResponse) Descriptor() ([]byte, []int) {
 func (x *MergeShardsResponse) GetPlan() *Plan {
 	if x != nil {
 		return x.Plan
+	}
+	return nil
+}
+
+func (x *MergeShardsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -6201,9 +6210,10 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x11CancelPlanRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\";\n" +
 	"\x12SplitShardResponse\x12%\n" +
-	"\x04plan\x18\x01 \x01(\v2\x11.holdfast.v1.PlanR\x04plan\"<\n" +
+	"\x04plan\x18\x01 \x01(\v2\x11.holdfast.v1.PlanR\x04plan\"X\n" +
 	"\x13MergeShardsResponse\x12%\n" +
-	"\x04plan\x18\x01 \x01(\v2\x11.holdfast.v1.PlanR\x04plan\":\n" +
+	"\x04plan\x18\x01 \x01(\v2\x11.holdfast.v1.PlanR\x04plan\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\":\n" +
 	"\x11MoveShardResponse\x12%\n" +
 	"\x04plan\x18\x01 \x01(\v2\x11.holdfast.v1.PlanR\x04plan\"8\n" +
 	"\x0fGetPlanResponse\x12%\n" +

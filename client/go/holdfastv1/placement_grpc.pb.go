@@ -83,7 +83,7 @@ type PlacementClient interface {
 	SplitShard(ctx context.Context, in *SplitShardRequest, opts ...grpc.CallOption) (*SplitShardResponse, error)
 	// Merges two adjacent shards that are on the same nodes.
 	MergeShards(ctx context.Context, in *MergeShardsRequest, opts ...grpc.CallOption) (*MergeShardsResponse, error)
-	// Moves a shard, or the placement group, to another set of nodes.
+	// Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory.
 	MoveShard(ctx context.Context, in *MoveShardRequest, opts ...grpc.CallOption) (*MoveShardResponse, error)
 	// Lists the splits, merges and moves that are in progress, and optionally those that have ended.
 	ListPlans(ctx context.Context, in *ListPlansRequest, opts ...grpc.CallOption) (*ListPlansResponse, error)
@@ -103,7 +103,8 @@ type PlacementClient interface {
 	JoinCluster(ctx context.Context, in *JoinClusterRequest, opts ...grpc.CallOption) (*JoinClusterResponse, error)
 	// Registers a node in advance, so that it gets these settings when it joins from this address.
 	AddNode(ctx context.Context, in *AddNodeRequest, opts ...grpc.CallOption) (*AddNodeResponse, error)
-	// Changes a node's settings: cordon, drain, weight, zone and labels. It does not check whether the node can stop.
+	// Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
+	// `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
 	SetNode(ctx context.Context, in *SetNodeRequest, opts ...grpc.CallOption) (*SetNodeResponse, error)
 	// Cordons all nodes of a host, if every shard keeps its majority without them and without the replicas that are
 	// cordoned, down or behind. Of several hosts that ask at once, only those succeed that can stop together. The others
@@ -125,6 +126,9 @@ type PlacementClient interface {
 	// with the same setting.
 	CreateNamespace(ctx context.Context, in *CreateNamespaceRequest, opts ...grpc.CallOption) (*CreateNamespaceResponse, error)
 	// Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.
+	//
+	// If a node would lack the memory for the result, as it may without compression or eviction or with more replicas,
+	// the call fails with CONDITION_FAILED and the field `memory`.
 	//
 	// A call that sets `eviction`, the budget or a size limit succeeds only once every shard has applied the new
 	// settings. If its outcome is unknown, the error lists the shards that may still use the old ones, and you should
@@ -488,7 +492,7 @@ type PlacementServer interface {
 	SplitShard(context.Context, *SplitShardRequest) (*SplitShardResponse, error)
 	// Merges two adjacent shards that are on the same nodes.
 	MergeShards(context.Context, *MergeShardsRequest) (*MergeShardsResponse, error)
-	// Moves a shard, or the placement group, to another set of nodes.
+	// Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory.
 	MoveShard(context.Context, *MoveShardRequest) (*MoveShardResponse, error)
 	// Lists the splits, merges and moves that are in progress, and optionally those that have ended.
 	ListPlans(context.Context, *ListPlansRequest) (*ListPlansResponse, error)
@@ -508,7 +512,8 @@ type PlacementServer interface {
 	JoinCluster(context.Context, *JoinClusterRequest) (*JoinClusterResponse, error)
 	// Registers a node in advance, so that it gets these settings when it joins from this address.
 	AddNode(context.Context, *AddNodeRequest) (*AddNodeResponse, error)
-	// Changes a node's settings: cordon, drain, weight, zone and labels. It does not check whether the node can stop.
+	// Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
+	// `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
 	SetNode(context.Context, *SetNodeRequest) (*SetNodeResponse, error)
 	// Cordons all nodes of a host, if every shard keeps its majority without them and without the replicas that are
 	// cordoned, down or behind. Of several hosts that ask at once, only those succeed that can stop together. The others
@@ -530,6 +535,9 @@ type PlacementServer interface {
 	// with the same setting.
 	CreateNamespace(context.Context, *CreateNamespaceRequest) (*CreateNamespaceResponse, error)
 	// Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.
+	//
+	// If a node would lack the memory for the result, as it may without compression or eviction or with more replicas,
+	// the call fails with CONDITION_FAILED and the field `memory`.
 	//
 	// A call that sets `eviction`, the budget or a size limit succeeds only once every shard has applied the new
 	// settings. If its outcome is unknown, the error lists the shards that may still use the old ones, and you should

@@ -272,7 +272,7 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def MoveShard(self, request, context):
-        """Moves a shard, or the placement group, to another set of nodes.
+        """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -327,7 +327,8 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SetNode(self, request, context):
-        """Changes a node's settings: cordon, drain, weight, zone and labels. It does not check whether the node can stop.
+        """Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
+        `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -374,6 +375,9 @@ class PlacementServicer(object):
 
     def SetNamespace(self, request, context):
         """Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.
+
+        If a node would lack the memory for the result, as it may without compression or eviction or with more replicas,
+        the call fails with CONDITION_FAILED and the field `memory`.
 
         A call that sets `eviction`, the budget or a size limit succeeds only once every shard has applied the new
         settings. If its outcome is unknown, the error lists the shards that may still use the old ones, and you should

@@ -69,7 +69,7 @@ class PlacementStub:
     MergeShards: _grpc.UnaryUnaryMultiCallable[_placement_pb2.MergeShardsRequest, _placement_pb2.MergeShardsResponse]
     """Merges two adjacent shards that are on the same nodes."""
     MoveShard: _grpc.UnaryUnaryMultiCallable[_placement_pb2.MoveShardRequest, _placement_pb2.MoveShardResponse]
-    """Moves a shard, or the placement group, to another set of nodes."""
+    """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory."""
     ListPlans: _grpc.UnaryUnaryMultiCallable[_placement_pb2.ListPlansRequest, _placement_pb2.ListPlansResponse]
     """Lists the splits, merges and moves that are in progress, and optionally those that have ended."""
     GetPlan: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetPlanRequest, _placement_pb2.GetPlanResponse]
@@ -92,7 +92,9 @@ class PlacementStub:
     AddNode: _grpc.UnaryUnaryMultiCallable[_placement_pb2.AddNodeRequest, _placement_pb2.AddNodeResponse]
     """Registers a node in advance, so that it gets these settings when it joins from this address."""
     SetNode: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetNodeRequest, _placement_pb2.SetNodeResponse]
-    """Changes a node's settings: cordon, drain, weight, zone and labels. It does not check whether the node can stop."""
+    """Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
+    `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+    """
     CordonHost: _grpc.UnaryUnaryMultiCallable[_placement_pb2.CordonHostRequest, _placement_pb2.CordonHostResponse]
     """Cordons all nodes of a host, if every shard keeps its majority without them and without the replicas that are
     cordoned, down or behind. Of several hosts that ask at once, only those succeed that can stop together. The others
@@ -117,6 +119,9 @@ class PlacementStub:
     """
     SetNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]
     """Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.
+
+    If a node would lack the memory for the result, as it may without compression or eviction or with more replicas,
+    the call fails with CONDITION_FAILED and the field `memory`.
 
     A call that sets `eviction`, the budget or a size limit succeeds only once every shard has applied the new
     settings. If its outcome is unknown, the error lists the shards that may still use the old ones, and you should
@@ -184,7 +189,7 @@ class PlacementAsyncStub(PlacementStub):
     MergeShards: _aio.UnaryUnaryMultiCallable[_placement_pb2.MergeShardsRequest, _placement_pb2.MergeShardsResponse]  # type: ignore[assignment]
     """Merges two adjacent shards that are on the same nodes."""
     MoveShard: _aio.UnaryUnaryMultiCallable[_placement_pb2.MoveShardRequest, _placement_pb2.MoveShardResponse]  # type: ignore[assignment]
-    """Moves a shard, or the placement group, to another set of nodes."""
+    """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory."""
     ListPlans: _aio.UnaryUnaryMultiCallable[_placement_pb2.ListPlansRequest, _placement_pb2.ListPlansResponse]  # type: ignore[assignment]
     """Lists the splits, merges and moves that are in progress, and optionally those that have ended."""
     GetPlan: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetPlanRequest, _placement_pb2.GetPlanResponse]  # type: ignore[assignment]
@@ -207,7 +212,9 @@ class PlacementAsyncStub(PlacementStub):
     AddNode: _aio.UnaryUnaryMultiCallable[_placement_pb2.AddNodeRequest, _placement_pb2.AddNodeResponse]  # type: ignore[assignment]
     """Registers a node in advance, so that it gets these settings when it joins from this address."""
     SetNode: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetNodeRequest, _placement_pb2.SetNodeResponse]  # type: ignore[assignment]
-    """Changes a node's settings: cordon, drain, weight, zone and labels. It does not check whether the node can stop."""
+    """Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
+    `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+    """
     CordonHost: _aio.UnaryUnaryMultiCallable[_placement_pb2.CordonHostRequest, _placement_pb2.CordonHostResponse]  # type: ignore[assignment]
     """Cordons all nodes of a host, if every shard keeps its majority without them and without the replicas that are
     cordoned, down or behind. Of several hosts that ask at once, only those succeed that can stop together. The others
@@ -232,6 +239,9 @@ class PlacementAsyncStub(PlacementStub):
     """
     SetNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]  # type: ignore[assignment]
     """Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.
+
+    If a node would lack the memory for the result, as it may without compression or eviction or with more replicas,
+    the call fails with CONDITION_FAILED and the field `memory`.
 
     A call that sets `eviction`, the budget or a size limit succeeds only once every shard has applied the new
     settings. If its outcome is unknown, the error lists the shards that may still use the old ones, and you should
@@ -362,7 +372,7 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.MoveShardRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.MoveShardResponse, _abc.Awaitable[_placement_pb2.MoveShardResponse]]:
-        """Moves a shard, or the placement group, to another set of nodes."""
+        """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory."""
 
     @_abc_1.abstractmethod
     def ListPlans(
@@ -427,7 +437,9 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.SetNodeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.SetNodeResponse, _abc.Awaitable[_placement_pb2.SetNodeResponse]]:
-        """Changes a node's settings: cordon, drain, weight, zone and labels. It does not check whether the node can stop."""
+        """Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
+        `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+        """
 
     @_abc_1.abstractmethod
     def CordonHost(
@@ -482,6 +494,9 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.SetNamespaceResponse, _abc.Awaitable[_placement_pb2.SetNamespaceResponse]]:
         """Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.
+
+        If a node would lack the memory for the result, as it may without compression or eviction or with more replicas,
+        the call fails with CONDITION_FAILED and the field `memory`.
 
         A call that sets `eviction`, the budget or a size limit succeeds only once every shard has applied the new
         settings. If its outcome is unknown, the error lists the shards that may still use the old ones, and you should
