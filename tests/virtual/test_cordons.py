@@ -177,3 +177,14 @@ async def test_an_exclusive_request_takes_over_no_cordon_or_drain(cluster):
 
     await cluster.ask("SetNode", node=1, cordon_ms=0, draining=True)
     assert "already cordoned or draining" in await cordon(cluster, 1, exclusive=True)
+
+
+@with_cluster()
+async def test_a_cordon_by_id_succeeds_but_warns_of_what_a_cordon_of_the_host_is_refused_for(cluster):
+    assert "Warning" not in (await cluster.ask("SetNode", node=1, cordon_ms=600_000)).explanation
+
+    for at, dry_run in ((1, True), (2, True), (3, False)):
+        answer = await cluster.ask("SetNode", at=at, node=2, cordon_ms=600_000, dry_run=dry_run)
+        assert answer.explanation.count("Warning: without") == 1
+        assert "is cordoned, so it may stop too" in answer.explanation
+    assert await cordoned(cluster) == [1, 2]

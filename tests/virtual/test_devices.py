@@ -227,3 +227,15 @@ async def test_making_a_fleet_evict_warns_and_a_namespace_of_keys_does_not(clust
     await client.devices.update("lamp", {"a": 1})
 
     assert "Warning: namespace fleet holds devices" in (await placement.SetNamespace(request)).explanation
+
+
+@with_cluster(1)
+async def test_making_a_fleet_evict_warns_although_many_other_keys_come_first(cluster):
+    client = await fleet(cluster)
+    await client.put_many({f"a{number}": "" for number in range(3000)})
+    await client.devices.update("lamp", {"a": 1})
+    await client.devices.count()
+
+    answer = await cluster.ask("SetNamespace", name=SPACE, eviction="EVICTION_CLOCK", dry_run=True)
+
+    assert "Warning: namespace fleet holds devices" in answer.explanation

@@ -49,8 +49,10 @@ async def _set_namespace(
     space, has_devices = core.namespaces.get(request.name), False
     if request.eviction not in _KEEPING and space and not space.eviction.evicts and not call.is_forwarded:
         sampling = Call(call.caller, call.began, min(SAMPLE_S, (call.deadline - call.began) / 4))
+        rules = space.device_rules
+        has_devices = bool(rules.schema or rules.table or core.indexes.figures(request.name))
         with suppress(HoldfastError):  # a shard that is down must not keep the setting from changing
-            has_devices = await _has_devices(store_of(request.name, sampling))
+            has_devices = has_devices or await _has_devices(store_of(request.name, sampling))
     response = await proceed(request, call)
     if has_devices:
         response.explanation += (

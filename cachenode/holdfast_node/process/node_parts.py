@@ -96,7 +96,7 @@ from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
 from holdfast_node.status.comparison import Comparison
-from holdfast_node.status.cordons import cordon_methods
+from holdfast_node.status.cordons import cordon_guards, cordon_methods
 from holdfast_node.status.events.event_store import EventStore
 from holdfast_node.status.events.recorder import Recorder
 from holdfast_node.status.events.service import EventsService
@@ -542,7 +542,8 @@ class NodeParts:
             *reflection.methods(),
         ]
         of_devices = device_guards(self._core, devices.store)
-        methods = guarded(methods, jobs.guards(), tables.guards(), queues.guards(), of_devices)
+        of_cordons = cordon_guards(context, placement, self._forwarder)
+        methods = guarded(methods, jobs.guards(), tables.guards(), queues.guards(), of_devices, of_cordons)
         checks = health_service.methods(self._health, methods)
         main_handlers = Handlers(context, config, methods + checks, leader.check_majority)
         device_handlers = Handlers(context, config, for_devices + checks)

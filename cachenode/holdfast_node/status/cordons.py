@@ -1,21 +1,24 @@
-"""Serves CordonHost on the placement leader. The rules are in holdfast/_shared/status/cordons.py."""
+"""Checks cordons on the placement leader. The rules are in holdfast/_shared/status/cordons.py."""
 
 from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
-from holdfast._shared.status.cordons import Layout, cordon_host, planned_groups
+from holdfast._shared.status.cordons import Layout, cordon_host, planned_groups, stop_warnings
 from holdfast._shared.status.overview import NodeReplica, Overview
+from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.placement.commands import SetNode
 from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.requests.other_nodes import ask_nodes
+from holdfast_node.rpc.guards import Guards
 from holdfast_node.rpc.placement.admin import node_message
 from holdfast_node.rpc.placement.convert import CORDON_MS_MAX, node_fields, plan_message
 from holdfast_node.rpc.placement.leader import Leading
@@ -37,6 +40,27 @@ def cordon_methods(context: NodeContext, placement: PlacementService, forwarder:
         return await cordon_host(cluster, request, lock)
 
     return methods_of(pb, "Placement", {"CordonHost": placement.leader.handler(cordon)})
+
+
+def cordon_guards(context: NodeContext, placement: PlacementService, forwarder: Forwarder) -> Guards:
+    """Returns a guard that makes the check of CordonHost for a cordon by SetNode, where it only warns."""
+
+    async def set_node(proceed: Handler, request: pb.SetNodeRequest, call: Call) -> Any:
+        response = await proceed(request, call)
+        if not request.cordon_ms:
+            return response
+        warnings = []
+        try:
+            async with asyncio.timeout((call.deadline - context.now()) / 2):
+                if leading := await placement.leader.confirmed(call):  # else the leader has done this
+                    cluster = _LedCluster(context, placement, forwarder, leading)
+                    warnings = await stop_warnings(cluster, response.node.address)
+        except (HoldfastError, TimeoutError):
+            warnings = ["it is not known whether the node can stop safely: see `holdfast cluster health`"]
+        response.explanation += "".join(f". Warning: {each}" for each in warnings)
+        return response
+
+    return {"Placement/SetNode": set_node}
 
 
 @dataclass

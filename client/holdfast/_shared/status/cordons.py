@@ -96,6 +96,14 @@ async def cordon_host(
     return response
 
 
+async def stop_warnings(cluster: Cluster, address: str) -> list[str]:
+    """Returns the warnings that a forced cordon of the node at this address would give."""
+    layout = await cluster.layout()
+    check = _MajorityCheck(pb.CordonHostRequest(host=address, force=True), layout)
+    await check.survey(cluster, layout)
+    return check.enforce(layout)
+
+
 async def _store_and_confirm(
     cluster: Cluster, request: pb.CordonHostRequest, check: _MajorityCheck, cordoned_before: Collection[int]
 ) -> pb.CordonHostResponse:
