@@ -21,7 +21,9 @@ from holdfast_node.placement.nodes import unknown_node
 from holdfast_node.placement.plan import Kind, Part, Shape
 from holdfast_node.placement.plans import merge_refusal, shape_refusal, source_refusal, why_cordons_forbid
 from holdfast_node.placement.policies.disk_space import disk_obstacle
+from holdfast_node.placement.policies.projection import ProjectedCluster
 from holdfast_node.placement.policies.reported_loads import Loads, ShardLoad
+from holdfast_node.placement.policies.split_and_merge import memory_obstacle
 
 
 class AdminPlanner:
@@ -71,6 +73,10 @@ class AdminPlanner:
         refusal = cut_refusal(self._content.namespaces[shard.namespace], cut)
         if refusal is not None:
             return refusal._replace(field=field)
+        cluster = ProjectedCluster(self._content, self._loads, self._now_ms)
+        if why := memory_obstacle(cluster, cluster.shards[group]):
+            advice = "wait for other plans, delete keys, or give it more memory"
+            return Refusal(Reason.CONDITION_FAILED, f"{why}: {advice}", "group")
         left = self._leader_first(shard)
         others = [node for node in shard.replicas if node != left[0] and self._loads.node(node).is_up]
         # Another node leads the right part, which divides the load.

@@ -77,17 +77,25 @@ class PlacementState(Content):
 
     def preview(self, command: Command) -> Result:
         """Returns the result that `apply` would give now, without changing anything."""
-        copy = PlacementState()
-        self.copy_into(copy)
-        return copy.apply(command)
+        return self._copy().apply(command)
+
+    def after(self, command: Command) -> PlacementState:
+        """Returns the state that `apply` would leave now, without changing this one."""
+        state = self._copy()
+        state.apply(command)
+        return state
+
+    def _copy(self) -> PlacementState:
+        state = PlacementState()
+        self.copy_into(state)
+        return state
 
     def cut(self, start: bytes, end: bytes, source: int) -> PlacementState:  # noqa: ARG002 - part of ReplicaState
         """Derives the first state of the new placement group from this sealed state.
 
         It is the same on every replica and at any later time, because a sealed state does not change.
         """
-        state = PlacementState()
-        self.copy_into(state)
+        state = self._copy()
         group_handover.begin_successor(state)
         return state
 

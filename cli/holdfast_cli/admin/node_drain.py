@@ -174,14 +174,18 @@ async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tup
     def cordon(node: Node) -> Awaitable[Any]:
         return admin.set_node(pb.SetNodeRequest(node=node.id, cordon_ms=CORDON_MS, dry_run=dry_run))
 
-    def start(node: Node) -> Awaitable[Any]:
+    warnings = _host_warnings(nodes, own)
+
+    async def start(node: Node) -> Any:
         cordon_ms = 0 if node in serving else None  # the operator's own cordon stays
         request = pb.SetNodeRequest(node=node.id, draining=True, cordon_ms=cordon_ms, dry_run=dry_run)
-        return admin.set_node(request)
+        answer = await admin.set_node(request)
+        warnings.extend(f"node {node.id}: {each}" for each in answer.explanation.split(". Warning: ")[1:])
+        return answer
 
     cordoned = await hosts.change_each(serving, cordon, "cordoned", dry_run=dry_run)
     changed = await hosts.change_each(own, start, "draining", dry_run=dry_run, has_begun=bool(cordoned))
-    return changed, _host_warnings(nodes, own)
+    return changed, warnings
 
 
 def _host_warnings(nodes: list[Node], own: list[Node]) -> list[str]:

@@ -213,7 +213,11 @@ def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
             note(f"namespace {namespace} had no consumer {name}; it has: {', '.join(names) or 'none'}")
         return name in names
 
+    from holdfast._shared.jobs.kinds import job_warning  # help pages do not load the SDK
+
     existed = call_cluster(options, namespace, None, work, writes=True)
+    if existed and (warning := job_warning(name)):
+        note(f"warning: {warning}")
     print_line(options, {"name": name, "dropped": existed}, f"dropped consumer {name}" if existed else "")
 
 

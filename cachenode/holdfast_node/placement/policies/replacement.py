@@ -141,29 +141,29 @@ def _obstacle(
 
 
 def drain_warnings(content: Content, loads: Loads, now_ms: int, node: int) -> list[str]:
-    """Returns warnings about how draining a node affects the spread over hosts."""
+    """Returns warnings about replicas that a drain cannot move, and about its effect on the hosts."""
     drained = Content()
     content.copy_into(drained)
     drained.nodes[node] = content.nodes[node]._replace(draining=True)
     cluster = ProjectedCluster(drained, loads, now_ms)
-    able = cluster.participants()
-    if not cluster.hosts.applies:
-        ends_rule = content.host_rule().applies and len(able) >= REPLICAS_DEFAULT
-        warning = "Warning: only two hosts remain, so the loss of one can stop shards and lose writes"
-        return [warning] if ends_rule else []
-    held = cluster.held()
+    able, held = cluster.participants(), cluster.held()
     leaving = {each.id for each in drained.nodes.values() if each.draining}
+    staying = [each for each in drained.members().values() if each.keeps_replicas]
     own = [shard for shard in cluster.everything() if node in shard.replicas]
+    warnings = []
+    if content.host_rule().applies and not cluster.hosts.applies and len(able) >= REPLICAS_DEFAULT:
+        warnings.append("Warning: only two hosts remain, so the loss of one can stop shards and lose writes")
+    if stuck := [s.name for s in own if not (s.stored.is_placement or _are_enough(staying, s, leaving))]:
+        warnings.append(f"Warning: no other node can take its replicas of {names_text(stuck)}: add a node")
     waiting = [
         shard.name
         for shard in own
         if _are_enough(able, shard, leaving) and _successors(cluster, shard, leaving, able, held) is None
     ]
-    if not waiting:
-        return []
-    return [
-        f"Those of {names_text(waiting)} must wait, because one host would get the majority. {HOST_ADVICE}"
-    ]
+    if waiting and cluster.hosts.applies:
+        why = f"must wait, because one host would get the majority. {HOST_ADVICE}"
+        warnings.append(f"Warning: its replicas of {names_text(waiting)} {why}")
+    return warnings
 
 
 def stuck_plans(cluster: ProjectedCluster) -> Iterator[tuple[int, str]]:

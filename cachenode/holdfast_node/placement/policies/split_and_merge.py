@@ -88,7 +88,14 @@ def _memory_sizes(cluster: ProjectedCluster, shard: ProjectedShard) -> list[int]
 
 
 def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: ProjectedShard) -> bool:
-    """Returns whether a node lacks the memory to split the shard, and records why if so.
+    """Returns whether a node lacks the memory to split the shard, and records why if so."""
+    if why := memory_obstacle(cluster, shard):
+        cluster.explain_idle(policy, why)
+    return bool(why)
+
+
+def memory_obstacle(cluster: ProjectedCluster, shard: ProjectedShard) -> str:
+    """Returns which node lacks the memory to split the shard now, or '' if none does.
 
     Until a source is removed it keeps the values that its targets replace, and a restart loads both.
     """
@@ -103,9 +110,8 @@ def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: Projecte
             memory.limit_bytes
             and sum(each.memory_bytes for each in twice if node in each.replicas) > available
         ):
-            cluster.explain_idle(policy, f"node {node} has no memory to split shard {shard.stored.group} now")
-            return True
-    return False
+            return f"node {node} has no memory to split shard {shard.stored.group} now"
+    return ""
 
 
 def usable_cut(cluster: ProjectedCluster, shard: ProjectedShard, key: bytes) -> bytes:

@@ -11,6 +11,7 @@ from typing import Any
 
 from holdfast._shared import system
 from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.jobs.kinds import job_warning
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast._shared.text import count_text, group_text
 from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
@@ -28,8 +29,9 @@ from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import START_OR_RECOVER, Node, Refusal, ids, labels_of
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.nodes import address_taken, removal_refusal, too_old
-from holdfast_node.placement.plan import Shape
+from holdfast_node.placement.plan import Kind, Shape
 from holdfast_node.placement.plans import as_plan
+from holdfast_node.placement.policies.memory_fit import memory_refusal
 from holdfast_node.placement.policies.node_choice import new_namespace, shortage_warnings
 from holdfast_node.placement.policies.planner import propose
 from holdfast_node.placement.policies.replacement import drain_warnings
@@ -63,6 +65,7 @@ class PlacementAdmin:
         self._leader = leader
         self._forwarder = forwarder
         self._replacing = asyncio.Lock()
+        self._fitting = asyncio.Lock()
 
     def handlers(self) -> dict[str, Handler]:
         """Returns the handlers by method name."""
@@ -78,7 +81,7 @@ class PlacementAdmin:
             "SetNode": self._set_node,
             "RemoveNode": self._remove_node,
             "CreateNamespace": self._after_reports(self._create_namespace),
-            "SetNamespace": self._set_namespace,
+            "SetNamespace": self._after_reports(self._set_namespace),
             "DeleteNamespace": self._delete_namespace,
             "GetPlanning": self._get_planning,
             "SetPlanning": self._set_planning,
@@ -113,6 +116,13 @@ class PlacementAdmin:
 
         return informed
 
+    async def _propose_if_it_fits(self, leading: Leading, command: commands.Command, dry_run: bool) -> Answer:
+        """Proposes a command unless the nodes lack the memory for its result. Raises HoldfastError."""
+        async with self._fitting:  # or two changes could count on the same free memory
+            if refusal := _memory_refusal(leading, command):
+                raise placement_convert.refusal(refusal)
+            return await self._leader.propose(leading, command, dry_run)
+
     # ---- plans -----------------------------------------------------------------------------------------
 
     async def _reshape(self, leading: Leading, request: Any) -> Any:
@@ -123,14 +133,17 @@ class PlacementAdmin:
             pb.MergeShardsRequest: pb.MergeShardsResponse,
             pb.MoveShardRequest: pb.MoveShardResponse,
         }
-        if request.dry_run:
+        command = commands.StartPlan(shape, BY_ADMIN, leading.now_ms, by_hand=True)
+        plan = (await self._propose_if_it_fits(leading, command, request.dry_run)).plan
+        assert plan is not None, "a plan that has started"
+        if request.dry_run:  # it has no ids yet
             plan = as_plan(leading.state, shape, reason=BY_ADMIN, when_ms=leading.now_ms)
-        else:
-            command = commands.StartPlan(shape, BY_ADMIN, leading.now_ms, by_hand=True)
-            answer = await self._leader.propose(leading, command, dry_run=False)
-            assert answer.plan is not None, "a plan that has started"
-            plan = answer.plan
-        return responses[type(request)](plan=placement_convert.plan_message(leading.state, plan))
+        response = responses[type(request)](plan=placement_convert.plan_message(leading.state, plan))
+        if shape.kind is Kind.MERGE:
+            size_bytes = sum(_size_bytes(leading, group) for group in shape.sources)
+            namespace = leading.state.namespaces[plan.namespace]
+            response.warnings.extend(placement_convert.above_budget(namespace, "the new shard", size_bytes))
+        return response
 
     async def _list_plans(self, leading: Leading, request: Any) -> Any:
         if request.limit > PLANS_MAX:
@@ -299,6 +312,8 @@ class PlacementAdmin:
         notes = []
         if request.draining and request.node in leading.state.nodes:
             notes = drain_warnings(leading.state, leading.loads, leading.now_ms, request.node)
+            if refusal := _memory_refusal(leading, command):  # the drain waits, and never overfills a node
+                notes.append(f"Warning: {refusal.message}")
         answer = await self._leader.propose(leading, command, request.dry_run)
         state, explanation = leading.state, ". ".join([answer.explanation, *notes])
         held = state.groups_on(request.node) if request.draining else ()
@@ -415,7 +430,7 @@ class PlacementAdmin:
             uncompressed=request.uncompressed if request.HasField("uncompressed") else None,
             indexed_paths=tuple(request.indexed_paths.paths) if request.HasField("indexed_paths") else None,
         )
-        answer = await self._leader.propose(leading, command, request.dry_run)
+        answer = await self._propose_if_it_fits(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
         shards = leading.state.shards_of(request.name)
         message = placement_convert.namespace_message(
@@ -423,6 +438,11 @@ class PlacementAdmin:
         )
         notes = placement_convert.excess_notes(answer.namespace, message)
         notes += placement_convert.budget_notes(message, request.budget_bytes)
+        if _decides_eviction(command) and shards:
+            size_bytes, group = max((_size_bytes(leading, each.group), each.group) for each in shards)
+            notes += placement_convert.above_budget(answer.namespace, f"Warning: shard {group}", size_bytes)
+        if warning := job_warning(request.drop_consumer):
+            notes.append(f"Warning: {warning}")
         if request.HasField("replicas"):
             notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, answer.namespace)
         if _decides_eviction(command) and not request.dry_run:  # even without a change: it may be a retry
@@ -475,6 +495,14 @@ class PlacementAdmin:
             ),
             idle=idle,
         )
+
+
+def _memory_refusal(leading: Leading, command: commands.Command) -> Refusal | None:
+    return memory_refusal(leading.state, leading.state.after(command), leading.loads, leading.now_ms)
+
+
+def _size_bytes(leading: Leading, group: int) -> int:
+    return load.bytes if (load := leading.loads.shards.get(group)) else 0
 
 
 def _decides_eviction(command: commands.SetNamespace) -> bool:

@@ -283,17 +283,26 @@ def _consumer_message(consumer: Consumer, shard_count: int, loads: Sequence[Shar
 
 def excess_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:
     """Returns notes that explain what happens to a namespace that exceeds its limits."""
-    then = (
-        "keys are evicted until it fits"
-        if namespace.eviction.evicts
-        else "no key is removed, and writes that add more are refused until it fits"
-    )
     sizes = (("bytes", content.bytes, namespace.limits.bytes), ("keys", content.keys, namespace.limits.keys))
     return [
-        f"It holds {used} {unit}, more than the limit of {limit}: {then}"
+        f"Warning: it holds {used} {unit}, more than the limit of {limit}: {_when_above(namespace)}"
         for unit, used, limit in sizes
         if 0 < limit < used
     ]
+
+
+def above_budget(namespace: Namespace, shard: str, size_bytes: int) -> list[str]:
+    """Returns a warning if a shard of this size exceeds its budget. `shard` is the subject of the warning."""
+    if namespace.limits.bytes or size_bytes <= namespace.budget_bytes:
+        return []
+    excess = f"{size_bytes} bytes, more than the budget of {namespace.budget_bytes}"
+    return [f"{shard} holds {excess}: {_when_above(namespace)}"]
+
+
+def _when_above(namespace: Namespace) -> str:
+    if namespace.eviction.evicts:
+        return "keys are evicted until it fits"
+    return "no key is removed, and writes that add more are refused until it fits"
 
 
 def budget_notes(namespace: pb.Namespace, requested_budget: int) -> list[str]:

@@ -60,3 +60,13 @@ def job_kind_of(consumer: str) -> str:
     """Returns the kind of job whose consumers have names like this one, or "" if there is none."""
     named = (name for name, kind in KINDS.items() if kind.consumer and re.fullmatch(kind.consumer, consumer))
     return next(named, "")
+
+
+def job_warning(dropped_consumer: str) -> str:
+    """Returns a warning if a job is likely to read the consumer that is being dropped, or else ""."""
+    if not (kind := job_kind_of(dropped_consumer)):
+        return ""
+    return (
+        f"if a {kind} job still reads {dropped_consumer}, it stops and misses all later changes."
+        " `holdfast job delete` removes a job together with its queue"
+    )
