@@ -593,3 +593,25 @@ def test_a_rollout_that_races_with_a_deletion_never_reaches_the_next_namespace(n
         starting.join()
         node.create("shop")
         assert not node.job_keys("shop/")
+
+
+def test_the_dry_run_of_a_first_rollout_is_refused_if_the_namespace_of_jobs_cannot_be_created(node):
+    a_key(node)
+    node.delete(JOBS)
+    node.run("node set 1 --weight 0")
+    line = "rollout start dim level=1 --all -n shop"
+
+    dry, real = node.run(f"{line} --dry-run", None), node.run(line, None)
+
+    node.run("node set 1 --weight 100")
+    assert dry.get("reason") == real["reason"]
+
+
+def test_the_dry_run_of_a_merging_import_knows_that_a_table_owns_the_settings(node, tmp_path):
+    a_key(node)
+    a_job("follow", settings={"devices": True, "table": "lamps"})(node)
+    node.stub("Tables/Claim", namespace="shop", name="follow", job_id="1")
+    (tmp_path / "lamps.csv").write_text("device,desired/mode\nlamp,off\n")
+    line = f"device import {tmp_path / 'lamps.csv'} --merge -n shop"
+
+    assert node.run(f"{line} --dry-run", 3)["reason"] == node.run(line, 3)["reason"]

@@ -186,7 +186,7 @@ class World:
         return await self._serve(method, request)
 
     async def _serve(self, method, request):
-        async def prepare():
+        async def prepare(_dry_run):
             pass
 
         keys = Keys(self._written, self.keys.store, self.delay, self.feed)

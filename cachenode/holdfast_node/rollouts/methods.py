@@ -35,14 +35,18 @@ class Methods:
     """Implements the Rollouts methods for one call. Methods raise HoldfastError."""
 
     def __init__(
-        self, store: Store, records: Records, prepare: Callable[[], Awaitable[None]], home: Callable[[], int]
+        self,
+        store: Store,
+        records: Records,
+        prepare: Callable[[bool], Awaitable[None]],
+        home: Callable[[], int],
     ) -> None:
         """Binds the methods to a namespace.
 
         Args:
             store: The store of the devices.
             records: The rollouts of the namespace.
-            prepare: Makes room for a new job.
+            prepare: Makes room for a new job, or in a dry run only checks that it could.
             home: Returns the current `Namespace.home`.
         """
         self._store, self._records, self._prepare, self._home = store, records, prepare, home
@@ -86,10 +90,10 @@ class Methods:
             is_examined = True
             cleared.update(each.job.id for each in others)
             response = pb.RolloutsStartResponse(rollout=record.message())
+            await self._prepare(request.dry_run)
             if request.dry_run:
                 response.rollout.state, response.rollout.waits_for = "planned", ""
                 return response
-            await self._prepare()
             if record.job.home != self._home():
                 message = (
                     f"namespace {request.namespace} was replaced during the call, so nothing has started"

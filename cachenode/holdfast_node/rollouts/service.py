@@ -117,17 +117,20 @@ class RolloutsService:
         if namespace == JOBS_NAMESPACE or (space is not None and space.eviction.evicts):
             raise messages.invalid("namespace", f"{namespace} cannot have devices: use the fleet's namespace")
 
-    async def _prepare(self, records: Records, call: Call) -> None:
+    async def _prepare(self, records: Records, call: Call, dry_run: bool) -> None:
         """Creates the namespace of jobs, waits until this node knows it, and makes room in it."""
         if JOBS_NAMESPACE not in self._core.namespaces:
             try:
                 named = placement_pb2.Namespace(name=JOBS_NAMESPACE)
-                await self._create_namespace(placement_pb2.CreateNamespaceRequest(namespace=named), call)
+                request = placement_pb2.CreateNamespaceRequest(namespace=named, dry_run=dry_run)
+                await self._create_namespace(request, call)
             except InvalidError as exc:
                 # The name is refused if it exists, or if the limit on namespaces is reached.
                 others = self._core.namespaces.keys() - {JOBS_NAMESPACE}
                 if exc.field != "namespace.name" or len(others) >= NAMESPACES_MAX:
                     raise
+            if dry_run:
+                return
         while (space := self._core.namespaces.get(JOBS_NAMESPACE)) is None:
             if self._context.now() > call.deadline:
                 raise error(Reason.DEADLINE, f"this node does not know the namespace {JOBS_NAMESPACE} yet")
@@ -135,4 +138,5 @@ class RolloutsService:
         if space.eviction.evicts:
             why = "was not made for jobs, and could lose them: move its keys away, and delete it"
             raise messages.invalid("namespace", f"{JOBS_NAMESPACE} {why}")
-        await records.trim(space.budget_bytes // max(ENDED_SHARES_MIN, 2 * len(self._core.namespaces)))
+        if not dry_run:
+            await records.trim(space.budget_bytes // max(ENDED_SHARES_MIN, 2 * len(self._core.namespaces)))

@@ -11,7 +11,15 @@ from holdfast_cli.admin.overview import find_group, read_overview
 from holdfast_cli.admin.plan_output import print_plan, report_plan
 from holdfast_cli.admin.waiting import wait_option
 from holdfast_cli.calls import Work, call_admin, sendable
-from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, subcommand
+from holdfast_cli.commands import (
+    EXIT_REFUSED,
+    CommandError,
+    Options,
+    cluster_options,
+    dry_run_option,
+    note,
+    subcommand,
+)
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import parse_bytes, print_result
 from holdfast_cli.parameters import HASH_BOUND, ID, NODE_IDS
@@ -75,11 +83,13 @@ def _start(
     `next_step` is the advice to print if the cluster refuses the plan.
     """
     if_unknown = "`holdfast plan list` and `holdfast plan history` show whether it has started"
-    plan = call_admin(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown).plan
+    started = call_admin(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown)
+    for warning in getattr(started, "warnings", ()):
+        note(f"warning: {warning}")
     if dry_run:
-        print_plan(options, plan, dry_run=True)
+        print_plan(options, started.plan, dry_run=True)
     else:
-        report_plan(options, plan, wait=wait, wanted="done")
+        report_plan(options, started.plan, wait=wait, wanted="done")
 
 
 @click.argument("shard", type=ID)
@@ -216,6 +226,8 @@ def _print_transfer(options: Options, shard: int, to_node: int | None) -> None:
         raise CommandError(
             f"node {chosen} has no replica of shard {shard}; the replicas are on nodes {nodes}"
         )
+    if any(node.id == chosen and node.state == node.STATE_DOWN for node in overview.nodes):
+        raise CommandError(f"node {chosen} is down: start it, or choose another node", EXIT_REFUSED)
     text = f"would transfer the leadership of shard {shard} from node {leader or 'unknown'} to node {chosen}"
     document = {"shard": shard, "leader": leader, "to": chosen, "dry_run": True}
     print_result(options, document, f"{text}; nothing was changed")

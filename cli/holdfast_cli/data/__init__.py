@@ -7,6 +7,7 @@ from holdfast_cli.lazy import load_on_use
 load_on_use(
     __name__,
     "delete",
+    "dry_runs",
     "evictions",
     "get",
     "json_document",

@@ -8,13 +8,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, dry_run_option, note, subcommand
 from holdfast_cli.confirmation import confirm_deletion
+from holdfast_cli.data import dry_runs
 from holdfast_cli.data.client import Freshness, call_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, print_previous, warn_if_pattern
-from holdfast_cli.data.scan import PAGE_KEYS, pages
+from holdfast_cli.data.scan import pages
 from holdfast_cli.output import DRY_RUN, bytes_field, count_text, parse_bytes, print_line, print_notes
 
 if TYPE_CHECKING:
@@ -89,25 +91,56 @@ def delete(
         raise click.UsageError("--previous and --if-revision only work with a single key")
     _check_removal(remove=remove, wait=wait, is_range=bool(bounds), previous=previous)
     call = partial(call_cluster, options, namespace, session_file)
-    if key is not None and remove and not dry_run:
-        _remove(options, call, _key_of(key), if_revision, wait=wait)
+    if key is None:
+        _delete_keys(options, call, namespace, bounds, confirm, paged=paged, dry_run=dry_run)
         return
-    if key is not None:
-        _delete_key(options, call, _key_of(key), if_revision, previous=previous, dry_run=dry_run)
-        return
+    if namespace == JOBS_NAMESPACE:
+        note("warning: this skips the checks of `holdfast job delete`, and leaves a job's queue behind")
     if dry_run:
-        count = call(lambda client: _count(client, bounds))
-        _print_dry_run(options, count)
-        if count > PAGE_KEYS and not paged:
-            note(f"at most {PAGE_KEYS} keys can be deleted atomically: add --paged")
-        return
-    if not any(bounds.values()):
+        trial = partial(dry_runs.try_delete, key=_key_of(key), if_revision=if_revision, remove=remove)
+        _print_dry_run(options, call(trial))
+    elif remove:
+        _remove(options, call, _key_of(key), if_revision, wait=wait)
+    else:
+        _delete_key(options, call, _key_of(key), if_revision, previous=previous)
+
+
+def _delete_keys(
+    options: Options, call: Callable[..., Any], namespace: str, bounds: dict[str, Any], confirm: str | None,
+    *, paged: bool, dry_run: bool,
+) -> None:  # fmt: skip
+    """Deletes a range. If it holds all keys only because there are no others, a warning is enough."""
+    is_unbounded = not (bounds.get("prefix") or bounds.get("end")) and bounds.get("start", b"") <= b"\0"
+    if is_unbounded and not dry_run:
         options.announce_cluster()
         confirm_deletion(namespace, confirm)
+    elif is_unbounded or call(partial(_holds_all_keys, bounds=bounds)):
+        if confirm is not None:
+            confirm_deletion(namespace, confirm)
+        elif not is_unbounded:
+            note(f"warning: the range holds all keys of {namespace}")
+    if dry_run:
+        _print_dry_run(options, call(partial(dry_runs.try_range, bounds=bounds, paged=paged)))
+        return
     deleted = call(lambda client: _delete_range(client, bounds, paged=paged), writes=True)
     _print_deleted(options, {"deleted": deleted})
     if not deleted:
-        warn_if_pattern(prefix or "")
+        warn_if_pattern(bounds.get("prefix", b"").decode(errors="replace"))
+
+
+async def _holds_all_keys(client: Client, bounds: dict[str, Any]) -> bool:
+    """Returns whether the range has a key, and the rest of the namespace is known to have none."""
+    from holdfast._shared.protocol.arguments import key_range  # help pages do not load the SDK
+
+    async def has_key(**within: Any) -> bool:
+        return any([page.items async for page in pages(client, within, 1, True, Freshness())])
+
+    try:
+        start, end = key_range(**bounds)
+        has_others = (start and await has_key(end=start)) or (end and await has_key(start=end))
+        return not has_others and await has_key(**bounds)
+    except HoldfastError:  # the delete needs neither the other shards nor the permission to read them
+        return False
 
 
 def _key_of(key: str) -> bytes:
@@ -117,12 +150,8 @@ def _key_of(key: str) -> bytes:
 
 
 def _delete_key(
-    options: Options, call: Callable[..., Any], key: bytes, if_revision: int | None, *, previous: bool,
-    dry_run: bool,
-) -> None:  # fmt: skip
-    if dry_run:
-        _print_dry_run(options, int(call(lambda client: client.get(key)).found))
-        return
+    options: Options, call: Callable[..., Any], key: bytes, if_revision: int | None, *, previous: bool
+) -> None:
     result: DeleteResult = call(
         lambda client: client.delete(key, if_revision=if_revision, return_previous=previous), writes=True
     )
@@ -170,11 +199,6 @@ async def _delete_range(client: Client, bounds: dict[str, Any], *, paged: bool) 
             raise
         text = f"{error}; {before}: run the command again to delete the rest"
         raise CommandError(text, EXIT_UNKNOWN) from None
-
-
-async def _count(client: Client, bounds: dict[str, Any]) -> int:
-    key_pages = pages(client, bounds, None, keys_only=True, fresh=Freshness())
-    return sum([len(page.items) async for page in key_pages])
 
 
 def _print_deleted(options: Options, fields: dict[str, Any]) -> None:

@@ -10,6 +10,7 @@ import os
 import time
 from collections import Counter
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
@@ -29,7 +30,7 @@ from holdfast_cli.commands import (
     run,
     subcommand,
 )
-from holdfast_cli.data import evictions, loader
+from holdfast_cli.data import dry_runs, evictions, loader
 from holdfast_cli.data.client import client_options, open_client
 from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.load_progress import LoadProgress, size_of
@@ -129,7 +130,7 @@ def load(
             raw: BinaryIO = getattr(source, "raw", source)
             file, total = open_file(raw, FileOptions(**asked), warnings.add), size_of(raw)
         if dry_run:
-            _preview(options, file, warnings)
+            _preview(options, file, warnings, namespace)
             return
     except KeyboardInterrupt:
         raise InterruptedCommandError("interrupted: nothing was written") from None
@@ -235,17 +236,19 @@ def _note_repeats(repeats: Repeats, file: OpenFile) -> None:
         note(f"{rows} replaced by a later one with the same key, such as line {first} by line {second}")
 
 
-def _preview(options: Options, file: OpenFile, warnings: RowReporter) -> None:
-    """Checks the whole file, and shows the first rows as they would be stored."""
+def _preview(options: Options, file: OpenFile, warnings: RowReporter, namespace: str) -> None:
+    """Checks the whole file, shows the first rows as they would be stored, and asks the cluster."""
     problems, repeats = RowReporter(note, unit=warnings.unit), Repeats()
     first: list[Row] = []
     bad = good = 0
+    extent = dry_runs.Extent()
     for row in file.rows:
         if isinstance(row, BadRow):
             bad += 1
             problems.add(row.line, row.cause, row.message)
             continue
         good += 1
+        extent.add(row)
         repeats.add(row.key, row.line)
         if good <= ROWS_SHOWN:
             first.append(row)
@@ -261,6 +264,8 @@ def _preview(options: Options, file: OpenFile, warnings: RowReporter) -> None:
     else:
         print_table(("KEY", "VALUE", "TTL"), (_shown(row) for row in first))
         note(f"{file.description}: {count_text(good, 'row')} readable, {bad} unreadable. Nothing was written")
+    check = partial(extent.check, options, has_repeats=bool(repeats.find()[0]))
+    dry_runs.check_if_reachable(options, namespace, check)
     if bad:
         click.get_current_context().exit(EXIT_ERROR)
 

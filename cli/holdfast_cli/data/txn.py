@@ -9,7 +9,7 @@ import click
 from holdfast._shared.text_files import read_text
 
 from holdfast_cli.commands import EXIT_ERROR, Options, dry_run_option, note, subcommand
-from holdfast_cli.data import json_document, txn_spec
+from holdfast_cli.data import dry_runs, json_document, txn_spec
 from holdfast_cli.data.client import call_cluster, client_options
 from holdfast_cli.output import bytes_field, print_json
 
@@ -63,6 +63,9 @@ def txn(
     """  # noqa: D301 click keeps the line breaks after \b
     transaction = _read(spec)
     if dry_run:
+        dry_runs.check_if_reachable(
+            options, namespace, lambda client: dry_runs.try_transaction(client, transaction)
+        )
         print_json(txn_spec.describe(transaction))
         note("dry run: nothing was changed")
         return

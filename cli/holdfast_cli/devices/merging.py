@@ -53,7 +53,7 @@ async def merge(
     outcomes: list[Outcome] = [""] * len(requests)
     left, stores_versions = list(range(len(requests))), await has_current_nodes(client)
     for _ in range(ATTEMPTS):
-        writes = {}
+        writes, trials = {}, set()
         for at, stored in zip(left, await read(client, [requests[at] for at in left]), strict=True):
             if isinstance(stored, HoldfastError):
                 outcomes[at] = stored
@@ -62,16 +62,30 @@ async def merge(
             elif (write := _write_of(requests[at], stored, dry_run, stores_versions)) is None:
                 outcomes[at] = "unchanged"
             elif dry_run and type(write) is pb.DevicesUpdateRequest:
-                outcomes[at] = "merged"
+                writes[at] = _trial_of(write, requests[at], stored)
+                trials.add(at)
             else:
                 writes[at] = write
         for at, response in zip(writes, await call_many_devices(client, [*writes.values()]), strict=True):
-            outcomes[at] = outcome_of(response)
+            is_accepted_trial = at in trials and not isinstance(response, HoldfastError)
+            outcomes[at] = "merged" if is_accepted_trial else outcome_of(response)
             if outcomes[at] == "kept" and type(response) is pb.DevicesImportResponse:
                 outcomes[at] = error(Reason.CONDITION_FAILED, "another writer created it during the import")
         if not (left := [at for at in writes if isinstance(outcomes[at], ConditionFailedError)]):
             break
     return outcomes
+
+
+def _trial_of(
+    update: pb.DevicesUpdateRequest, request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse
+) -> pb.DevicesImportRequest:
+    """Returns a dry run that the node checks as it would the update, which has none of its own."""
+    after = effects.merged(effects.sections_of(stored.document), effects.sections_of(request.document))
+    trial = pb.DevicesImportRequest(device=request.device, partial=True, dry_run=True)
+    for name, values in after.items():
+        if getattr(update, name):
+            getattr(trial.document, name).json = patches.dumps(values)
+    return trial
 
 
 def _write_of(

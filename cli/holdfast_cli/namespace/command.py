@@ -467,6 +467,7 @@ def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> N
     """
     if not dry_run:
         options.announce_cluster()
+    if confirm is not None or not dry_run:
         confirm_deletion(name, confirm)
 
     async def work(admin: Admin) -> DeleteNamespaceResponse:

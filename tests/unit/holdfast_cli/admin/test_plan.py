@@ -7,7 +7,11 @@ import pytest
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_cli.app import root
+from holdfast_node.placement.cluster import Refusal
+from holdfast_node.placement.commands import CancelPlan
+from holdfast_node.placement.plan import Phase
 
+from tests.placement_world import cluster, move
 from tests.unit.holdfast_cli.console import Console, serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
 
@@ -112,6 +116,17 @@ def test_a_dry_run_of_cancel_only_reads_the_plan():
     assert ask(early, "plan", "cancel", "7", "--dry-run").exit_code == 0
     assert ask(late, "plan", "cancel", "7", "--dry-run").exit_code == 3
     assert early.requests("CancelPlan") == late.requests("CancelPlan") == []
+
+
+@pytest.mark.parametrize("phase", list(Phase), ids=lambda phase: phase.name)
+def test_a_dry_run_of_cancel_accepts_the_phases_that_the_cluster_accepts(phase):
+    world = cluster(4)
+    started = world.state.apply(move(world, 2, 1, 2, 4)).plan
+    world.state.plans[started.id] = started._replace(phase=phase)
+    is_refused = isinstance(world.state.preview(CancelPlan(started.id, "", world.now_ms)), Refusal)
+    service = ScriptedAdmin(GetPlan=pb.GetPlanResponse(plan=plan(int(phase))))
+
+    assert ask(service, "plan", "cancel", "7", "--dry-run").exit_code == 3 * is_refused
 
 
 def test_op_is_the_former_name_and_is_offered_nowhere():

@@ -156,3 +156,14 @@ def test_a_dry_run_of_a_transfer_names_the_new_leader():
     assert best == {"shard": 2, "leader": None, "to": 1, "dry_run": True}
     assert named["to"] == 3
     assert (strange.exit_code, "replicas are on nodes 1, 2, 3" in strange.stderr) == (1, True)
+
+
+def test_a_dry_run_of_a_transfer_refuses_a_node_that_is_down():
+    nodes = [pb.Node(id=1, state=pb.Node.STATE_UP), pb.Node(id=3, state=pb.Node.STATE_DOWN)]
+    service = ScriptedAdmin([shard(2)], nodes, followers())
+    with serving(service) as address:
+        for node in service._nodes:
+            node.address = address
+        dry = Console().run("shard", "transfer-leader", "2", "--to", "3", "--dry-run", "--endpoints", address)
+
+    assert (dry.exit_code, "node 3 is down" in dry.stderr) == (3, True)

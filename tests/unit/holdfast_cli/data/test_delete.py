@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 
 import pytest
+from holdfast._session.call import WRITE
 from holdfast.errors import Reason, error
 from holdfast_cli import confirmation
 
@@ -68,7 +69,7 @@ def test_a_deletion_in_pages_tells_whether_keys_are_deleted(console, monkeypatch
     submit, calls = console.fake.backend.submit, itertools.count(1)
 
     async def fail_once(*arguments, **options):
-        if next(calls) == failing:
+        if WRITE in arguments and next(calls) == failing:
             raise error(Reason.NO_QUORUM, "no majority")
         return await submit(*arguments, **options)
 

@@ -98,7 +98,7 @@ def test_the_last_of_equal_keys_wins_and_is_reported():
     assert console.run("get", "a").stdout == "third\n"
 
 
-def test_a_dry_run_shows_rows_and_needs_no_cluster():
+def test_a_dry_run_shows_rows_and_writes_none():
     """It checks the whole file, and exits as loading would."""
     console = Console()
 
@@ -107,7 +107,7 @@ def test_a_dry_run_shows_rows_and_needs_no_cluster():
     assert result.exit_code == 1
     assert result.stdout.split() == ["KEY", "VALUE", "TTL", "a", "1", "3600", "s", "c", "-", "never"]
     assert "value_b64" in result.stderr
-    assert console.asked == []
+    assert console.json("scan", "--count") == {"count": 0}
 
 
 def test_the_rest_is_not_tried_if_the_namespace_does_not_exist():

@@ -90,7 +90,7 @@ def test_values_keep_their_bytes_and_numbers_their_digits():
     console = Console()
 
     shown = console.run("txn", "-", "--dry-run", stdin=document).stdout
-    assert console.asked == []
+    assert console.json("scan", "--count") == {"count": 0}
     assert console.run("txn", "-", stdin=shown).exit_code == 0
 
     assert json.loads(shown)["then"][0] == {"put": {"key": "n", "value": "20.50"}}

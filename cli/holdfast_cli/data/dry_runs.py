@@ -1,0 +1,120 @@
+"""Has a node check the writes of a dry run, by sending them in the branch of a transaction that never runs.
+
+The node validates both branches as it does real writes: the namespace, permissions, sizes, shards and whether
+it accepts writes at all. It cannot check the conditions of steps that do not run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING, Any
+
+from holdfast import Compare, Step
+from holdfast._admin.clients import is_fake, map_of
+from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE
+from holdfast._shared.protocol.arguments import key_range
+from holdfast._shared.retry import is_transient
+from holdfast.errors import Reason, error
+from holdfast.units import EVERYWHERE
+
+from holdfast_cli.calls import open_admin
+from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, note
+from holdfast_cli.data.client import Freshness, call_cluster
+from holdfast_cli.data.scan import PAGE_KEYS, pages
+from holdfast_cli.namespace import settings
+
+if TYPE_CHECKING:
+    from holdfast.client import Client
+
+    from holdfast_cli.data.txn_spec import Transaction
+    from holdfast_cli.files.rows import Row
+
+KEY_OVERHEAD_BYTES = 64
+"""What a key counts against a quota besides its name and value."""
+
+
+async def try_each(client: Client, steps: Iterable[Step]) -> None:
+    """Raises the HoldfastError with which the cluster would refuse one of these separate writes."""
+    for step in steps:
+        await client.txn(otherwise=[step])
+
+
+async def try_delete(client: Client, key: bytes, if_revision: int | None, *, remove: bool) -> int:
+    """Returns how many keys a delete of one key would delete, or raises its refusal."""
+    await try_each(client, [(Step.remove if remove else Step.delete)(key, if_revision=if_revision)])
+    reading = await client.get(key)
+    if if_revision not in (None, reading.revision):
+        message = f"the key has revision {reading.revision}, not {if_revision}"
+        raise error(Reason.CONDITION_FAILED, message)
+    return int(reading.found)
+
+
+async def try_range(client: Client, bounds: dict[str, Any], *, paged: bool) -> int:
+    """Returns how many keys a range has, or raises the refusal of its delete.
+
+    A range that needs --paged causes only a note, because the dry run is how users count its keys.
+    """
+    keys, name = key_range(**bounds), client.namespace
+    count, outer = 0, {keys.start or b"\0"}
+    async for page in pages(client, bounds, None, keys_only=True, fresh=Freshness()):
+        count += len(page.items)
+        found = [item.key for item in page.items]
+        outer = {min(outer), max([*outer, *found])}
+        if name == JOBS_NAMESPACE and any(key.startswith(DEFINITIONS.encode()) for key in found):
+            raise error(Reason.CONDITION_FAILED, "the range has a job: use `holdfast job delete`")
+    await try_each(client, map(Step.delete, sorted(outer)))
+    shards = map_of(client)
+    is_divided = len(shards.overlapping(name, shards.units_of(name).places_of(keys) or EVERYWHERE)) > 1
+    if (count > PAGE_KEYS or is_divided) and not paged:
+        note(f"at most {PAGE_KEYS} keys of one shard can be deleted atomically: add --paged")
+    return count
+
+
+async def try_transaction(client: Client, transaction: Transaction) -> None:
+    """Raises the HoldfastError with which the cluster would refuse the transaction."""
+    compares, then, otherwise = transaction
+    if not compares:
+        await client.txn(otherwise=[*then, *otherwise])
+        return
+    await client.txn(compares)  # their keys are in one shard, so any of them can stand for all
+    never = [Compare.exists(compares[0].key), Compare.absent(compares[0].key)]
+    await client.txn(never, then=[*then, *otherwise])
+
+
+class Extent:
+    """The size of the rows that `load` would write, and their lowest and highest key."""
+
+    def __init__(self) -> None:
+        self._keys = self._bytes = 0
+        self._lowest = self._highest = b""
+
+    def add(self, row: Row) -> None:
+        self._keys += 1
+        self._bytes += len(row.key) + len(row.value) + KEY_OVERHEAD_BYTES
+        self._lowest, self._highest = min(self._lowest or row.key, row.key), max(self._highest, row.key)
+
+    async def check(self, options: Options, client: Client, *, has_repeats: bool) -> None:
+        """Checks the permissions and the quota. A prefix that covers the outer keys covers all the others."""
+        await try_each(client, [Step.put(key, b"") for key in (self._lowest, self._highest) if key])
+        if is_fake(client) or not self._keys:
+            return
+        async with open_admin(options) as admin:
+            space, _ = await settings.find(admin, client.namespace)
+        evicts = space.eviction != space.EVICTION_NOEVICT
+        for unit, own in (("keys", self._keys), ("bytes", self._bytes)):
+            used, limit = getattr(space, unit), getattr(space.limits, unit)
+            text = f"the rows have {own} {unit}, and namespace {space.name} holds {used} of at most {limit}"
+            if 0 < limit < own and not (evicts or has_repeats):
+                raise CommandError(f"{text}: raise its --max-{unit}. Nothing was written", EXIT_REFUSED)
+            if 0 < limit < used + own:
+                note(f"warning: {text}, so {'keys may be evicted' if evicts else 'rows may be refused'}")
+
+
+def check_if_reachable(options: Options, namespace: str, check: Callable[[Client], Awaitable[Any]]) -> None:
+    """Runs a check for the dry run of a file, which must work without a cluster too."""
+    try:
+        call_cluster(options, namespace, None, check)
+    except CommandError as failure:
+        if not (failure.cause and is_transient(failure.cause.reason)):
+            raise
+        note(f"only the file is checked, not whether the cluster would accept it: {failure.cause}")
