@@ -615,3 +615,11 @@ def test_the_dry_run_of_a_merging_import_knows_that_a_table_owns_the_settings(no
     line = f"device import {tmp_path / 'lamps.csv'} --merge -n shop"
 
     assert node.run(f"{line} --dry-run", 3)["reason"] == node.run(line, 3)["reason"]
+
+
+def test_a_stub_is_warned_when_it_drops_the_consumer_of_a_job(node):
+    node.run("consumer create write-behind.orders -n shop")
+
+    answer = node.stub("Placement/SetNamespace", name="shop", drop_consumer="write-behind.orders")
+
+    assert "Warning: if a write-behind job still reads" in answer.explanation

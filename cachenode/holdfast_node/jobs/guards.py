@@ -24,6 +24,7 @@ from holdfast._shared.documents.store import Store
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, PARTS, STATES
 from holdfast._shared.jobs.deletion import check_deletion, in_the_way
 from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.kinds import job_warning
 from holdfast._shared.jobs.records import Job
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, NAMESPACE, KeyRange
@@ -120,7 +121,10 @@ class JobGuards:
     async def _set(self, proceed: Handler, request: pb.SetNamespaceRequest, call: Call) -> Any:
         if request.name == JOBS_NAMESPACE:
             _check_change(request)
-        return await proceed(request, call)
+        response = await proceed(request, call)
+        if not call.is_forwarded and (warning := job_warning(request.drop_consumer)):
+            response.explanation += f". Warning: {warning}"
+        return response
 
     async def _delete(self, proceed: Handler, request: pb.DeleteNamespaceRequest, call: Call) -> Any:
         name = request.name

@@ -541,9 +541,8 @@ class NodeParts:
             *TracingService(context, self._core, self._forwarder).methods(),
             *reflection.methods(),
         ]
-        of_devices = device_guards(self._core, devices.store)
-        of_cordons = cordon_guards(context, placement, self._forwarder)
-        methods = guarded(methods, jobs.guards(), tables.guards(), queues.guards(), of_devices, of_cordons)
+        others = device_guards(self._core, devices.store), cordon_guards(context, placement, self._forwarder)
+        methods = guarded(methods, jobs.guards(), tables.guards(), queues.guards(), *others)
         checks = health_service.methods(self._health, methods)
         main_handlers = Handlers(context, config, methods + checks, leader.check_majority)
         device_handlers = Handlers(context, config, for_devices + checks)

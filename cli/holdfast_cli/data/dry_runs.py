@@ -15,13 +15,13 @@ from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import key_range
 from holdfast._shared.retry import is_transient
 from holdfast.errors import Reason, error
-from holdfast.units import EVERYWHERE
+from holdfast.keys import KeyRange
+from holdfast.v1.placement_pb2 import ListNamespacesRequest, Namespace
 
 from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, note
 from holdfast_cli.data.client import Freshness, call_cluster
 from holdfast_cli.data.scan import PAGE_KEYS, pages
-from holdfast_cli.namespace import settings
 
 if TYPE_CHECKING:
     from holdfast.client import Client
@@ -64,7 +64,8 @@ async def try_range(client: Client, bounds: dict[str, Any], *, paged: bool) -> i
             raise error(Reason.CONDITION_FAILED, "the range has a job: use `holdfast job delete`")
     await try_each(client, map(Step.delete, sorted(outer)))
     shards = map_of(client)
-    is_divided = len(shards.overlapping(name, shards.units_of(name).places_of(keys) or EVERYWHERE)) > 1
+    places = shards.units_of(name).places_of(keys) or KeyRange(b"", b"")
+    is_divided = len(shards.overlapping(name, places)) > 1
     if (count > PAGE_KEYS or is_divided) and not paged:
         note(f"at most {PAGE_KEYS} keys of one shard can be deleted atomically: add --paged")
     return count
@@ -99,7 +100,13 @@ class Extent:
         if is_fake(client) or not self._keys:
             return
         async with open_admin(options) as admin:
-            space, _ = await settings.find(admin, client.namespace)
+            listed = await admin.list_namespaces(ListNamespacesRequest())
+        for space in listed.namespaces:
+            if space.name == client.namespace:
+                self._check_quota(space, has_repeats=has_repeats)
+
+    def _check_quota(self, space: Namespace, *, has_repeats: bool) -> None:
+        """Refuses rows that cannot fit, and warns of those that fit only if they replace keys."""
         evicts = space.eviction != space.EVICTION_NOEVICT
         for unit, own in (("keys", self._keys), ("bytes", self._bytes)):
             used, limit = getattr(space, unit), getattr(space.limits, unit)

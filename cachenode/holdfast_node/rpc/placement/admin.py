@@ -11,7 +11,6 @@ from typing import Any
 
 from holdfast._shared import system
 from holdfast._shared.device_rules import DeviceRules
-from holdfast._shared.jobs.kinds import job_warning
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast._shared.text import count_text, group_text
 from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
@@ -441,8 +440,6 @@ class PlacementAdmin:
         if _decides_eviction(command) and shards:
             size_bytes, group = max((_size_bytes(leading, each.group), each.group) for each in shards)
             notes += placement_convert.above_budget(answer.namespace, f"Warning: shard {group}", size_bytes)
-        if warning := job_warning(request.drop_consumer):
-            notes.append(f"Warning: {warning}")
         if request.HasField("replicas"):
             notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, answer.namespace)
         if _decides_eviction(command) and not request.dry_run:  # even without a change: it may be a retry
