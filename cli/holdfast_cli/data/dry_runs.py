@@ -16,12 +16,12 @@ from holdfast._shared.protocol.arguments import key_range
 from holdfast._shared.retry import is_transient
 from holdfast.errors import Reason, error
 from holdfast.keys import KeyRange
-from holdfast.v1.placement_pb2 import ListNamespacesRequest, Namespace
 
 from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, note
 from holdfast_cli.data.client import Freshness, call_cluster
 from holdfast_cli.data.scan import PAGE_KEYS, pages
+from holdfast_cli.lazy import placement_pb2 as pb
 
 if TYPE_CHECKING:
     from holdfast.client import Client
@@ -100,12 +100,12 @@ class Extent:
         if is_fake(client) or not self._keys:
             return
         async with open_admin(options) as admin:
-            listed = await admin.list_namespaces(ListNamespacesRequest())
+            listed = await admin.list_namespaces(pb.ListNamespacesRequest())
         for space in listed.namespaces:
             if space.name == client.namespace:
                 self._check_quota(space, has_repeats=has_repeats)
 
-    def _check_quota(self, space: Namespace, *, has_repeats: bool) -> None:
+    def _check_quota(self, space: pb.Namespace, *, has_repeats: bool) -> None:
         """Refuses rows that cannot fit, and warns of those that fit only if they replace keys."""
         evicts = space.eviction != space.EVICTION_NOEVICT
         for unit, own in (("keys", self._keys), ("bytes", self._bytes)):
