@@ -2,6 +2,7 @@
 import { setMaxListeners } from "node:events";
 import { isUint8Array } from "node:util/types";
 import { toError } from "./errors";
+import { withBigints } from "./exact-json";
 import type { Bytes } from "./types";
 import type { Binary } from "./wire/protobuf";
 
@@ -109,7 +110,7 @@ export function json(value: unknown, name: string, replace = (part: unknown, _or
 
 export function jsonObject(value: unknown, name: string): string {
   if (!isRecord(value)) wrong(name, "an object", value);
-  const encoded = json(value, name);
+  const encoded = withBigints((replace) => json(value, name, replace));
   return encoded.startsWith("{") ? encoded : invalid(name, "must be an object, but its toJSON returns something else");
 }
 

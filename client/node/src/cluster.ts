@@ -1,8 +1,10 @@
 // Connects the parts of a client, and drives them while it has work.
+
 import { performance } from "node:perf_hooks";
 import { Invalidations } from "./caching/invalidations";
 import { HiddenMarkers } from "./caching/markers";
 import { Outages } from "./caching/outages";
+import { DocumentReader } from "./documents";
 import { NearCache } from "./near/near-cache";
 import { Nodes } from "./network/nodes";
 import { DeleteMarker } from "./operations/markers";
@@ -28,6 +30,7 @@ export class Cluster {
   readonly outages: Outages = new Outages(this);
   readonly invalidations: Invalidations = new Invalidations(this);
   readonly stored: StoredPrefixes;
+  readonly documents: DocumentReader;
   readonly near: NearCache | undefined;
   readonly telemetry: Telemetry;
   isClosed = false;
@@ -44,6 +47,7 @@ export class Cluster {
   constructor(readonly settings: Settings) {
     this.session = new Session(settings.namespace);
     this.stored = new StoredPrefixes(settings.namespace);
+    this.documents = new DocumentReader(settings);
     this.nodes = new Nodes(settings, this.session.id, {
       onNewCluster: (origin) => {
         this.session.join(origin);

@@ -1,7 +1,6 @@
 // The settings of devices.
 import * as check from "./arguments";
 import type { Cluster } from "./cluster";
-import { parse, toDocument, toSection } from "./documents";
 import { countDevices, listDevices, watchFleet } from "./fleet";
 import type { DevicesWatchResponse__Output } from "./generated/holdfast/v1/DevicesWatchResponse";
 import { DeleteDevice, GetDevice, optionalToken, type Patches, SyncDevice, UpdateDevice } from "./operations/devices";
@@ -52,7 +51,7 @@ export class Devices {
     const read = check.last(options, check.READ);
     const operation = new GetDevice(check.text(device, "device"), "VALUES", read.level, read.boundMs);
     const { document: found } = await this.#cluster.submit(operation, read);
-    return found ? toDocument(found, device) : undefined;
+    return found ? this.#cluster.documents.document(found, device) : undefined;
   }
 
   /** Reads only the desired settings, which costs less than `get`. Undefined: there is no document. */
@@ -60,7 +59,7 @@ export class Devices {
     const read = check.last(options, check.READ);
     const operation = new GetDevice(check.text(device, "device"), "DESIRED", read.level, read.boundMs);
     const { document: found } = await this.#cluster.submit(operation, read);
-    return found ? toSection(found.desired) : undefined;
+    return found ? this.#cluster.documents.section(found.desired) : undefined;
   }
 
   /**
@@ -106,7 +105,7 @@ export class Devices {
   async sync(device: string, ...options: [t.DeviceSyncOptions?]): Promise<t.DeviceEvent> {
     const call = check.last(options, SYNC_OPTIONS);
     const { full, patch, point } = await this.#cluster.submit(new SyncDevice(check.text(device, "device"), call), call);
-    return { kind: full ? "FULL" : "PATCH", patch: parse(patch), point, exists: true };
+    return { kind: full ? "FULL" : "PATCH", patch: this.#cluster.documents.object(patch), point, exists: true };
   }
 
   /** Yields the selected documents. The pages are no snapshot, but a device that exists throughout is examined once. */
@@ -151,7 +150,8 @@ export class Devices {
       point = response.point;
       hasState = true;
       session.see(key, optionalToken(response.token));
-      yield { kind: response.full ? "FULL" : "PATCH", patch: parse(response.patch), point, exists: !response.missing };
+      const patch = this.#cluster.documents.object(response.patch);
+      yield { kind: response.full ? "FULL" : "PATCH", patch, point, exists: !response.missing };
     }
   }
 }

@@ -1,7 +1,7 @@
 // The calls on many devices: list, count and watch.
 import * as check from "./arguments";
 import type { Cluster } from "./cluster";
-import { parse, toDocument } from "./documents";
+import type { DocumentReader } from "./documents";
 import { unprefixed } from "./errors";
 import type { DevicesCountResponse__Output } from "./generated/holdfast/v1/DevicesCountResponse";
 import type { DevicesFindResponse__Output } from "./generated/holdfast/v1/DevicesFindResponse";
@@ -74,7 +74,7 @@ async function* search<Found extends Page>(
 export async function* listDevices(cluster: Cluster, options: unknown[]): AsyncGenerator<t.DeviceDocument, void> {
   const selection = check.last(options, LIST_OPTIONS);
   for await (const page of search<DevicesFindResponse__Output>(cluster, "Find", selection, { limit: PAGE_DEVICES })) {
-    for (const document of page.documents) yield toDocument(document);
+    for (const document of page.documents) yield cluster.documents.document(document);
   }
 }
 
@@ -93,19 +93,13 @@ export async function countDevices(cluster: Cluster, options: unknown[]): Promis
     }
   }
   const largestFirst = [...counts].sort(([a, countA], [b, countB]) => countB - countA || (a < b ? -1 : 1));
-  return { total, groups: largestFirst.map(([json, count]) => ({ values: JSON.parse(json), count })) };
+  const groups = largestFirst.map(([json, count]) => ({ values: cluster.documents.parse(json) as unknown[], count }));
+  return { total, groups };
 }
 
-function toChange({
-  device,
-  desired,
-  reported,
-  labels,
-  created,
-  deleted,
-  revision,
-}: FleetChange__Output): t.FleetChange {
-  const patches = { desired: parse(desired), reported: parse(reported), labels: parse(labels) };
+function toChange(reader: DocumentReader, change: FleetChange__Output): t.FleetChange {
+  const { device, desired, reported, labels, created, deleted, revision } = change;
+  const patches = { desired: reader.object(desired), reported: reader.object(reported), labels: reader.object(labels) };
   return { device, ...patches, created, deleted, revision: BigInt(revision) };
 }
 
@@ -131,7 +125,7 @@ export async function* watchFleet(
     standing: () => "started",
   };
   for await (const response of new Watch(cluster, subject, call, leaving).responses()) {
-    for (const change of response.changes) held.push(toChange(change));
+    for (const change of response.changes) held.push(toChange(cluster.documents, change));
     if (response.point === point && (hasBegun || held.length)) continue;
     const changes = held;
     held = [];

@@ -19,6 +19,7 @@ export interface Settings {
   readonly timeoutMs: number;
   readonly outageTimeoutMs: number;
   readonly nearCache: NearSettings | undefined;
+  readonly bigints: boolean;
   readonly log: Log;
   readonly endpoints: readonly Endpoint[];
   /** Undefined: plaintext. `context` reads the files again. */
@@ -39,6 +40,7 @@ const CONNECT_OPTIONS = {
   apiTokenFile: check.text,
   nearCache: readNearSettings,
   outageTimeoutMs: check.duration(50, 300_000),
+  bigints: check.flag,
   logger: check.withMethods<Logger>("debug", "info", "warn", "error"),
 };
 
@@ -47,7 +49,8 @@ export function readSettings(given: unknown[]): Settings {
   const options = check.last(given, CONNECT_OPTIONS);
   const { namespace = "default", timeoutMs = 5000, outageTimeoutMs = 300, nearCache, apiToken, apiTokenFile } = options;
   const endpoints = parseEndpoints(options.endpoints ?? variable("ENDPOINTS") ?? "127.0.0.1:7400");
-  const common = { namespace, timeoutMs, outageTimeoutMs, nearCache, endpoints, log: logTo(options.logger) };
+  const { bigints = false } = options;
+  const common = { namespace, timeoutMs, outageTimeoutMs, nearCache, bigints, endpoints, log: logTo(options.logger) };
   const isTlsDemanded = endpoints.some(({ demandsTls }) => demandsTls);
   const tls = options.tls ?? tlsFromEnvironment(isTlsDemanded);
   const hasToken = Boolean(apiToken || apiTokenFile);

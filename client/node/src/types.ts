@@ -24,6 +24,8 @@ export type ConnectOptions = Timeout & {
   nearCache?: NearCacheOptions;
   /** How long a shard may stay silent before caches bypass it. Default: 300, at least 50. */
   outageTimeoutMs?: number;
+  /** Returns the integers of device documents as bigints if they are beyond 2^53. By default they are rounded. */
+  bigints?: boolean;
   /** By default, warnings and errors go to the console, and the rest is shown with NODE_DEBUG=holdfast. */
   logger?: Logger;
 };
@@ -106,9 +108,9 @@ export type WatchEvent =
   | { kind: "START_OVER" | "CAUGHT_UP"; key?: never; value?: never; point?: string }
   | { kind: Unprefixed<Event__Output["kind"]>; key: Buffer; value?: Buffer; revision: bigint; point?: string };
 
-/** As from `JSON.parse`, so numbers beyond 2^53 lose precision. */
+/** As from `JSON.parse`, except that with the option `bigints`, an integer beyond 2^53 is a bigint. */
 export type JsonObject = { [name: string]: unknown };
-/** A JSON merge patch (RFC 7396). Undefined fields are left out. NaN, an invalid Date, a bigint or a Map is INVALID. */
+/** A JSON merge patch (RFC 7396). Undefined fields are left out. NaN, an invalid Date or a Map is INVALID. */
 export type JsonPatch = object;
 /** `point` is for the option `since` of a watch. `revision` is that of its last change, or 0n. */
 export type DeviceSection = { values: JsonObject; revision: bigint; point: string };

@@ -3,7 +3,7 @@ const assert = require("node:assert/strict");
 const { execFile } = require("node:child_process");
 const { test } = require("node:test");
 const { promisify } = require("node:util");
-const exact = require("../dist/caching/exact-json");
+const exact = require("../dist/exact-json");
 const { grpc, start } = require("./fake-node");
 
 const OPTIONS = { prefix: "a/", ttlMs: 60_000 };

@@ -5,8 +5,8 @@ const { grpc, seen, start } = require("./fake-node");
 const LOST = { code: grpc.status.UNAVAILABLE };
 
 /** Without this, the node takes only unary calls on devices. */
-async function startWithDeviceFrames(context) {
-  const started = await start(context);
+async function startWithDeviceFrames(context, options) {
+  const started = await start(context, options);
   started.node.welcome.takesDevices = true;
   return started;
 }
@@ -142,4 +142,35 @@ test("a watch leaves a frozen node, and resumes at its point without a repeated 
   const second = events.next();
   for (const stream of node.streams) stream.removeAllListeners("data"); // it answers no ping
   assert.deepEqual((await second).value, { kind: "PATCH", patch: { n: null }, point: "p2", exists: true });
+});
+
+const LARGE =
+  '{"id":9007199254740993,"more":[-9007199254740992,9007199254740991,0.1234567890123456,"9007199254740993"]}';
+
+async function readLarge(client, node) {
+  const desired = client.devices.getDesired("d");
+  (await node.frames.take()).answer([{ getDevice: { document: { desired: { json: LARGE } } } }]);
+  return (await desired).values;
+}
+
+test("with bigints, an integer beyond 2^53 is read and written back exactly", async (context) => {
+  const { client, node } = await startWithDeviceFrames(context, { bigints: true });
+  const values = await readLarge(client, node);
+  assert.deepEqual(values, {
+    id: 9007199254740993n,
+    more: [-9007199254740992n, 9007199254740991, 0.1234567890123456, "9007199254740993"],
+  });
+  const updated = client.devices.update("d", values);
+  const write = await node.frames.take();
+  assert.equal(write.operations[0].updateDevice.desired, LARGE);
+  write.answer([{ updateDevice: {} }]);
+  await updated;
+});
+
+test("without bigints, such an integer stays a number, and one warning names the option", async (context) => {
+  const warnings = [];
+  const logger = { debug() {}, info() {}, warn: (message) => warnings.push(message), error() {} };
+  const { client, node } = await startWithDeviceFrames(context, { logger });
+  assert.deepEqual([await readLarge(client, node), await readLarge(client, node)], Array(2).fill(JSON.parse(LARGE)));
+  assert.equal(warnings.filter((message) => message.includes("bigints: true")).length, 1);
 });

@@ -2,6 +2,7 @@
 import { performance } from "node:perf_hooks";
 import { VALUE_BYTES_MAX } from "../arguments";
 import { HoldfastError, isUnimplemented } from "../errors";
+import { InexactError } from "../exact-json";
 import type { FillRequest } from "../generated/holdfast/v1/FillRequest";
 import type { LoadResponse__Output } from "../generated/holdfast/v1/LoadResponse";
 import { levelOf } from "../operations/keys";
@@ -10,7 +11,6 @@ import { mayPass } from "../pipeline/attempts";
 import { clearInterval, setInterval } from "../timers";
 import { LEVEL_NUMBERS } from "../wire/frames";
 import { NO_BYTES } from "../wire/protobuf";
-import { InexactError } from "./exact-json";
 import { AWAITED_LOADS_MAX, LOAD_WAIT_MS_MAX, type Loaded, type Row, Uncached } from "./flights";
 import { enclose, enclosingLoads } from "./nesting";
 import type { Lookup, Scope, Wanted } from "./scope";

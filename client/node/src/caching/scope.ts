@@ -3,12 +3,12 @@ import { createHash } from "node:crypto";
 import { performance } from "node:perf_hooks";
 import * as check from "../arguments";
 import type { Cluster } from "../cluster";
+import * as exact from "../exact-json";
 import * as keys from "../operations/keys";
 import type { SubmitOptions } from "../pipeline/call";
 import type { CacheResult } from "../telemetry";
 import type { Codec, Loader } from "../types";
 import type { Binary } from "../wire/protobuf";
-import * as exact from "./exact-json";
 
 const WARN_EVERY_MS = 60_000;
 /** The start of a long key that is stored unchanged. A byte that UTF-8 lacks and a hash follow it. */

@@ -4,7 +4,7 @@
 // The key "user:17" without a namespace is stored in the same place as "17" in the namespace "user". So wherever that can
 // happen, white space after the value names its owner, and for all others the value is missing.
 import { createHash } from "node:crypto";
-import * as exact from "../caching/exact-json";
+import * as exact from "../exact-json";
 import type { Codec } from "../types";
 
 const BIGINT_TAG = ":bigint:";

@@ -15,6 +15,7 @@ const LONG_NUMBER = /[\d.]{16}/;
 const NEEDS_CARE = /\n\r\r|[\d.]{16}|":+(base64|bigint):/;
 /** Stands for a marked part during `JSON.parse`. No stored text can know it. */
 const STAND_IN = randomUUID();
+const BIGINT_STAND_IN = new RegExp(`"${STAND_IN}(-?\\d+)"`, "g");
 
 type Convert = (part: unknown) => unknown;
 const asItIs: Convert = (part) => part;
@@ -71,6 +72,23 @@ export function parse(text: string): unknown {
     return fields;
   };
   return restore(JSON.parse(plain));
+}
+
+/** Parses plain JSON. An integer that a number cannot hold safely becomes whatever `convert` makes of its digits. */
+export function parseLarge(text: string, convert: (digits: string) => unknown): unknown {
+  if (!LONG_NUMBER.test(text)) return JSON.parse(text);
+  const plain = text.replace(TOKEN, (token) =>
+    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${STAND_IN}${token}"` : token,
+  );
+  return JSON.parse(plain, (_, part) =>
+    typeof part === "string" && part.startsWith(STAND_IN) ? convert(part.slice(STAND_IN.length)) : part,
+  );
+}
+
+/** Lets `write` produce plain JSON in which each bigint is an integer. It must pass every part through `replace`. */
+export function withBigints(write: (replace: Convert) => string): string {
+  const text = write((part) => (typeof part === "bigint" ? `${STAND_IN}${part}` : part));
+  return text.replace(BIGINT_STAND_IN, "$1");
 }
 
 function marked(kind: keyof typeof KINDS, json: string): string {
