@@ -312,7 +312,11 @@ class Notices:
         device, fetches = document.device, self._fetches
         self._offers[device] = has_ended = asyncio.Event()
         try:
-            if not fetches.must_wait(document) and not fetches.seems_subscribed(device, **cause):
+            if document.delta in ("", "{}") and device not in self._again:
+                # No delta follows a mere deletion, so a subscription to deltas would prove nothing.
+                thing = self._settings.thing_of(device)
+                is_subscribed = cause["was_requested"] or bool(fetches.is_connected(thing))
+            elif not fetches.must_wait(document) and not fetches.seems_subscribed(device, **cause):
                 # An empty delta shows whether anyone is subscribed, without using up the real version.
                 version = max(0, shadows.visible(document.version, document.hidden_versions) - 1)
                 is_subscribed = await self._publish(

@@ -138,3 +138,29 @@ def test_a_value_that_is_sent_again_waits_for_the_fetch_of_a_rollout(monkeypatch
             await notices.close()
 
     asyncio.run(scenario())
+
+
+def test_a_rollout_that_only_deletes_a_field_sends_no_delta(monkeypatch):
+    """Not even an empty one. The deletion waits until the device is heard."""
+    fetched = []
+
+    async def get(_self, request, *_, **__):
+        fetched.extend([request.device] * request.fetch)
+        empty = {"json": "{}"}
+        document = {"device": "d", "delta": "{}", "desired": empty, "reported": empty, "version": 2}
+        return DevicesGetResponse(document=document | {"unfetched": not fetched})
+
+    monkeypatch.setattr(Devices, "_call", get)
+
+    async def scenario():
+        async with FakeClient() as client:
+            notices = Notices(
+                client, Settings(), deltas := Deltas(), Fetches(Settings(), Mock()), NOBODY_REVOKED
+            )
+            await notices.resend("d")
+            assert (deltas.empty(), fetched) == (True, [])
+            await notices.resend("d", was_requested=True)
+            assert (deltas.empty(), fetched) == (True, ["d"])
+            await notices.close()
+
+    asyncio.run(scenario())
