@@ -15,7 +15,7 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
-from holdfast._shared.cached_values import ROW
+from holdfast._shared.cached_values import PREFIX_BYTES_MAX, ROW, stored_key
 from holdfast._shared.row_errors import RowError
 from holdfast._shared.threads import in_new_thread
 from holdfast.patterns import BYTES, BadValueError
@@ -149,13 +149,17 @@ class _Spool:
         name = values[0]
         if name is None or isinstance(name, drivers.Unreadable):
             return None, None, f"a row whose {result.names[0]} is {'NULL' if name is None else 'unreadable'}"
-        key = self._prefix + (name if isinstance(name, bytes) else str(name).encode())
+        key = self._key(self._prefix + (name if isinstance(name, bytes) else str(name).encode()))
         try:
             value = self._value(result, values, key)
             check_sizes(key, value)
         except RowError as error:
             return key, None, f"row {key[:80]!r}: {error}"
         return key, value, None
+
+    def _key(self, whole: bytes, /) -> bytes:
+        """Shortens a long key as the caches do, unless that would cut into the prefix."""
+        return stored_key(whole) if len(self._prefix) <= PREFIX_BYTES_MAX else whole
 
     def _value(self, result: drivers.Result, values: list[Any], key: bytes, /) -> bytes:
         row = dict(zip(result.names, values, strict=True))
@@ -199,6 +203,9 @@ class _DeviceSpool(_Spool):
         if result.is_padded[0] and values[0] is not None:
             values[0] = values[0].rstrip(" ")
         return super()._row(result, values)
+
+    def _key(self, whole: bytes, /) -> bytes:
+        return whole
 
     def _precedence(self, later: bytes | None, first: bytes | None, /) -> int:
         if not first:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import click
-from holdfast._shared.cached_values import NO_VALUE_YET
+from holdfast._shared.cached_values import NO_VALUE_YET, PREFIX_BYTES_MAX, shortened
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast._shared.text_files import TextFileError
 from holdfast._shared.threads import in_new_thread
@@ -33,11 +33,15 @@ async def of_file(
     """Yields the rows of a file in pages, resuming after the position `done`."""
     warnings, repeats = RowReporter(note, shown=1), Repeats()
 
+    def key_of(whole: bytes) -> bytes:
+        """Shortens a long key as the caches do. One from a dump may be shortened already."""
+        return shortened(whole) if len(prefix) <= PREFIX_BYTES_MAX else whole
+
     def with_prefix(rows: Iterable[Row | BadRow]) -> Iterator[Row | BadRow]:
         for row in rows:
             if isinstance(row, Row):
                 repeats.add(row.key, row.line)
-            yield row._replace(key=prefix + row.key) if isinstance(row, Row) else row
+            yield row._replace(key=key_of(prefix + row.key)) if isinstance(row, Row) else row
 
     try:
         with click.open_file(path, "rb") as source:

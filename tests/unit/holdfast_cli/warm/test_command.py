@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import json
 import sqlite3
 from contextlib import closing
 
 import pytest
-from holdfast._shared.cached_values import ESCAPED, LOADING
+from holdfast._shared.cached_values import ESCAPED, LOADING, stored_key
 from holdfast.errors import Reason
 from holdfast_cli.bulk import pipeline
 from holdfast_cli.bulk.pipeline import Pipeline
@@ -309,3 +310,19 @@ def test_settings_from_sqlite_have_the_declared_types_of_their_columns(console, 
         == '{"lit": true, "wifi": {"ssid": "x"}, "since": 2026}'
     )
     assert "1 added, 0 already there, 1 skipped" in result.output
+
+
+def test_a_long_key_is_stored_where_a_cache_looks_for_it(console, tmp_path):
+    """In a file, it is the prefix that makes the key too long."""
+    console.sql(f"INSERT INTO t VALUES ('{'k' * 2000}', 1)")
+    (file := tmp_path / "rows.csv").write_text(f"key,value\n{'f' * 1024},2\n")
+
+    from_query = console.warm("SELECT * FROM t", "--prefix", "p/")
+    from_file = console.run("warm", "--file", str(file), "--prefix", "p/")
+
+    assert (from_query.exit_code, from_file.exit_code) == (0, 0)
+    rows = map(json.loads, console.run("scan", "-o", "json").stdout.splitlines())
+    assert {base64.b64decode(row["key_b64"]): row["value"] for row in rows} == {
+        stored_key(b"p/" + b"k" * 2000): "1",
+        stored_key(b"p/" + b"f" * 1024): "2",
+    }
