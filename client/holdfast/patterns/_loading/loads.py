@@ -70,6 +70,7 @@ class Loads:
         self._cluster, self._client, self._shards = cluster, cluster.client, cluster.shards
         self._settings, self._counts = settings, counts
         self._ages = markers.Ages()
+        self._placeholders = markers.Placeholders(cluster, settings.ttl_ms + settings.stale_ms)
         self._running: dict[bytes, tuple[Turn, Ticket]] = {}
         self._polls: dict[bytes, asyncio.Task[Shared | None]] = {}
         self._is_full = False
@@ -156,9 +157,13 @@ class Loads:
             elif ticket.done is not None:
                 await self._claim_key(turn, ticket, seen)
             elif not markers.is_placeholder(seen):  # its transaction is too old; the next one can store
-                self._ages.saw(key, await self._write_marker(key, seen, PLACEHOLDER_MS))
+                self._record_placeholder(key, await self._write_marker(key, seen, PLACEHOLDER_MS))
         except HoldfastError as error:
             self._handle_store_error(key, error)
+
+    def _record_placeholder(self, key: bytes, revision: int) -> None:
+        self._ages.saw(key, revision)
+        self._placeholders.add(key, revision)
 
     async def _write_marker(self, key: bytes, seen: Reading, ttl_ms: int) -> int:
         """Writes the loading marker and returns its revision, or 0 if the key has changed."""
@@ -371,7 +376,7 @@ class Loads:
                     await self._client.delete(key, if_revision=ticket.mark)
             elif ticket.claim and is_committed and not is_current:  # the next transaction can store
                 await renew(self._client, key, ticket.mark, markers.placeholder_ms(ticket.unchanged_ms))
-                self._ages.saw(key, ticket.mark)
+                self._record_placeholder(key, ticket.mark)
             elif ticket.claim:
                 await self._client.delete(key, if_revision=ticket.mark)
         finally:
@@ -393,6 +398,7 @@ class Loads:
                 await self._client.delete(key, if_revision=ticket.mark)  # others must not wait for it
             return
         self._cluster.invalidations.written(key)
+        self._placeholders.forget(key)
         ticket.stored_ms, self._is_full = sent_ms, False
 
     def _handle_store_error(self, key: bytes, error: HoldfastError) -> None:

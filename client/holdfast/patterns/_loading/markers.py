@@ -10,6 +10,8 @@ value.
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 import math
 from collections import OrderedDict
 from typing import Final
@@ -17,9 +19,12 @@ from typing import Final
 from holdfast._shared import cached_values
 from holdfast._shared.cached_values import LOADING, PLACEHOLDER_MS
 from holdfast._shared.system import elapsed_ms
+from holdfast.patterns._outages.cluster import Cluster
 from holdfast.types import Reading
 
 REMEMBERED_MAX: Final = 10_000
+PLACEHOLDERS_MAX: Final = 100_000
+DELETES_MAX: Final = 64
 
 
 def is_claim(reading: Reading | None) -> bool:
@@ -61,3 +66,36 @@ class Ages:
         """
         age_ms = full_ttl_ms - reading.ttl_ms - 1 if reading.ttl_ms else 0
         return self.saw(key, reading.revision, max(0, age_ms))
+
+
+class Placeholders:
+    """Deletes the placeholders that a cache has left, once a value would have expired.
+
+    They cannot simply get a shorter time to live. Readers of every release take what is missing from
+    PLACEHOLDER_MS for the placeholder's age, and would then store the rows of older transactions.
+    """
+
+    def __init__(self, cluster: Cluster, lifetime_ms: int) -> None:
+        self._cluster, self._lifetime_ms = cluster, lifetime_ms
+        self._left: OrderedDict[bytes, tuple[int, float]] = OrderedDict()  # revision and due time
+        self._deleting: asyncio.Task[None] | None = None
+
+    def add(self, key: bytes, revision: int) -> None:
+        """Schedules the deletion. A placeholder that does not fit the list is left to expire."""
+        self.forget(key)
+        if revision and self._lifetime_ms < PLACEHOLDER_MS and len(self._left) < PLACEHOLDERS_MAX:
+            self._left[key] = revision, asyncio.get_running_loop().time() + self._lifetime_ms / 1000
+            if self._deleting is None or self._deleting.done():
+                self._deleting = self._cluster.shards.start_background(self._delete_when_due())
+
+    def forget(self, key: bytes) -> None:
+        self._left.pop(key, None)
+
+    async def _delete_when_due(self) -> None:
+        clock, delete = asyncio.get_running_loop().time, self._cluster.client.delete
+        while oldest := list(itertools.islice(self._left.items(), DELETES_MAX)):
+            if due := [key for key, (_, due_s) in oldest if due_s <= clock()]:
+                deletes = [delete(key, if_revision=self._left.pop(key)[0]) for key in due]
+                await asyncio.gather(*deletes, return_exceptions=True)  # most have been replaced
+            else:
+                await asyncio.sleep(min(due_s for _, (_, due_s) in oldest) - clock())

@@ -6,12 +6,13 @@ import asyncio
 import contextvars
 import functools
 import json
+import math
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from holdfast import ClientUnusableError, InvalidError, Reason
+from holdfast import ClientUnusableError, EventKind, InvalidError, Reason
 from holdfast._shared.cached_values import LOADING
 from holdfast.patterns import (
     BlockingCached,
@@ -24,6 +25,7 @@ from holdfast.patterns import (
 )
 from holdfast.patterns._loading.loads import Loads
 from holdfast.patterns._loading.markers import PLACEHOLDER_MS
+from holdfast.patterns._transactions import records
 from holdfast.testing import FakeBlockingClient, FakeClient
 
 from tests.unit.holdfast.patterns.loaders import PATIENT, Database, in_loop, turns
@@ -379,6 +381,30 @@ async def test_processes_that_find_a_placeholder_together_load_once():
     await db.client.put("r/1", LOADING, ttl_ms=PLACEHOLDER_MS)
     assert await asyncio.gather(*(db.cache().get(1) for _ in range(5))) == ["old"] * 5
     assert db.loads == 1
+
+
+@pytest.mark.parametrize("begins", ["before the call", "in the loader"])
+@in_loop
+async def test_a_placeholder_does_not_outlast_the_ttl(begins, monkeypatch):
+    """A value that has replaced one stays."""
+    db, is_old = Database(), begins == "before the call"
+
+    async def load(_):
+        nonlocal is_old
+        is_old = True
+        return "old"
+
+    monkeypatch.setattr(records.View, "since_ms", property(lambda _: 0 if is_old else math.inf))
+    cache = db.cache(load=load, ttl=0.05, stale_for=0)
+    await cache.get(1)
+    await db.client.put("r/1", '"new"')
+    is_old = begins == "before the call"
+    async with db.client.watch(prefix="r/2") as changes, asyncio.timeout(10):
+        await cache.get(2)
+        assert (await anext(changes)).value == LOADING
+        while (await anext(changes)).kind is not EventKind.DELETED:
+            pass
+    assert (await db.client.get("r/1")).value == b'"new"'
 
 
 @in_loop
