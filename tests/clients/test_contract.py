@@ -1,7 +1,6 @@
-"""The contract of caches (docs/consistency.md#loading-caches), in four languages and both adapters.
+"""The contract of caches (docs/guide/caching-packages.md#loading-caches), in every language and adapter.
 
-A driver compares each result with that of an uncached call, by its language's own equality. Run with `-rP` to
-see the hit ratios.
+A driver compares each result with that of an uncached call, by its language's own equality.
 """
 
 from __future__ import annotations
@@ -41,6 +40,10 @@ IDS = [0, -1, 17, 2**31, 2**53 + 1, -(2**63), 2**63 - 1]
 SCORES = [0.0, -1.5, 0.1, 1 / 3, 1e21, 2.0**60, 5e-324, 1.7976931348623157e308]
 ODD_EXTRAS = ["long", "infinity", "instance", "hidden"]
 """What a driver turns into something that JSON lacks."""
+ODD_HITS = {"python": 60, "spring": 60, "node": 16, "keyv": 16, "java": 12, "go": 0}
+"""How many of the seeded odd values each subject can cache. Raise a number when a codec learns more."""
+SHARED_HITS = 168
+"""How many seeded values are hits in another type or language, if all six subjects take part."""
 ROWS = {"named": {"name": "a"}, "leveled": {"name": "a", "level": 5}, "graded": {"name": "a", "level": "5"}}
 
 
@@ -119,8 +122,7 @@ def test_a_value_comes_back_equal_and_an_ordinary_one_is_cached(subject, extras)
         row = profile(rng, extras)
         assert not subject.is_hit(str(number), "profile", row)
         hits += subject.is_hit(str(number), "profile", row)
-    print(f"{subject.name}: {hits} hits in {VALUES} second calls")  # noqa: T201 - a figure for `-rP`
-    assert hits == VALUES or extras is ODD_EXTRAS
+    assert hits >= (ODD_HITS[subject.name] if extras is ODD_EXTRAS else VALUES)
 
 
 def test_a_value_of_another_type_or_language_is_right_or_a_miss(connect, present):
@@ -135,7 +137,8 @@ def test_a_value_of_another_type_or_language_is_right_or_a_miss(connect, present
         row = profile(rng)
         writer.is_hit(f"{number}", "profile", row)
         hits.append(reader.is_hit(f"{number}", "profile", row))
-    print(f"{sum(hits)} hits in {len(hits)} calls")  # noqa: T201 - a figure for `-rP`
+    if len(present) == len(ODD_HITS):
+        assert sum(hits) >= SHARED_HITS
 
 
 @pytest.mark.parametrize("name", SUBJECTS)
