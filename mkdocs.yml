@@ -66,7 +66,8 @@ nav:
       - Firmware and MQTT: guide/firmware.md
       - Rollouts: guide/rollouts.md
       - Follow a table: guide/following.md
-      - Caching: guide/caching.md
+      - Caching in Python: guide/caching.md
+      - Caching in Go, Java and Node.js: guide/caching-packages.md
       - Django: guide/django.md
       - Locks and rate limits: guide/locks.md
       - Changes: guide/changes.md
@@ -91,5 +92,16 @@ nav:
       - Metrics: reference/metrics.md
       - Limits: reference/limits.md
       - Stream protocol: reference/stream.md
-      - Python API: reference/api.md
+      - Python API:
+          - Client: reference/api.md
+          - reference/api/blocking.md
+          - reference/api/types.md
+          - reference/api/errors.md
+          - reference/api/devices.md
+          - reference/api/rollouts.md
+          - reference/api/caches.md
+          - reference/api/locks.md
+          - reference/api/changes.md
+          - reference/api/admin.md
+          - reference/api/testing.md
   - Internals: internals/README.md
