@@ -73,9 +73,9 @@ def test_the_first_row_of_a_key_wins_and_others_are_named(console, scheme):
 
 
 def test_bad_rows_do_not_stop_the_others(console):
-    """No key, no value, text that is not UTF-8, a key and a value that are too long."""
+    """No key, no value, text that is not UTF-8, an empty key, and a value that is too long."""
     bad = "(NULL, 1), (NULL, 2), (2, NULL), (3, CAST(x'ff' AS TEXT))"
-    bad += ", (hex(zeroblob(600)), 1), (4, zeroblob(2e6))"
+    bad += ", ('', 1), (4, zeroblob(2e6))"
     console.sql(f"INSERT INTO t VALUES (1, 1), {bad}, (5, 5)")
 
     result = console.warm()
