@@ -2,7 +2,8 @@
 
 For each data set, `orders` writes the same records sorted, shuffled, over other values and by a restore, and
 prints the memory for keys once it has settled. `full` fills a small node to 96 %, and restores its backup
-onto an equal node. Every record is read back. The real data is the package index of a Debian or Ubuntu host.
+onto an equal node. Both read every record back. `cache` writes far more than a small node holds into a cache.
+The real data is the package index of a Debian or Ubuntu host.
 """
 
 from __future__ import annotations
@@ -72,8 +73,8 @@ class Node:
         line = [sys.executable, "-m", "holdfast_cli", *words, "--endpoints", self._endpoints, "-o", "json"]
         return json.loads(subprocess.run(line, check=True, stdout=subprocess.PIPE).stdout)
 
-    def create(self) -> None:
-        self.run("namespace", "create", "data", "--noevict", "--replicas", "1")
+    def create(self, eviction: str = "noevict") -> None:
+        self.run("namespace", "create", "data", "--eviction", eviction, "--replicas", "1")
 
     def write(self, records: list[tuple[bytes, bytes]]) -> None:
         with holdfast.connect_blocking(self._endpoints, namespace="data", timeout_s=TIMEOUT_S) as client:
@@ -158,8 +159,18 @@ def restore_full_node(name: str, backups: str) -> None:
     )
 
 
+def fill_cache(name: str, _backups: str) -> None:
+    source, written = DATA_SETS[name][0](), 0
+    with new_node(SMALL_NODE_BYTES) as node:
+        node.create("adaptive")
+        while 3 * node.run("namespace", "show", "data")["keys"] >= 2 * written:
+            node.write(list(islice(source, 50_000)))
+            written += 50_000
+        print(f"{name}: a full cache holds {node.settled_bytes() / MIB:.0f} MiB of {SMALL_NODE_BYTES // MIB}")
+
+
 def main() -> None:
-    parts = {"orders": compare_orders, "full": restore_full_node}
+    parts = {"orders": compare_orders, "full": restore_full_node, "cache": fill_cache}
     parser = argparse.ArgumentParser(prog="python -m bench.capacity", description=__doc__)
     parser.add_argument("part", choices=parts)
     parser.add_argument("--data", nargs="+", choices=DATA_SETS, default=list(DATA_SETS))

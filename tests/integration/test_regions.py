@@ -154,6 +154,8 @@ def test_a_mirror_gets_keys_devices_and_settings_and_then_each_change(regions):
         assert fleet.devices.get("d1").desired == {"mode": "off"}
         assert fleet.devices.get_schema() == {"type": "object"}
     eventually(lambda: us("namespace show shop")["budget_bytes"] == 100 << 20, "the settings arrive")
+    assert "this is a mirror" in us("namespace set shop --budget 1GiB --dry-run")["explanation"]
+    assert "this is a mirror" not in us("namespace set shop --replicas 1 --dry-run")["explanation"]
     assert us("namespace show shop")["leases"]
     assert us("namespace show shop")["max_keys"] == 100_000
     assert us.is_read_only("shop")

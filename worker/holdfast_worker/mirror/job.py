@@ -154,7 +154,7 @@ class _Job:
                 )
             status = await self._mirror.status()
         except HoldfastError as failure:  # the other shards continue
-            problem = problem or f"this cluster does not answer for the whole namespace: {failure}"
+            problem = problem or f"this cluster cannot check the namespace or copy its settings: {failure}"
         self._report(theirs, backlog_of(consumer, theirs), status, problem)
         return pace
 

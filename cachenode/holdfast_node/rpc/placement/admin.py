@@ -440,6 +440,8 @@ class PlacementAdmin:
         if _decides_eviction(command) and shards:
             size_bytes, group = max((_size_bytes(leading, each.group), each.group) for each in shards)
             notes += placement_convert.above_budget(answer.namespace, f"Warning: shard {group}", size_bytes)
+        if (mirror := answer.namespace.mirror).is_copy and _is_mirrored(command):
+            notes.append(f"Warning: this is a mirror, and will get the settings of {mirror.peer} again")
         if request.HasField("replicas"):
             notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, answer.namespace)
         if _decides_eviction(command) and not request.dry_run:  # even without a change: it may be a retry
@@ -500,6 +502,12 @@ def _memory_refusal(leading: Leading, command: commands.Command) -> Refusal | No
 
 def _size_bytes(leading: Leading, group: int) -> int:
     return load.bytes if (load := leading.loads.shards.get(group)) else 0
+
+
+def _is_mirrored(command: commands.SetNamespace) -> bool:
+    """Returns whether the command has a setting that a mirror copies from its source."""
+    own = command._replace(replicas=None, set_consumer=None, drop_consumer=None)
+    return own != commands.SetNamespace(command.name)
 
 
 def _decides_eviction(command: commands.SetNamespace) -> bool:
