@@ -53,13 +53,15 @@ data:
             raise NotYetError("a pod has only just become ready")
 
 
-    def is_bootstrapping() -> bool:
-        """Returns whether the bootstrap Job is still at work.
+    def require_bootstrapped() -> None:
+        """Raises NotYetError while the bootstrap Job is still at work.
 
         Readiness does not show this, because pods become ready before every shard has all its replicas.
         """
-        is_active = cluster.find("jobs", "holdfast-bootstrap").get("status", {}).get("active")
-        return bool(is_active) and cluster.recorded("bootstrap") != "done"
+        job = os.environ.get("BOOTSTRAP_JOB")
+        is_active = job and cluster.find("jobs", job).get("status", {}).get("active")
+        if is_active and cluster.recorded("bootstrap") != "done":
+            raise NotYetError(f"the bootstrap has not finished; see `kubectl logs job/{job}`")
 
 
     def cordon(name: str) -> None:
@@ -113,8 +115,7 @@ data:
         ]
         upcoming = min(outdated, key=lambda name: rank(pods[name]), default=None)
         if upcoming is None or cluster.is_ready(pods[upcoming]):
-            if is_bootstrapping():
-                raise NotYetError("the bootstrap has not finished; see `kubectl logs job/holdfast-bootstrap`")
+            require_bootstrapped()
             require_available(status, pods)
         if upcoming is None or is_running(pods[upcoming]):
             uncordon(pods, upcoming)
@@ -403,6 +404,7 @@ spec:
                 - {name: HOLDFAST_TLS_CA, value: /etc/holdfast/tls/ca.crt}
                 - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast/tls/tls.crt}
                 - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/tls.key}
+                - {name: BOOTSTRAP_JOB, value: "holdfast-bootstrap"}
                 - {name: WAIT_S, value: "900"}
                 - {name: ZONE_LABEL, value: ""}
               resources:

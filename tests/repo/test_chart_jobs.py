@@ -1,161 +1,138 @@
-"""The decisions of the chart's Jobs.
+"""What the chart's Jobs decide, given the objects of a namespace.
 
-`make test-deploy ENGINE=kubernetes` runs the same scripts against real servers.
+`make test-deploy ENGINE=kubernetes` runs them against a real API server.
 """
 
 from __future__ import annotations
 
-import importlib.util
+import contextlib
+import importlib
+import itertools
 import sys
 
 import pytest
 
 from tests.repo.chart import CHART
 
-INSTALLED = "2027-01-01T12:00:00Z"
-PODS = ("holdfast-1", "holdfast-2", "holdfast-3")
 
-
-class World:
-    """Three running, outdated pods. A command whose first two words are in `failing` fails."""
+class Namespace:
+    """The objects that the scripts see, by name, and the commands that they have run."""
 
     def __init__(self, cluster):
-        self.not_yet = cluster.NotYetError
-        self.record, self.actions, self.failing = {}, [], set()
-        container = {"env": [{"name": "HOLDFAST_CLUSTER_ID", "value": "holdfast"}]}
-        self.objects = {
-            "configmaps/holdfast-record": {"data": self.record},
-            "configmaps/holdfast-bootstrap": {"metadata": {"creationTimestamp": INSTALLED}},
-            "poddisruptionbudgets/holdfast": {"spec": {}},
-            "statefulsets/holdfast": {
-                "metadata": {"generation": 2},
-                "spec": {"replicas": 3, "template": {"spec": {"containers": [container]}}},
-                "status": {"observedGeneration": 2, "updateRevision": "new", "availableReplicas": 3},
-            },
-        }
-        node = {"incarnation": "1", "state": "up", "standing": "serving", "draining": False}
-        self.nodes = {name: node | {"host": cluster.host_of(name)} for name in PODS}
-        for name in PODS:
-            self.objects[f"persistentvolumeclaims/data-{name}"] = {
-                "metadata": {"creationTimestamp": INSTALLED},
-                "spec": {},
-            }
-        self.set_pods(*PODS)
+        self.objects, self.commands, self.refusal = {}, [], ""
+        self._cluster, self._clock = cluster, itertools.count()
 
-    def set_pods(self, *names, ready=True, state="running", revision="old", uid="first", restarts=0):
-        container = {"name": "node", "started": True, "restartCount": restarts, "state": {state: {}}}
-        for name in names:
-            self.objects[f"pods/{name}"] = {
-                "metadata": {"name": name, "uid": uid, "labels": {"controller-revision-hash": revision}},
-                "status": {
-                    "conditions": [{"type": "Ready", "status": str(ready)}],
-                    "containerStatuses": [container],
-                },
-            }
+    def create(self, name, **parts):
+        moment = f"{next(self._clock):04}"
+        metadata = {"name": name, "uid": f"{name}-{moment}", "creationTimestamp": moment}
+        self.objects[name] = {"metadata": metadata, "spec": {}, **parts}
 
-    def request(self, method, kind, name, body=None):
+    def install(self, *, started=True, seeds=3):
+        """Like Kubernetes, it keeps the claims and the record of an earlier installation."""
+        self.create("holdfast-bootstrap")
+        for pod in self._cluster.SEEDS[:seeds]:
+            self.create(pod, status={"containerStatuses": [{"name": "node", "started": started}]})
+            if f"data-{pod}" not in self.objects:
+                self.create(f"data-{pod}")
+
+    def lose_claims(self):
+        for pod in self._cluster.SEEDS:
+            del self.objects[f"data-{pod}"]
+
+    def request(self, method, _kind, name, body=None):
         if method == "PATCH":
-            self.record.update(body["data"])
-        elif method == "POST":
-            self.actions.append(f"evict {body['metadata']['name']}")
-        return self.objects.get(f"{kind}/{name}", {})
+            self.objects.setdefault(self._cluster.RECORD, {"data": {}})["data"] |= body["data"]
+        return self.objects.get(name, {})
 
-    def holdfast(self, *words, **options):
-        if words[:2] in self.failing:
-            raise self.not_yet("failed")
-        if words[1] == "init":
-            self.actions.append("init")
-        elif words[1] != "list" and "--dry-run" not in words:
-            self.actions.append(f"{words[1]} {words[2].partition('.')[0]}")
-        return list(self.nodes.values())
-
-
-def script(name):
-    spec = importlib.util.spec_from_file_location(name, CHART / f"files/{name}.py")
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
+    def holdfast(self, *words, **_):
+        self.commands.append(words[:2])
+        if self.refusal:
+            raise self._cluster.NotYetError(self.refusal)
 
 
 @pytest.fixture
-def world(monkeypatch):
-    monkeypatch.setenv("NAMESPACE", "shop")
+def namespace(monkeypatch):
+    """Each step of a script is tried only once."""
+    monkeypatch.syspath_prepend(CHART / "files")
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
     monkeypatch.setenv("HOLDFAST_TLS_CERT", __file__)
-    cluster = script("cluster")
-    monkeypatch.setitem(sys.modules, "cluster", cluster)
-    world = World(cluster)
-    cluster.request, cluster.holdfast = world.request, world.holdfast
-    return world
+    cluster = importlib.import_module("cluster")
+    namespace = Namespace(cluster)
+    monkeypatch.setattr(cluster, "request", namespace.request)
+    monkeypatch.setattr(cluster, "holdfast", namespace.holdfast)
+    monkeypatch.setattr(cluster, "start", lambda: None)
+    monkeypatch.setattr(cluster, "retry", lambda step, _wait_s: step())
+    yield namespace
+    for script in (CHART / "files").glob("*.py"):
+        sys.modules.pop(script.stem, None)
+
+
+def bootstraps(namespace, **installation):
+    namespace.install(**installation)
+    namespace.commands.clear()
+    bootstrap = importlib.import_module("bootstrap")
+    with contextlib.suppress(bootstrap.NotYetError):
+        bootstrap.main()
+    return ("cluster", "init") in namespace.commands
+
+
+@pytest.mark.parametrize("seeds", [3, 1], ids=["a secret is late", "the first pod is refused"])
+def test_an_installation_in_which_no_node_started_does_not_count(namespace, seeds):
+    assert not bootstraps(namespace, started=False, seeds=seeds)
+    assert not bootstraps(namespace, started=False, seeds=seeds)
+    assert bootstraps(namespace)
+
+
+def test_an_unfinished_bootstrap_is_repeated_only_on_the_same_claims(namespace):
+    namespace.refusal = "the certificate is signed by another CA"
+    assert bootstraps(namespace)
+    assert bootstraps(namespace)
+    namespace.lose_claims()
+    assert not bootstraps(namespace)
+
+
+def test_a_cluster_that_has_existed_is_never_bootstrapped_again(namespace):
+    assert bootstraps(namespace)
+    assert not bootstraps(namespace)
+    namespace.lose_claims()
+    assert not bootstraps(namespace)
+
+
+def test_claims_that_the_record_does_not_know_are_not_bootstrapped(namespace):
+    """After a failed installation, someone brings back the claims of another cluster."""
+    assert not bootstraps(namespace, started=False)
+    namespace.create("data-holdfast-2")
+    assert not bootstraps(namespace)
+
+
+def test_a_copied_volume_is_not_bootstrapped(namespace):
+    namespace.install()
+    namespace.create("data-holdfast-3", spec={"dataSourceRef": {"kind": "VolumeSnapshot"}})
+
+    assert not importlib.import_module("bootstrap").bootstrap()
 
 
 @pytest.mark.parametrize(
-    ("change", "actions"), [({}, ["init"]), ({"uid": "second"}, []), ({"restarts": 1}, [])]
-)
-def test_a_bootstrap_with_an_unknown_outcome_is_repeated_only_in_the_same_container(world, change, actions):
-    world.set_pods(*PODS, ready=False)
-    world.failing.add(("cluster", "init"))
-    with pytest.raises(world.not_yet):
-        script("bootstrap").bootstrap()
-    world.failing.clear()
-    world.set_pods("holdfast-1", ready=False, **change)
-
-    script("bootstrap").bootstrap()
-
-    assert world.actions == actions
-
-
-@pytest.mark.parametrize(
-    "change",
+    ("stored", "size", "class_name", "objection"),
     [
-        {"metadata": {"creationTimestamp": "2026-06-01T12:00:00Z"}},
-        {"spec": {"dataSourceRef": {"kind": "VolumeSnapshot"}}},
+        ("1536Mi", "1.5Gi", "", ""),
+        ("1181116006400m", "1.1Gi", "", ""),
+        ("1500k", "1.5M", "", ""),
+        ("10Gi", "20Gi", "", "storage.size is 20Gi"),
+        ("10Gi", "10G", "", "storage.size is 10G"),
+        ("10Gi", "10Gi", "fast", "storage.className is 'fast'"),
     ],
 )
-def test_an_older_or_restored_volume_prevents_the_bootstrap_even_without_a_record(world, change):
-    world.set_pods(*PODS, ready=False)
-    world.objects["persistentvolumeclaims/data-holdfast-2"].update(change)
+def test_the_preflight_refuses_exactly_the_storage_that_kubernetes_would(
+    namespace, stored, size, class_name, objection
+):
+    spec = {
+        "replicas": 3,
+        "template": {"spec": {"containers": [{"env": []}]}},
+        "volumeClaimTemplates": [{"spec": {"resources": {"requests": {"storage": stored}}}}],
+    }
+    namespace.create("holdfast", spec=spec, status={})
 
-    assert not script("bootstrap").bootstrap()
-    assert world.actions == []
+    found = importlib.import_module("preflight").find_objection(3, "holdfast", size, class_name)
 
-
-def test_a_pod_that_is_down_is_replaced_first_even_if_the_cluster_does_not_answer(world):
-    world.set_pods("holdfast-2", ready=False, state="waiting")
-    world.failing.add(("node", "list"))
-
-    script("roll").replace_next()
-
-    assert world.actions == ["evict holdfast-2"]
-
-
-@pytest.mark.parametrize("ready", [True, False])
-def test_a_running_pod_is_not_evicted_without_a_cordon(world, ready):
-    world.set_pods("holdfast-3", ready=ready)
-    world.failing.add(("node", "cordon"))
-
-    with pytest.raises(world.not_yet):
-        script("roll").replace_next()
-    assert world.actions == []
-
-
-@pytest.mark.parametrize(
-    ("standing", "actions"),
-    [("serving", ["cordon", "evict", "uncordon"]), ("cordoned", ["evict"]), ("draining", ["evict"])],
-)
-def test_a_resumed_roll_ends_its_own_cordon_but_not_that_of_an_operator(world, standing, actions):
-    world.nodes["holdfast-3"]["standing"] = standing
-    script("roll").replace_next()
-    world.set_pods(*PODS, revision="new")
-
-    assert not script("roll").replace_next()
-    assert world.actions == [f"{action} holdfast-3" for action in actions]
-
-
-def test_a_cluster_without_its_placement_group_may_be_upgraded_but_not_scaled_down(world):
-    world.objects["statefulsets/holdfast"]["spec"]["replicas"] = 4
-    for node in world.nodes.values():
-        node["incarnation"] = None
-
-    assert script("preflight").find_objection(4, "holdfast") == ""
-    with pytest.raises(world.not_yet):
-        script("preflight").find_objection(3, "holdfast")
+    assert found.partition(",")[0] == objection

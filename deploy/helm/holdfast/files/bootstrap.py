@@ -1,8 +1,9 @@
 """Bootstraps a new cluster at most once, however often this Job runs.
 
-Nodes cannot tell a new cluster from one whose volumes are lost or late, so the record decides. It is written
-before `cluster init`, and names the running container of the first seed. A Job that was interrupted may try
-again only while that same container runs, because only then does an empty node prove that nothing happened.
+Nodes cannot tell a new cluster from one whose volumes are lost or late, so the record decides. It lists the
+volume claims that were created with an installation, because they outlive one that fails. Before
+`cluster init`, it also notes on which claims the attempt is made. A later Job may try again only on those
+same claims: if the attempt has succeeded, their nodes have data, and `cluster init` changes nothing.
 """
 
 import math
@@ -13,27 +14,32 @@ import cluster
 from cluster import NotYetError, log
 
 
-def has_earlier_volumes() -> bool:
-    """Returns whether a seed's volume is a copy or is older than this installation.
+def find_new_claims() -> list[str]:
+    """Returns the UIDs of the seeds' claims, or an empty list if one may belong to an earlier cluster.
 
-    This check is needed because release 0.5.0 kept no record.
+    That is so if it is a copy, or is older than this installation and unknown to the record. Release 0.5.0
+    kept no record.
     """
     installed = cluster.get("configmaps", "holdfast-bootstrap")["metadata"]["creationTimestamp"]
-    claims = [cluster.get("persistentvolumeclaims", f"data-{seed}") for seed in cluster.SEEDS]
-    return any(
-        claim["metadata"]["creationTimestamp"] < installed or claim["spec"].get("dataSourceRef")
-        for claim in claims
-    )
+    uids = []
+    for name in (f"data-{seed}" for seed in cluster.SEEDS):
+        claim = cluster.get("persistentvolumeclaims", name)
+        uid = claim["metadata"]["uid"]
+        if cluster.recorded(name) != uid:
+            if claim["metadata"]["creationTimestamp"] < installed or claim["spec"].get("dataSourceRef"):
+                return []
+            cluster.record(name, uid)
+        uids.append(uid)
+    return uids
 
 
 def bootstrap() -> bool:
     """Runs `cluster init` unless a cluster exists or may have existed, and returns whether it did."""
     state = cluster.recorded("bootstrap")
-    if state == "done" or has_earlier_volumes():
+    if state == "done" or not (claims := find_new_claims()):
         return False
     pods = [cluster.get("pods", seed) for seed in cluster.SEEDS]
-    restarts = cluster.container_status(pods[0]).get("restartCount")
-    attempt = f"started in pod {pods[0]['metadata']['uid']} after {restarts} restarts"
+    attempt = f"started on the claims {', '.join(claims)}"
     if state not in ("", attempt) or any(map(cluster.is_ready, pods)):
         return False
     for pod in pods:

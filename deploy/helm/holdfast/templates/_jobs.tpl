@@ -3,9 +3,26 @@ The parts of the three Jobs: bootstrap, preflight and roll. Each runs files/TASK
 These templates take a dictionary with `root`, `task` and, for a hook, `annotations`.
 */}}
 
+{{/*
+The name of this revision's bootstrap Job, or nothing if it has none. It takes the root context.
+
+Helm and Flux retry a failed installation as an upgrade, so upgrades have the Job until the bootstrap is done. It gets
+a new name each time, because a Job cannot be changed. Safety does not depend on the lookup, which Argo CD cannot
+evaluate: the script decides.
+*/}}
+{{- define "holdfast.job.bootstrapName" -}}
+{{- if .Values.bootstrap.enabled }}
+  {{- if .Release.IsInstall -}}
+    holdfast-bootstrap
+  {{- else if lookup "v1" "ConfigMap" .Release.Namespace "holdfast-record" | dig "data" "bootstrap" "" | ne "done" -}}
+    holdfast-bootstrap-{{ .Release.Revision }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "holdfast.job.metadata" -}}
 metadata:
-  name: holdfast-{{ .task }}
+  name: {{ .name | default (print "holdfast-" .task) }}
   namespace: {{ quote .root.Release.Namespace }}
   labels: {app.kubernetes.io/name: holdfast-{{ .task }}}
   {{- with .annotations }}
@@ -75,6 +92,7 @@ template:
 {{/* The spec of the Job holdfast-roll, which the hook and roll.sh share. It takes the root context. */}}
 {{- define "holdfast.job.roll" -}}
 {{- $env := dict "WAIT_S" (int .Values.roll.waitSeconds) "ZONE_LABEL" (ternary .Values.zones.topologyKey "" .Values.zones.enabled) -}}
+{{- $_ := set $env "BOOTSTRAP_JOB" (include "holdfast.job.bootstrapName" .) -}}
 backoffLimit: 0
 podFailurePolicy:
   rules:

@@ -1,9 +1,8 @@
 {{- /*
 This Job is not a Helm hook: with --wait, post-install hooks run only once the workers are ready, and workers need the
-cluster. The lookup covers `helm upgrade --install` after an installation that failed before it created anything.
-Safety does not depend on this condition, which Argo CD cannot evaluate: the script decides.
+cluster.
 */}}
-{{- if and .Values.bootstrap.enabled (or .Release.IsInstall (not (lookup "apps/v1" "StatefulSet" .Release.Namespace "holdfast"))) }}
+{{- if include "holdfast.job.bootstrapName" . }}
 {{- $job := dict "root" . "task" "bootstrap" "secret" .Values.tls.adminSecretName "restartPolicy" "OnFailure" }}
 {{ include "holdfast.job.support" $job }}
 ---
@@ -21,7 +20,7 @@ rules:
 ---
 apiVersion: batch/v1
 kind: Job
-{{ include "holdfast.job.metadata" $job }}
+{{ include "holdfast.job.metadata" (merge (dict "name" (include "holdfast.job.bootstrapName" .)) $job) }}
   annotations:
     argocd.argoproj.io/hook: Sync
 spec:

@@ -4,7 +4,13 @@
   "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded"
   "argocd.argoproj.io/hook" "PreSync"
 }}
-{{- $job := dict "root" . "task" "preflight" "annotations" $before "env" (dict "REPLICAS" .Values.replicas "CLUSTER_ID" .Values.clusterId) }}
+{{- $env := dict
+  "REPLICAS" .Values.replicas
+  "CLUSTER_ID" .Values.clusterId
+  "STORAGE_SIZE" .Values.storage.size
+  "STORAGE_CLASS" .Values.storage.className
+}}
+{{- $job := dict "root" . "task" "preflight" "annotations" $before "env" $env }}
 {{- include "holdfast.job.support" $job }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -7,7 +7,9 @@ kind: Role
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [holdfast], verbs: [get]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [holdfast], verbs: [get]}
-  - {apiGroups: [batch], resources: [jobs], resourceNames: [holdfast-bootstrap], verbs: [get]}
+  {{- with include "holdfast.job.bootstrapName" . }}
+  - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ . }}], verbs: [get]}
+  {{- end }}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-record], verbs: [get, create, patch]}
   # There are spare names, so that you can raise `replicas` without Helm.
   - apiGroups: [""]
