@@ -10,6 +10,8 @@
 # Targets may have further labels, as on Kubernetes. If `namespace` or `node` is among them, the scrape job
 # needs `honor_labels: true`.
 #
+# The Helm chart adds a label to each `by (cluster`, so begin every grouping like that. Match other series with `on`.
+#
 # Rules on holdfast_findings look back two minutes, so that the restart of a node does not reset their `for`.
 groups:
   - name: holdfast
@@ -42,7 +44,12 @@ groups:
           summary: "Prometheus has no targets in a job named holdfast, so a node that is down raises no alert"
           action: "Check the name of the scrape job, and the labels by which Prometheus selects the ServiceMonitor."
       - alert: HoldfastNodeDown
-        expr: up{job="holdfast"} == 0
+        # A cordoned node may be down. The other nodes report its cordon, and its last samples tell its id.
+        expr: >-
+          up{job="holdfast"} == 0
+          unless on (cluster, instance) (
+            last_over_time(holdfast_node_info[1d]) and on (cluster, node) holdfast_node_cordoned
+          )
         for: 30s
         labels: {severity: warning}
         annotations:
@@ -53,7 +60,8 @@ groups:
         # Service discovery drops the target of a deleted or pending pod, so HoldfastNodeDown cannot see it.
         expr: >-
           max by (cluster, node) (holdfast_peer_connected) == 0
-          unless on (cluster) up{job="holdfast"} == 0
+          unless on (cluster, node) holdfast_node_cordoned
+          unless on (cluster) ALERTS{alertname="HoldfastNodeDown"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -157,7 +165,10 @@ groups:
           summary: 'The replica of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} on node {{ $labels.node }} differs from the others at index {{ printf "%.0f" $value }}'
           action: 'Run holdfast cluster health to see the affected keys. Follow "A replica differs" in the maintenance guide.'
       - alert: HoldfastReplicasNotCompared
-        expr: time() - max by (cluster, shard) (holdfast_replicas_compared_timestamp_seconds) > 6 * 3600
+        # A comparison needs all replicas, so it waits for a cordoned node that is down.
+        expr: >-
+          time() - max by (cluster, shard) (holdfast_replicas_compared_timestamp_seconds) > 6 * 3600
+          unless on (cluster) (holdfast_node_cordoned and on (cluster, node) holdfast_peer_connected == 0)
         for: 6h
         labels: {severity: warning}
         annotations:
@@ -198,7 +209,10 @@ groups:
           summary: "The leader of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} keeps changing"
           action: "Look for stalls (holdfast_loop_stall_seconds), slow disks, packet loss and a flapping node."
       - alert: HoldfastReplicaLagging
-        expr: holdfast_shard_lag_entries > 10000
+        # A node stays cordoned until it has caught up after its maintenance.
+        expr: >-
+          holdfast_shard_lag_entries > 10000
+          unless on (cluster, instance) (holdfast_node_info and on (cluster, node) holdfast_node_cordoned)
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -331,7 +345,14 @@ groups:
           summary: "Cluster {{ $labels.cluster }} has never had a full backup"
           action: "Schedule holdfast backup create. If the cluster needs no backups, remove this rule."
       - alert: HoldfastCertificateExpiresSoon
-        expr: holdfast_tls_expiry_timestamp_seconds - time() < 14 * 86400 >= 2 * 86400
+        # For a certificate with a short life, the node tells a later time from which to alert.
+        expr: >-
+          holdfast_tls_expiry_timestamp_seconds - time() < 14 * 86400
+          unless ignoring (severity) holdfast_tls_alert_timestamp_seconds{severity="warning"} > time()
+          unless (
+            holdfast_tls_expiry_timestamp_seconds - time() < 2 * 86400
+            unless ignoring (severity) holdfast_tls_alert_timestamp_seconds{severity="critical"} > time()
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -343,6 +364,7 @@ groups:
         # It compares all labels, because a pod that has moved keeps its `instance`.
         expr: >-
           last_over_time(holdfast_tls_expiry_timestamp_seconds[1h]) - time() < 2 * 86400
+          unless ignoring (severity) last_over_time(holdfast_tls_alert_timestamp_seconds{severity="critical"}[1h]) > time()
           unless ignoring (job) (last_over_time(up{job="holdfast"}[1h]) unless up{job="holdfast"})
         labels: {severity: critical}
         annotations:
@@ -556,7 +578,12 @@ groups:
       - alert: HoldfastMqttCertificateExpiresSoon
         # of: bridge and broker come from workers, devices and replaced from `holdfast certs show --metrics`.
         expr: >-
-          holdfast_mqtt_expiry_timestamp_seconds{of!="replaced"} - time() < 14 * 86400 >= 2 * 86400
+          holdfast_mqtt_expiry_timestamp_seconds{of!="replaced"} - time() < 14 * 86400
+          unless ignoring (severity) holdfast_mqtt_alert_timestamp_seconds{severity="warning"} > time()
+          unless (
+            holdfast_mqtt_expiry_timestamp_seconds - time() < 2 * 86400
+            unless ignoring (severity) holdfast_mqtt_alert_timestamp_seconds{severity="critical"} > time()
+          )
           or holdfast_mqtt_expiry_timestamp_seconds{of="replaced"} - time() < 14 * 86400 > 0
         for: 5m
         labels: {severity: warning}
@@ -565,7 +592,9 @@ groups:
           summary: "A certificate for MQTT ({{ $labels.of }}) of cluster {{ $labels.cluster }}, or its CA, expires within 14 days"
           action: "Run holdfast certs renew in the folder of the broker's CA, and install the new files."
       - alert: HoldfastMqttCertificateExpiresNow
-        expr: holdfast_mqtt_expiry_timestamp_seconds{of!="replaced"} - time() < 2 * 86400
+        expr: >-
+          holdfast_mqtt_expiry_timestamp_seconds{of!="replaced"} - time() < 2 * 86400
+          unless ignoring (severity) holdfast_mqtt_alert_timestamp_seconds{severity="critical"} > time()
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastmqttcertificateexpiresnow
@@ -574,7 +603,7 @@ groups:
       - alert: HoldfastDeviceExpiryUnknown
         expr: >-
           count by (cluster) (holdfast_mqtt_expiry_timestamp_seconds{of="bridge"})
-          unless count by (cluster) (holdfast_mqtt_expiry_timestamp_seconds{of="devices"})
+          unless on (cluster) holdfast_mqtt_expiry_timestamp_seconds{of="devices"}
         for: 1h
         labels: {severity: warning}
         annotations:

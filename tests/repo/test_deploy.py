@@ -25,7 +25,7 @@ from holdfast_cli.setup import host_file
 from holdfast_node.config import from_mapping, load
 from holdfast_node.monitoring.metrics import METRICS
 from holdfast_worker.config import Config
-from holdfast_worker.monitoring import JOB_STATS, MQTT_EXPIRY
+from holdfast_worker.monitoring import JOB_STATS, MQTT_ALERT, MQTT_EXPIRY
 
 from tests.certificates import Certificates
 from tests.repo.sources import PACKAGES, ROOT
@@ -131,7 +131,7 @@ def test_the_container_file_copies_existing_paths():
 def test_alerts_use_existing_metrics():
     """Renaming a metric must not disable an alert."""
     known = {"holdfast_worker_ready", "holdfast_worker_config_valid", *(each.name for each in JOB_STATS)}
-    known.add(MQTT_EXPIRY)
+    known |= {MQTT_EXPIRY, MQTT_ALERT}
     for metric in METRICS:
         if metric.kind == "histogram":
             known.update(metric.name + suffix for suffix in HISTOGRAM_SERIES)

@@ -13,18 +13,20 @@ from typing import Final, NamedTuple
 
 from holdfast._shared.distribution import installed_version
 from holdfast._shared.http.pages import METRICS_TYPE, Page, PageRequest, PageServer, text
+from holdfast._shared.network.renewal import alert_times
 from prometheus_client import CollectorRegistry, Info, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from holdfast_worker.destinations import Broker
 from holdfast_worker.holder import Holder
-from holdfast_worker.mqtt.expiries import expiries
+from holdfast_worker.mqtt.expiries import chains
 from holdfast_worker.worker import WorkerProcess
 
 IDLE_S: Final = 30.0
 CONNECTIONS_MAX: Final = 256
 JOB_LABELS: Final = ("namespace", "name", "kind")
 MQTT_EXPIRY: Final = "holdfast_mqtt_expiry_timestamp_seconds"
+MQTT_ALERT: Final = "holdfast_mqtt_alert_timestamp_seconds"
 
 
 class JobMetric(NamedTuple):
@@ -75,21 +77,26 @@ class _Stats:
                 if holder.phase and (value := figure.value(holder)) is not None:
                     family.add_metric((holder.job.namespace, holder.job.name, holder.job.kind), value)
             yield family
-        yield self._expiries()
+        yield from self._expiries()
 
-    def _expiries(self) -> Metric:
-        """Returns the certificate expiry times for each broker destination.
+    def _expiries(self) -> tuple[Metric, Metric]:
+        """Returns when the certificates of each broker destination expire, and when to alert.
 
         They are per destination, so that a standby worker reports its own certificate too.
         """
         meaning = "When the certificate of a bridge or its broker, or that certificate's CA, expires."
-        family = GaugeMetricFamily(MQTT_EXPIRY, meaning, labels=("destination", "of"))
+        ends = GaugeMetricFamily(MQTT_EXPIRY, meaning, labels=("destination", "of"))
+        alerts = GaugeMetricFamily(
+            MQTT_ALERT, "When its renewal is overdue.", labels=("destination", "of", "severity")
+        )
         used = {holder.job.destination for holder in self._worker.holders.values() if holder.phase}
         for name, binding in self._worker._config.bindings.items():
             if isinstance(binding.destination, Broker):
-                for whose, until in expiries(binding.destination, is_used=name in used).items():
-                    family.add_metric((name, whose), until)
-        return family
+                for whose, chain in chains(binding.destination, is_used=name in used).items():
+                    ends.add_metric((name, whose), min(each.valid_until for each in chain))
+                    for severity, at_s in alert_times(chain).items():
+                        alerts.add_metric((name, whose, severity), at_s)
+        return ends, alerts
 
 
 async def serve(worker: WorkerProcess, host: str, port: int, stack: AsyncExitStack) -> None:

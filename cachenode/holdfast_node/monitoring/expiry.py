@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from holdfast._shared.network.renewal import DAY_S, notice_s
 from holdfast._shared.text import count_text
 
-DAY_S: Final = 86_400
 WARN_S: Final = 14 * DAY_S
 LIFETIME_S_MIN: Final = 7 * DAY_S
 """The shortest certificate lifetime that gets warnings.
@@ -45,8 +45,7 @@ def expiry_text(expires_s: float, now_s: float) -> str:
 def warning_time(decoded: Mapping[str, Any], valid_until: float) -> float:
     """Returns when to begin warning about a certificate, given as the `ssl` module decodes it.
 
-    That is 14 days before `valid_until`, the end of its chain. For a short life it is the last quarter,
-    because tools such as cert-manager renew a certificate after two thirds.
+    `valid_until` is the end of its chain.
     """
     try:
         begins = ssl.cert_time_to_seconds(decoded["notBefore"])
@@ -55,7 +54,7 @@ def warning_time(decoded: Mapping[str, Any], valid_until: float) -> float:
         return valid_until - WARN_S
     if lifetime_s < LIFETIME_S_MIN:
         return math.inf
-    return valid_until - min(WARN_S, lifetime_s / 4)
+    return valid_until - notice_s("warning", lifetime_s)
 
 
 @dataclass(slots=True)

@@ -461,6 +461,13 @@ METRICS: tuple[MetricSpec, ...] = (
         "The earliest expiry of the node's certificate, its CA and the client CA. Absent without TLS.",
     ),
     MetricSpec(
+        "holdfast_tls_alert_timestamp_seconds",
+        "gauge",
+        ("severity",),
+        "When the renewal of one of those certificates is overdue. `warning` is 14 days before its expiry and"
+        " `critical` 2 days, or the last quarter and eighth of its life if that is shorter.",
+    ),
+    MetricSpec(
         "holdfast_tls_reload_failed",
         "gauge",
         (),
@@ -495,6 +502,13 @@ METRICS: tuple[MetricSpec, ...] = (
         (),
         "Nodes of another cluster with the same name that this node has met in the last 10 s.",
     ),
+    MetricSpec("holdfast_node_info", "gauge", ("node",), "Always 1. The label is this node's id."),
+    MetricSpec(
+        "holdfast_node_cordoned",
+        "gauge",
+        ("node",),
+        "1 for each node that is cordoned. Only the nodes of the placement group export this.",
+    ),
     MetricSpec("holdfast_peer_connected", "gauge", ("node",), "1 while the other node is connected."),
     MetricSpec(
         "holdfast_clock_offset_seconds",
@@ -522,7 +536,8 @@ Counting blocks the event loop for 1 to 3 us per file.
 """
 _BY_NAME = {described.name: described for described in METRICS}
 _LABELLED = (
-    *("token_expiry_timestamp_seconds", "findings", "build_info"),
+    *("token_expiry_timestamp_seconds", "tls_alert_timestamp_seconds", "findings", "build_info"),
+    *("node_info", "node_cordoned"),
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
     *("namespace_memory_bytes", "namespace_index_bytes"),

@@ -11,14 +11,14 @@ import hashlib
 import logging
 import ssl
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from holdfast._shared import system
-from holdfast._shared.network import failures, x509
+from holdfast._shared.network import failures, renewal, x509
 from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError, Pem
 from holdfast._shared.network.revoked import Revoked
 from holdfast._shared.network.settings import Tls
@@ -34,8 +34,6 @@ from holdfast_node.node.grpcio_channels import try_grpc
 log = logging.getLogger(__name__)
 
 RELOAD_S = 0.5
-WARN_S = 14 * 24 * 3600
-"""Health warns this long before the certificate expires, or in the last quarter of a short life."""
 REFUSAL_LOG_S = 60
 """Each cause of refused handshakes is logged once in this time."""
 _UNREADABLE = "is not encoded in DER, or a resumed session has outlived it: connect again, or get another one"
@@ -49,9 +47,8 @@ class _Loaded(NamedTuple):
     for_clients: ssl.SSLContext
     trust: Trust
     own: Certificate
-    valid_from: float
-    valid_until: float
-    first_to_expire: Path
+    needed: list[tuple[x509.Fields, Path]]
+    """The certificates whose expiry would lock clients out, each with the file to renew."""
 
 
 class NodeCertificates:
@@ -103,16 +100,16 @@ class NodeCertificates:
         own = trust.read(chain.decoded, _fields_of(chain))
         if own is None or (objection := self._mismatch(own, config.node, config.advertise)):
             raise CredentialsError("cert", f"{name} {objection if own else _UNREADABLE}")
-        ends = {"cert": min(own.valid_until, _expiry_above(x509.fields_of(chain.encoded[-1]), pem))}
+        verified = [each._replace(valid_until=trust.expiry_of(each)) for each in _fields_of(chain)]
+        needed = [(each, files.paths["cert"]) for each in (*verified, *_issuers_above(verified[-1], pem))]
         if pem.client_ca and self.settings.require_client_cert:
-            ends["client_ca"] = max(trust.client_cas.values(), default=0)
-            if ends["client_ca"] < system.wall():
+            cas = (fields for _, fields in x509.fields_in(pem.client_ca))
+            latest = max(cas, key=lambda ca: ca.valid_until, default=None)
+            if latest is None or latest.valid_until < system.wall():
                 raise CredentialsError("client_ca", f"{files.paths['client_ca']} has expired: renew it")
+            needed.append((latest, files.paths["client_ca"]))
         self.try_grpc(name, pem, for_clients, host)
-        since, first = x509.fields_of(chain.encoded[0]).valid_from, min(ends, key=ends.__getitem__)
-        self._loaded = _Loaded(
-            credentials, for_peers, for_http, for_clients, trust, own, since, ends[first], files.paths[first]
-        )
+        self._loaded = _Loaded(credentials, for_peers, for_http, for_clients, trust, own, needed)
 
     def try_grpc(self, name: str, pem: Pem, serving: ssl.SSLContext, host: str) -> None:
         """Checks that gRPC can connect with the certificate, and raises CredentialsError if not.
@@ -162,7 +159,12 @@ class NodeCertificates:
     @property
     def valid_until(self) -> float:
         """The earliest expiry of the current certificate, its CA and the client CA, in Unix time."""
-        return self._loaded.valid_until
+        return min(fields.valid_until for fields, _ in self._loaded.needed)
+
+    @property
+    def alert_times(self) -> dict[str, float]:
+        """For each severity, the Unix time from which one of those certificates is overdue for renewal."""
+        return renewal.alert_times(fields for fields, _ in self._loaded.needed)
 
     @property
     def reload_error(self) -> str:
@@ -176,12 +178,17 @@ class NodeCertificates:
         return [text for text in (self._expiry_warning(), unused, revoked) if text]
 
     def _expiry_warning(self) -> str:
-        left = self.valid_until - system.wall()
-        if left > min(WARN_S, (self.valid_until - self._loaded.valid_from) / 4):
+        now = system.wall()
+        overdue = [
+            (fields.valid_until, file)
+            for fields, file in self._loaded.needed
+            if renewal.alert_times([fields])["warning"] <= now
+        ]
+        if not overdue:
             return ""
-        verb = "expires" if left > 0 else "has expired"
-        file = self._loaded.first_to_expire
-        return f"the certificate {verb} at {_date(self.valid_until)}: renew {file}, or its CA"
+        until, file = min(overdue)
+        verb = "expires" if until > now else "has expired"
+        return f"the certificate {verb} at {_date(until)}: renew {file}, or its CA"
 
     # ---- for the ports ----
 
@@ -273,16 +280,16 @@ def _expiries_by_key(bundle: bytes | None) -> dict[str, float]:
     return {key: until for until, key in expiries}
 
 
-def _expiry_above(anchor: x509.Fields, pem: Pem) -> float:
-    """Returns the earliest expiry among the CAs that directly or indirectly issued `anchor`.
+def _issuers_above(anchor: x509.Fields, pem: Pem) -> Iterator[x509.Fields]:
+    """Yields the CAs that directly or indirectly issued `anchor`.
 
     Clients may trust only one of those CAs.
     """
-    rest, until = [fields for _, fields in x509.fields_in(pem.ca or b"")], float("inf")
+    rest = [fields for _, fields in x509.fields_in(pem.ca or b"")]
     while anchor.issuer != anchor.subject and (issuers := [ca for ca in rest if ca.subject == anchor.issuer]):
         anchor = max(issuers, key=lambda ca: ca.valid_until)
-        rest, until = [ca for ca in rest if ca not in issuers], min(until, anchor.valid_until)
-    return until
+        rest = [ca for ca in rest if ca not in issuers]
+        yield anchor
 
 
 def _date(seconds: float) -> str:

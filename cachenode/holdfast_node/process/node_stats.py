@@ -466,6 +466,10 @@ class NodeStats:
             yield "peer_connected", (node,), float(self._peers.is_connected(node))
         yield from self.differences.samples()
         yield "build_info", (self._version,), 1
+        yield "node_info", (self._config.node,), 1
+        yield from (("node_cordoned", (node,), 1) for node in self._cordoned_nodes())
+        for severity, at_s in self._tls.alert_times.items() if self._tls is not None else ():
+            yield "tls_alert_timestamp_seconds", (severity,), at_s
         if self.recorder is not None:
             for kind, count in self.recorder.finding_counts.items():
                 yield "findings", (kind,), count
@@ -473,6 +477,13 @@ class NodeStats:
             yield "token_expiry_timestamp_seconds", (of,), at_s
         yield from self._namespace_stats()
         yield from (("mirror_age_seconds", (name,), age_s) for name, age_s in self.mirror_ages().items())
+
+    def _cordoned_nodes(self) -> list[int]:
+        """Returns the cordoned nodes, or none if this node has no current view of the placement group."""
+        if self._core.placement is None or not self._placement_has_quorum():
+            return []
+        now_ms = int(system.wall() * 1000)
+        return [node.id for node in self._core.placement.state.nodes.values() if node.is_cordoned(now_ms)]
 
     def mirror_ages(self) -> dict[str, float]:
         """Returns each mirror's lag in seconds, over the shards that this node leads.

@@ -30,8 +30,8 @@ def record_certificate(broker: Broker, link: ssl.SSLObject | None) -> None:
             _shown[broker.address] = fields_of(der)
 
 
-def expiries(broker: Broker, *, is_used: bool) -> dict[str, float]:
-    """Returns the Unix times at which the "bridge" and "broker" certificates expire.
+def chains(broker: Broker, *, is_used: bool) -> dict[str, list[Fields]]:
+    """Returns the "bridge" and "broker" certificates, each with its CAs.
 
     The broker's is included only if a job here uses the broker (`is_used`), because otherwise it may have a
     new one.
@@ -39,14 +39,13 @@ def expiries(broker: Broker, *, is_used: bool) -> dict[str, float]:
     if broker.tls is None:
         return {}
     shown = [_shown[broker.address]] if is_used and broker.address in _shown else []
-    cas, chains = _read(broker.tls.ca), {"bridge": _read(broker.tls.cert), "broker": shown}
-    return {whose: _end_of(chain, cas) for whose, chain in chains.items() if chain}
+    cas, known = _read(broker.tls.ca), {"bridge": _read(broker.tls.cert), "broker": shown}
+    return {whose: _with_issuer(chain, cas) for whose, chain in known.items() if chain}
 
 
-def _end_of(chain: Sequence[Fields], cas: Sequence[Fields]) -> float:
-    last = chain[-1]
-    issuer = max((ca.valid_until for ca in cas if ca.subject == last.issuer), default=last.valid_until)
-    return min(issuer, *(each.valid_until for each in chain))
+def _with_issuer(chain: Sequence[Fields], cas: Sequence[Fields]) -> list[Fields]:
+    issuers = (ca for ca in cas if ca.subject == chain[-1].issuer)
+    return [*chain, max(issuers, key=lambda ca: ca.valid_until, default=chain[-1])]
 
 
 def _read(file: str | PathLike[str] | None) -> list[Fields]:

@@ -169,7 +169,7 @@ def test_a_chain_of_another_tool_serves_and_ends_with_its_intermediate(tmp_path)
 
     asyncio.run(main())
     own = NodeCertificates(config)
-    assert round((own.valid_until - own._loaded.valid_from) / 86_400) == 2
+    assert round((own.valid_until - own._loaded.needed[0][0].valid_from) / 86_400) == 2
     with pytest.raises(ConfigError, match="use RSA, P-256 or P-384"):
         NodeCertificates(config_of(tmp_path, tls=issued(tmp_path, "holdfast-node", "P-521", 9, "root")))
 
