@@ -33,9 +33,10 @@ spec:
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {app.kubernetes.io/name: holdfast}
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/name: holdfast
+            topologyKey: kubernetes.io/hostname
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1

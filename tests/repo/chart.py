@@ -1,4 +1,4 @@
-"""Renders the Helm chart. As a program (`make manifests`), it rewrites the plain manifests."""
+"""Renders the Helm chart. As a program (`make manifests`), it rewrites the generated files."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import yaml
+
 from tests.repo.sources import ROOT
 
 CHART = ROOT / "deploy/helm/holdfast"
 # .ci/tools installs it.
 HELM = shutil.which("helm", path=ROOT / ".cache/helm/bin") or shutil.which("helm")
+RULES = ROOT / "deploy/prometheus-rules.yaml"
 HEADER = "# Generated from deploy/helm/holdfast by `make manifests`.\n"
 EVERY_OPTION = {
     "processes": 2,
@@ -41,9 +44,30 @@ def helm(*words: str | Path, text: str = "") -> str:
     return ended.stdout
 
 
+def by_name(text: str) -> dict[str, dict]:
+    return {f"{each['kind']}/{each['metadata']['name']}": each for each in yaml.safe_load_all(text) if each}
+
+
 def render(values: dict, *options: str, chart: Path = CHART) -> str:
     target = ("--namespace=holdfast", "--kube-version=1.31.0")
     return helm("template", "holdfast", chart, *target, "--values=-", *options, text=json.dumps(values))
+
+
+def scrape_job(endpoint: dict, targets: dict[str, str], namespace: str) -> dict:
+    """Translates a monitor's endpoint as the Prometheus Operator does. targets: pod names by address."""
+    return {
+        "job_name": endpoint["port"],
+        "scrape_interval": endpoint["interval"],
+        "honor_labels": endpoint["honorLabels"],
+        "static_configs": [
+            {"targets": [target], "labels": {"__meta_kubernetes_pod_name": pod, "namespace": namespace}}
+            for target, pod in targets.items()
+        ],
+        "relabel_configs": [
+            {re.sub("([A-Z])", r"_\1", key).lower(): value for key, value in rule.items()}
+            for rule in endpoint["relabelings"]
+        ],
+    }
 
 
 def _by_template(values: dict) -> dict[str, str]:
@@ -68,6 +92,11 @@ def plain_manifests() -> dict[Path, str]:
     return files
 
 
+def copied_rules() -> dict[Path, str]:
+    """The chart's copy of the alert rules. Flux would drop a symbolic link."""
+    return {CHART / "files" / RULES.name: f"# Copied from deploy/ by `make manifests`.\n{RULES.read_text()}"}
+
+
 if __name__ == "__main__":
-    for file, manifest in plain_manifests().items():
-        file.write_text(manifest)
+    for file, text in (copied_rules() | plain_manifests()).items():
+        file.write_text(text)

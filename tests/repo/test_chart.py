@@ -11,6 +11,7 @@ from holdfast_chaos.cluster import releases
 
 from tests.release import chart_surface, released
 from tests.repo import chart
+from tests.repo.chart import by_name
 from tests.repo.sources import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not chart.HELM, reason="helm is not installed")]
@@ -18,10 +19,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(not chart.HELM, reason="helm 
 NAME = "app.kubernetes.io/name"
 # `make test-deploy ENGINE=kubernetes` validates these against their CRDs.
 CUSTOM = {"Certificate", "PodMonitor", "PrometheusRule", "ServiceMonitor"}
-
-
-def by_name(text):
-    return {f"{each['kind']}/{each['metadata']['name']}": each for each in yaml.safe_load_all(text) if each}
 
 
 def immutable_fields(found):

@@ -3,6 +3,7 @@
 image:
   repository: registry.example.com/holdfast  # build it from deploy/Containerfile
   tag: ""  # default: the chart's appVersion
+  pullPolicy: ""  # Always, IfNotPresent or Never; default: that of Kubernetes
 imagePullSecrets: []
 
 # The cluster's name, which is stored in the volumes and cannot change.
@@ -25,10 +26,19 @@ extraEnv: []
 # Set this if pods have IPv6 addresses.
 ipv6: false
 priorityClassName: ""
+# `required` gives each pod its own machine. `preferred` also runs on a single machine, whose loss then stops the cluster.
+separateMachines: required
+# Its nodeAffinity applies to all pods of the chart, and the rest only to the nodes' pods.
+affinity: {}
+# The account of the nodes, workers and backups, for example for a cloud identity. Its token is not mounted.
+serviceAccount:
+  create: false
+  name: ""  # default: `holdfast` if it is created, and otherwise the namespace's default account
+  annotations: {}
 # The next five apply to all pods of the chart. A service mesh's sidecar can keep the Jobs from ending, so opt out here.
 podAnnotations: {}
 podLabels: {}
-userId: 10001  # also the group; null leaves both to the platform, as OpenShift requires
+userId: 10001  # also the group; `platform` leaves both to the platform, as OpenShift requires
 nodeSelector: {}
 tolerations: []
 
@@ -41,6 +51,9 @@ tls:
   # Both secrets have the keys ca.crt, tls.crt and tls.key. Only the bootstrap uses the certificate of `admin`.
   secretName: holdfast-tls
   adminSecretName: holdfast-admin
+  # A ConfigMap with the trusted CAs, which all pods and monitors then use instead of their secret's ca.crt.
+  # With cert-manager, you need it to renew the CA.
+  caBundle: {configMapName: "", key: ca.crt}
   certManager:
     # Lets cert-manager fill both secrets. Anyone who can use the issuer can become an administrator of Holdfast.
     enabled: false
@@ -69,6 +82,8 @@ monitoring:
   prometheusRule:
     # The rules cover all clusters that a Prometheus scrapes, so enable them in only one release.
     enabled: false
+    # Where alerts link to: the URL of your copy of docs/operations/runbooks.md.
+    runbookUrl: ""
 
 networkPolicy:
   # Limits incoming connections to the chart's own pods and these peers. An empty list admits no one else.
@@ -82,6 +97,8 @@ worker:
   replicas: 2
   # Has ca.crt, worker.crt, worker.key, worker.toml and the files that worker.toml names.
   secretName: holdfast-worker
+  # If set, ca.crt, tls.crt and tls.key come from this secret instead, such as one that cert-manager fills.
+  tlsSecretName: ""
   resources:
     requests: {cpu: 500m, memory: 256Mi}
     limits: {memory: 512Mi}
@@ -93,6 +110,7 @@ backup:
   keep: 14
   # Has ca.crt, backup.crt, backup.key and backup.secret.
   secretName: holdfast-backup-tls
+  tlsSecretName: ""  # as for the workers
   # Has the environment variables with the store's credentials.
   storeSecretName: holdfast-backup-store
   resources:

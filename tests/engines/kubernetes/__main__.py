@@ -19,14 +19,15 @@ from holdfast_chaos.cluster import releases
 from tests.engines.kubernetes import control_plane, operators
 from tests.engines.kubernetes.kubelet import Kubelet
 from tests.engines.kubernetes.site import CHART, DOMAIN, Site
-from tests.engines.kubernetes.with_helm import members, restores, upgrades
+from tests.engines.kubernetes.with_helm import members, restores, retries, upgrades
 from tests.engines.kubernetes.with_kubectl import BEFORE_THE_CHART, adoption, manifests
 from tests.engines.kubernetes.with_options import options
 from tests.engines.steps import Steps, from_conda_forge, require, run
 from tests.repo import chart
 
 SCENARIOS = {
-    scenario.__name__: scenario for scenario in (upgrades, members, restores, manifests, adoption, options)
+    scenario.__name__: scenario
+    for scenario in (upgrades, retries, members, restores, manifests, adoption, options)
 }
 
 

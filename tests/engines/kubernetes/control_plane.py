@@ -33,6 +33,10 @@ def create(*objects: dict) -> None:
     kubectl("create", "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
 
+def apply(manifest: dict) -> None:
+    kubectl("apply", "-f", "-", text=json.dumps(manifest))
+
+
 def get(*words: str) -> dict:
     return json.loads(kubectl("get", *words, "-o", "json"))
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import datetime as dt
 import json
-import re
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from tests.engines.kubernetes.control_plane import create, get
+from tests.engines.kubernetes.control_plane import apply, get
 from tests.engines.steps import CACHE, run
+from tests.repo.chart import scrape_job
 
 DEFINITIONS = CACHE / "custom-resources"
 # Their Go modules contain the CRDs.
@@ -24,6 +25,7 @@ SOURCES = {
         for kind in ("servicemonitors", "podmonitors", "prometheusrules")
     ],
 }
+LIFETIME = dt.timedelta(days=90)
 USAGES = {"server auth": ExtendedKeyUsageOID.SERVER_AUTH, "client auth": ExtendedKeyUsageOID.CLIENT_AUTH}
 
 
@@ -35,10 +37,36 @@ def download_definitions() -> None:
             (DEFINITIONS / Path(file).name).write_bytes((folder / file).read_bytes())
 
 
-def issue(spec: dict) -> None:
+class Authority(NamedTuple):
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
+
+    @classmethod
+    def of_the_run(cls) -> Authority:
+        certificate = x509.load_pem_x509_certificate(Path("certs/ca.crt").read_bytes())
+        return cls(certificate, serialization.load_pem_private_key(Path("certs/ca.key").read_bytes(), None))
+
+    def renewed(self) -> Authority:
+        """By default, cert-manager keeps the name and replaces the key."""
+        key, name = ec.generate_private_key(ec.SECP256R1()), self.certificate.subject
+        now = dt.datetime.now(dt.UTC)
+        builder = (
+            x509.CertificateBuilder(
+                name, name, key.public_key(), x509.random_serial_number(), now, now + LIFETIME
+            )
+            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        )
+        return Authority(builder.sign(key, hashes.SHA256()), key)
+
+    @property
+    def pem(self) -> str:
+        return self.certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+
+def issue(spec: dict, issuer: Authority) -> None:
     """Fills the secret of a Certificate as a CA issuer would, with nothing that the spec does not ask for."""
-    authority = x509.load_pem_x509_certificate(Path("certs/ca.crt").read_bytes())
-    signer = serialization.load_pem_private_key(Path("certs/ca.key").read_bytes(), None)
+    authority, signer = issuer
     assert spec["privateKey"].items() >= {"algorithm": "ECDSA", "size": 256, "encoding": "PKCS8"}.items()
     key = ec.generate_private_key(ec.SECP256R1())
     now = dt.datetime.now(dt.UTC)
@@ -49,7 +77,7 @@ def issue(spec: dict) -> None:
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now)
-        .not_valid_after(now + dt.timedelta(days=90))
+        .not_valid_after(now + LIFETIME)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.KeyUsage("digital signature" in spec["usages"], *[False] * 8), critical=True)
         .add_extension(
@@ -63,14 +91,14 @@ def issue(spec: dict) -> None:
         builder = builder.add_extension(x509.SubjectAlternativeName(map(x509.DNSName, names)), critical=False)
     pem = serialization.Encoding.PEM
     files = {
-        "ca.crt": authority.public_bytes(pem).decode(),
+        "ca.crt": issuer.pem,
         "tls.crt": builder.sign(signer, hashes.SHA256()).public_bytes(pem).decode(),
         "tls.key": key.private_bytes(
             pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         ).decode(),
     }
     metadata = {"name": spec["secretName"]}
-    create(
+    apply(
         {
             "apiVersion": "v1",
             "kind": "Secret",
@@ -95,7 +123,9 @@ def scrape_configs() -> list[dict]:
             for address in subset["addresses"]
         }
         tls = {"ca_file": "certs/ca.crt", "server_name": endpoint["tlsConfig"]["serverName"]}
-        jobs.append(_job(endpoint, targets) | {"scheme": endpoint["scheme"], "tls_config": tls})
+        jobs.append(
+            scrape_job(endpoint, targets, "holdfast") | {"scheme": endpoint["scheme"], "tls_config": tls}
+        )
     monitor = get("podmonitor/holdfast-worker")["spec"]
     (endpoint,) = monitor["podMetricsEndpoints"]
     targets = {
@@ -104,26 +134,10 @@ def scrape_configs() -> list[dict]:
         for port in pod["spec"]["containers"][0]["ports"]
         if port["name"] == endpoint["port"]
     }
-    return [*jobs, _job(endpoint, targets)]
+    return [*jobs, scrape_job(endpoint, targets, "holdfast")]
 
 
 def _selected(kind: str, monitor: dict) -> list[dict]:
     return get(kind, "--selector", ",".join(map("=".join, monitor["selector"]["matchLabels"].items())))[
         "items"
     ]
-
-
-def _job(endpoint: dict, targets: dict[str, str]) -> dict:
-    return {
-        "job_name": endpoint["port"],
-        "scrape_interval": endpoint["interval"],
-        "honor_labels": endpoint["honorLabels"],
-        "static_configs": [
-            {"targets": [target], "labels": {"__meta_kubernetes_pod_name": pod, "namespace": "holdfast"}}
-            for target, pod in targets.items()
-        ],
-        "relabel_configs": [
-            {re.sub("([A-Z])", r"_\1", key).lower(): value for key, value in rule.items()}
-            for rule in endpoint["relabelings"]
-        ],
-    }

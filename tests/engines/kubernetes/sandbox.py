@@ -100,8 +100,10 @@ class Sandbox:
     def _files_of(self, volume: dict) -> dict[str, str]:
         if secret := volume.get("secret"):
             return self._secret(secret["secretName"], optional=secret.get("optional", False))
-        if "configMap" in volume:
-            return self._read("configmaps", volume["configMap"]["name"])["data"]
+        if source := volume.get("configMap"):
+            return self._read("configmaps", source["name"], optional=source.get("optional", False)).get(
+                "data", {}
+            )
         if "projected" in volume:  # the API server has added it for the service account
             path = f"{self._scope}/serviceaccounts/{self._pod['spec']['serviceAccountName']}/token"
             response = api().post(path, json={"spec": {}})

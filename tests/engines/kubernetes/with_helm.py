@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.engines.kubernetes.control_plane import create, get, kubectl
+from tests.engines.kubernetes.control_plane import api, create, get, kubectl
 from tests.engines.kubernetes.site import (
     CHART,
     DOMAIN,
@@ -15,6 +15,7 @@ from tests.engines.kubernetes.site import (
     UPGRADE,
     Site,
     connect,
+    create_secret,
     create_tls_secret,
     expect_refusal,
     wait_until,
@@ -28,7 +29,7 @@ def upgrades(site: Site) -> None:
     create_tls_secret("admin")
     with site.step("helm install --wait bootstraps a cluster, under the policy `restricted`"):
         run(*INSTALL)
-        assert get("configmap/holdfast-record")["data"] == {"bootstrap": "done"}
+        assert _recorded().get("bootstrap") == "done"
         assert all(node["replicas"] for node in site.holdfast("node", "list"))
         expect_refusal(
             "violates PodSecurity", "kubectl", "run", "ordinary", "--image=any", "--dry-run=server"
@@ -36,6 +37,45 @@ def upgrades(site: Site) -> None:
     with site.writing():
         _upgrade_and_roll_back(site)
         _survive_bad_releases(site)
+
+
+def retries(site: Site) -> None:
+    """Retries a failed first installation in both ways that Flux has, on a single machine."""
+    values = (
+        "--wait-for-jobs",
+        "--set=separateMachines=preferred,serviceAccount.create=true,image.pullPolicy=Never",
+        r"--set=nodeSelector.kubernetes\.io/hostname=machine-a1",
+    )
+    with site.step("without its secrets, an installation fails, and so does the next after an uninstall"):
+        expect_refusal("INSTALLATION FAILED", *INSTALL, *values, "--timeout=40s")
+        site.wait_for_log("holdfast-bootstrap", "has not started")
+        _uninstall(site)
+        expect_refusal("INSTALLATION FAILED", *INSTALL, *values, "--timeout=40s")
+        assert "bootstrap" not in _recorded()
+    with site.step(
+        "an upgrade with other values bootstraps, although the first certificate of admin is wrong"
+    ):
+        create_tls_secret("tls")
+        create_secret("holdfast-admin", "certs/ca.crt,certs/tls.crt,certs/tls.key")
+        site.wait_for_log("holdfast-bootstrap", "`holdfast cluster init --wait 2m` failed")
+        create_secret("corrected", "certs/ca.crt,tls.crt=certs/admin.crt,tls.key=certs/admin.key")
+        values += ("--set=tls.adminSecretName=corrected,podAnnotations.change=first",)
+        run(*UPGRADE, *values)
+        assert {pod.spec["nodeName"] for pod in site.kubelet.pods().values()} == {"machine-a1"}
+        with connect() as client:
+            client.put("kept", b"yes")
+    with (
+        site.step("another size or class of the volumes is refused, but not another spelling"),
+        site.stopping(),
+    ):
+        expect_refusal("Enlarge the volumes", *UPGRADE, *values, "--set=storage.size=20Gi")
+        expect_refusal("cannot change its class", *UPGRADE, *values, "--set=storage.className=test")
+        run(*UPGRADE, *values, "--set=storage.size=10240Mi")
+        assert not get("jobs", "--selector=app.kubernetes.io/name=holdfast-bootstrap")["items"]
+
+
+def _recorded() -> dict[str, str]:
+    return api().get("/namespaces/holdfast/configmaps/holdfast-record").json().get("data", {})
 
 
 def members(site: Site) -> None:
@@ -118,7 +158,7 @@ def restores(site: Site) -> None:
         "a bootstrap that is killed after it has written the record is finished by its next attempt"
     ):
         run("helm", "install", "holdfast", CHART, "--no-hooks")
-        kubectl("wait", "--for=create", "--timeout=10m", "configmap/holdfast-record")
+        wait_until(lambda: "bootstrap" in _recorded(), "the attempt is recorded")
         (job,) = site.kubelet.pods("holdfast-bootstrap").values()
         job.send(signal.SIGKILL)
         interrupted = get("configmap/holdfast-record")

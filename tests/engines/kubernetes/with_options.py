@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 
 from tests.engines.kubernetes import operators
-from tests.engines.kubernetes.control_plane import ZONES, create, get, kubectl, refusal_of
+from tests.engines.kubernetes.control_plane import ZONES, apply, create, get, kubectl, refusal_of
 from tests.engines.kubernetes.site import (
     CHART,
     DOMAIN,
@@ -27,7 +27,11 @@ from tests.engines.kubernetes.site import (
 from tests.engines.steps import run
 from tests.repo.chart import EVERY_OPTION
 
-VALUES = ("--values=options.json", "--set=worker.replicas=1")
+VALUES = (
+    "--values=options.json",
+    "--set=worker.replicas=1,tls.caBundle.configMapName=trusted",
+    "--set=worker.tlsSecretName=holdfast-admin",  # no other user exists during the installation
+)
 PROMETHEUS = "127.0.0.1:9090"
 
 
@@ -43,11 +47,13 @@ def options(site: Site) -> None:
         "helm install --atomic succeeds with a worker, and with certificates as the chart requests them"
     ):
         _create_client_secrets()
+        authority = operators.Authority.of_the_run()
+        _trust(authority)
         with ThreadPoolExecutor() as pool:
             installation = pool.submit(run, *INSTALL, *VALUES, "--atomic")
             site.wait_for_log("holdfast-bootstrap", "has not started")
             for certificate in get("certificates")["items"]:
-                operators.issue(certificate["spec"])
+                operators.issue(certificate["spec"], authority)
             installation.result()
     with site.step("each node knows the zone of its machine"):
         zones = {f"{name}.{DOMAIN}": ZONES[pod.spec["nodeName"]] for name, pod in site.kubelet.pods().items()}
@@ -65,6 +71,8 @@ def options(site: Site) -> None:
         ):
             assert refusal_of(*may, *action.split()).strip() == "no"
     with site.writing():
+        with site.step("the CA is renewed with a new key, while clients keep certificates of the old one"):
+            _renew(site, authority)
         with site.step("the backup's Job completes, with a folder in place of the store"):
             site.administer("user", "create", "backup", "--role", "backup")
             _start_backup()
@@ -79,14 +87,38 @@ def options(site: Site) -> None:
 
 def _create_client_secrets() -> None:
     Path("worker.toml").write_text('[destinations.default]\nurl = "sqlite:///unused.db"\n')
-    # No other user exists during the installation.
-    create_secret(
-        "holdfast-worker", "certs/ca.crt,worker.crt=certs/admin.crt,worker.key=certs/admin.key,worker.toml"
-    )
+    create_secret("holdfast-worker", "worker.toml")
     run("holdfast", "certs", "client", "backup")
     Path("backup.secret").write_text(secrets.token_hex(32))
     create_secret("holdfast-backup-tls", "certs/ca.crt,certs/backup.crt,certs/backup.key,backup.secret")
     kubectl("create", "secret", "generic", "holdfast-backup-store")
+
+
+def _trust(*authorities: operators.Authority) -> None:
+    """Gives the pods and the run's own clients these CAs, as trust-manager would."""
+    bundle = "".join(each.pem for each in authorities)
+    Path("certs/ca.crt").write_text(bundle)
+    apply(
+        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "trusted"}, "data": {"ca.crt": bundle}}
+    )
+
+
+def _renew(site: Site, old: operators.Authority) -> None:
+    def wait_for_reloads(count: int) -> None:
+        wait_until(
+            lambda: all(
+                pod.log.read_text().count("tls.reloaded") >= count * EVERY_OPTION["processes"]
+                for pod in site.kubelet.pods().values()
+            ),
+            f"every node has reloaded its files {count} times",
+        )
+
+    new = old.renewed()
+    _trust(old, new)
+    wait_for_reloads(1)
+    operators.issue(get("certificate/holdfast")["spec"], new)
+    wait_for_reloads(2)
+    site.administer("cluster", "health")
 
 
 def _start_backup() -> None:

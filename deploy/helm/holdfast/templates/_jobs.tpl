@@ -56,22 +56,21 @@ data:
 
 {{/* The pod template. It also takes `secret`, `restartPolicy` and `env`. */}}
 {{- define "holdfast.job.template" -}}
+{{- $tls := dict "root" .root "folder" "/etc/holdfast/tls" "optional" true -}}
 template:
   {{- include "holdfast.podMetadata" (dict "root" .root "name" (print "holdfast-" .task)) | nindent 2 }}
   spec:
     restartPolicy: {{ .restartPolicy | default "Never" }}
     serviceAccountName: holdfast-{{ .task }}
-    {{- include "holdfast.podSettings" .root | nindent 4 }}
+    {{- include "holdfast.clientPodSettings" .root | nindent 4 }}
     containers:
       - name: {{ .task }}
-        image: {{ include "holdfast.image" .root }}
+        {{- include "holdfast.image" .root | nindent 8 }}
         command: [python, /etc/holdfast/scripts/{{ .task }}.py]
         terminationMessagePolicy: FallbackToLogsOnError
         env:
           - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-          - {name: HOLDFAST_TLS_CA, value: /etc/holdfast/tls/ca.crt}
-          - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast/tls/tls.crt}
-          - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/tls.key}
+          {{- include "holdfast.tls.env" $tls | nindent 10 }}
           {{- range $name, $value := .env }}
           - {name: {{ $name }}, value: {{ quote $value }}}
           {{- end }}
@@ -82,7 +81,9 @@ template:
         volumeMounts:
           - {name: scripts, mountPath: /etc/holdfast/scripts, readOnly: true}
           - {name: tls, mountPath: /etc/holdfast/tls, readOnly: true}
+          {{- include "holdfast.tls.mounts" $tls | indent 10 }}
     volumes:
+      {{- include "holdfast.tls.volumes" $tls | indent 6 }}
       - name: scripts
         configMap: {name: holdfast-{{ .task }}}
       - name: tls  # optional, because the Job may have nothing to ask the nodes

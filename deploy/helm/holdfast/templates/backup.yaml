@@ -1,4 +1,5 @@
 {{- if .Values.backup.enabled }}
+{{- $tls := dict "root" . "folder" "/etc/holdfast/tls" "user" "backup" "tlsSecretName" .Values.backup.tlsSecretName }}
 # A daily backup, with retention (see docs/operations/backup.md). Build the image with --build-arg PACKAGES=s3fs, then:
 #   kubectl create secret generic holdfast-backup-tls --from-file certs/ca.crt,certs/backup.crt,certs/backup.key,backup.secret
 #   kubectl create secret generic holdfast-backup-store --from-env-file store.env
@@ -20,18 +21,16 @@ spec:
         {{- include "holdfast.podMetadata" (dict "root" . "name" "holdfast-backup") | nindent 8 }}
         spec:
           restartPolicy: Never
-          automountServiceAccountToken: false
-          {{- include "holdfast.podSettings" . | nindent 10 }}
+          {{- include "holdfast.serviceAccount" . | nindent 10 }}
+          {{- include "holdfast.clientPodSettings" . | nindent 10 }}
           containers:
             - name: backup
-              image: {{ include "holdfast.image" . }}
+              {{- include "holdfast.image" . | nindent 14 }}
               command: [holdfast, backup, create, {{ quote .Values.backup.location }}, --keep, {{ quote .Values.backup.keep }}, --timeout, 1m,
                         --key-file, /etc/holdfast/tls/backup.secret]
               env:
                 - {name: HOLDFAST_ENDPOINTS, value: "holdfast.{{ .Release.Namespace }}.svc:7400,holdfast-nodes.{{ .Release.Namespace }}.svc:7400"}
-                - {name: HOLDFAST_TLS_CA, value: /etc/holdfast/tls/ca.crt}
-                - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast/tls/backup.crt}
-                - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/backup.key}
+                {{- include "holdfast.tls.env" $tls | nindent 16 }}
               envFrom:
                 - secretRef: {name: {{ quote .Values.backup.storeSecretName }}}
               resources:
@@ -39,7 +38,9 @@ spec:
               {{- include "holdfast.containerSecurity" . | nindent 14 }}
               volumeMounts:
                 - {name: tls, mountPath: /etc/holdfast/tls, readOnly: true}
+                {{- include "holdfast.tls.mounts" $tls | indent 16 }}
           volumes:
+            {{- include "holdfast.tls.volumes" $tls | indent 12 }}
             - name: tls
               secret: {secretName: {{ quote .Values.backup.secretName }}, defaultMode: 0440}
 {{- end }}

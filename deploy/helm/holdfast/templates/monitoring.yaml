@@ -13,6 +13,30 @@ relabelings:
   - {action: replace, targetLabel: cluster, replacement: {{ .Values.monitoring.cluster | default .Release.Namespace | quote }}}
 {{- end }}
 
+{{/*
+Changes a rule so that its label `namespace` is the Kubernetes namespace, by which the operator routes alerts.
+That is the namespace of the cluster concerned, or of this release if the alert has no target. Holdfast's own label
+moves to `holdfast_namespace`. Annotations still see the labels of the query's result.
+*/}}
+{{- define "holdfast.routeAlert" -}}
+{{- $_ := set .rule "expr" (replace " by (cluster" " by (kubernetes_namespace, cluster" .rule.expr) }}
+{{- $_ := set .rule.labels "namespace" (printf "{{ or $labels.kubernetes_namespace %q }}" .root.Release.Namespace) }}
+{{- if contains "$labels.namespace" .rule.annotations.summary }}
+  {{- $_ := set .rule.labels "holdfast_namespace" "{{ $labels.namespace }}" }}
+{{- end }}
+{{- end }}
+
+{{/* Makes a rule's `runbook_url` absolute. Receivers show it as a link, so a mere path gets another name. */}}
+{{- define "holdfast.linkRunbook" -}}
+{{- $annotations := .rule.annotations }}
+{{- with .root.Values.monitoring.prometheusRule.runbookUrl }}
+  {{- $_ := set $annotations "runbook_url" (print . (regexFind "#.*" $annotations.runbook_url)) }}
+{{- else }}
+  {{- $_ := set $annotations "runbook" $annotations.runbook_url }}
+  {{- $_ := unset $annotations "runbook_url" }}
+{{- end }}
+{{- end }}
+
 {{- if .Values.monitoring.serviceMonitor.enabled }}
 # Only the headless service has these ports. It lists every pod, ready or not.
 apiVersion: monitoring.coreos.com/v1
@@ -31,7 +55,11 @@ spec:
       tlsConfig:
         serverName: holdfast-nodes.{{ $.Release.Namespace }}.svc
         ca:
+          {{- with ($.Values.tls.caBundle).configMapName }}
+          configMap: {name: {{ quote . }}, key: {{ include "holdfast.tls.caKey" $ | quote }}}
+          {{- else }}
           secret: {name: {{ quote $.Values.tls.secretName }}, key: ca.crt}
+          {{- end }}
       {{- include "holdfast.scrapeSettings" $ | nindent 6 }}
         - {action: replace, targetLabel: job, replacement: holdfast}
         - action: replace  # unlike its IP address, a pod's name survives a restart
@@ -59,6 +87,12 @@ spec:
 {{- end }}
 {{- if .Values.monitoring.prometheusRule.enabled }}
 {{- $rules := .Files.Get "files/prometheus-rules.yaml" | fromYaml }}
+{{- range $rules.groups }}
+  {{- range .rules }}
+    {{- include "holdfast.routeAlert" (dict "root" $ "rule" .) }}
+    {{- include "holdfast.linkRunbook" (dict "root" $ "rule" .) }}
+  {{- end }}
+{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -68,5 +102,5 @@ metadata:
   {{- include "holdfast.monitoringLabels" . | nindent 2 }}
 spec:
   groups:
-    {{- required "files/prometheus-rules.yaml has no rules. It is a symbolic link: use a checkout that supports links, or the packaged chart" $rules.groups | toYaml | nindent 4 }}
+    {{- toYaml $rules.groups | nindent 4 }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- $tls := dict "root" . "folder" "/etc/holdfast/tls" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -22,14 +23,10 @@ spec:
       {{- end }}
       # On SIGTERM a node hands over its leaderships and then exits.
       terminationGracePeriodSeconds: 60
-      automountServiceAccountToken: false
+      {{- include "holdfast.serviceAccount" . | nindent 6 }}
       {{- include "holdfast.podSettings" . | nindent 6 }}
       affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {app.kubernetes.io/name: holdfast}
+        {{- include "holdfast.nodePodAffinity" . | nindent 8 }}
       topologySpreadConstraints:
         - topologyKey: {{ .Values.zones.topologyKey }}
           maxSkew: 1
@@ -38,7 +35,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: holdfast}
       containers:
         - name: node
-          image: {{ include "holdfast.image" . }}
+          {{- include "holdfast.image" . | nindent 10 }}
           # The volume is the node's identity. With an empty one, it joins as a new node or waits for `cluster init`.
           args:
             - serve
@@ -54,14 +51,12 @@ spec:
             - {name: HOLDFAST_PROCESSES, value: {{ quote .Values.processes }}}
             - {name: HOLDFAST_SHARED_PORT, value: "7300"}
             - {name: HOLDFAST_DATA_DIR, value: /var/lib/holdfast/data}
-            - {name: HOLDFAST_TLS_CA_FILE, value: /etc/holdfast/tls/ca.crt}
+            - {name: HOLDFAST_TLS_CA_FILE, value: {{ include "holdfast.tls.caFile" $tls }}}
             - {name: HOLDFAST_TLS_CERT_FILE, value: /etc/holdfast/tls/tls.crt}
             - {name: HOLDFAST_TLS_KEY_FILE, value: /etc/holdfast/tls/tls.key}
             # For `kubectl exec POD -- holdfast ...`.
             - {name: HOLDFAST_ENDPOINTS, value: "$(POD).$(DOMAIN):7400"}
-            - {name: HOLDFAST_TLS_CA, value: /etc/holdfast/tls/ca.crt}
-            - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast/tls/tls.crt}
-            - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/tls.key}
+            {{- include "holdfast.tls.env" $tls | nindent 12 }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -113,7 +108,9 @@ spec:
             - {name: data, mountPath: /var/lib/holdfast}
             - {name: tls, mountPath: /etc/holdfast/tls, readOnly: true}  # no subPath: it would miss renewals
             - {name: scratch, mountPath: /tmp}
+            {{- include "holdfast.tls.mounts" $tls | indent 12 }}
       volumes:
+        {{- include "holdfast.tls.volumes" $tls | indent 8 }}
         - name: tls
           secret: {secretName: {{ quote .Values.tls.secretName }}, defaultMode: 0440}
         - name: scratch

@@ -1,4 +1,5 @@
 {{- if .Values.worker.enabled }}
+{{- $tls := dict "root" . "folder" "/etc/holdfast-worker" "user" "worker" "tlsSecretName" .Values.worker.tlsSecretName }}
 # Workers: docs/guide/write-behind.md. Create the secret first. Without Helm, then add this file to kustomization.yaml.
 #   holdfast certs client worker
 #   kubectl -n holdfast create secret generic holdfast-worker \
@@ -18,8 +19,8 @@ spec:
     {{- include "holdfast.podMetadata" (dict "root" . "name" "holdfast-worker") | nindent 4 }}
     spec:
       terminationGracePeriodSeconds: 30
-      automountServiceAccountToken: false
-      {{- include "holdfast.podSettings" . | nindent 6 }}
+      {{- include "holdfast.serviceAccount" . | nindent 6 }}
+      {{- include "holdfast.clientPodSettings" . | nindent 6 }}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -28,14 +29,12 @@ spec:
             matchLabels: {app.kubernetes.io/name: holdfast-worker}
       containers:
         - name: worker
-          image: {{ include "holdfast.image" . }}
+          {{- include "holdfast.image" . | nindent 10 }}
           args: [worker, --config, /etc/holdfast-worker/worker.toml, --http, "{{ include "holdfast.anyAddress" . }}:7600", --log-format, json]
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HOLDFAST_ENDPOINTS, value: "holdfast.$(NAMESPACE).svc:7400,holdfast-nodes.$(NAMESPACE).svc:7400"}
-            - {name: HOLDFAST_TLS_CA, value: /etc/holdfast-worker/ca.crt}
-            - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast-worker/worker.crt}
-            - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast-worker/worker.key}
+            {{- include "holdfast.tls.env" $tls | nindent 12 }}
           ports:
             - {name: http, containerPort: 7600}
           readinessProbe:
@@ -53,7 +52,9 @@ spec:
           {{- include "holdfast.containerSecurity" . | nindent 10 }}
           volumeMounts:
             - {name: secrets, mountPath: /etc/holdfast-worker, readOnly: true}  # no subPath: it would miss changes
+            {{- include "holdfast.tls.mounts" $tls | indent 12 }}
       volumes:
+        {{- include "holdfast.tls.volumes" $tls | indent 8 }}
         - name: secrets
           secret: {secretName: {{ quote .Values.worker.secretName }}, defaultMode: 0440}
 {{- end }}
