@@ -58,14 +58,16 @@ class Issued:
         return {"ca_file": ca.file, "cert_file": self.file, "key_file": self.key_file}
 
 
-def issue(folder, *names, by=None, usages=(), hosts=(), seconds=1e7, key=None, more=()) -> Issued:
+def issue(
+    folder, *names, by=None, usages=(), hosts=(), seconds=1e7, key=None, more=(), age_s=1000 * 86_400
+) -> Issued:
     """names: common names. Without usages it is a CA's. by None: it signs itself."""
     key, now = key or ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     subject, serial = (
         x509.Name(x509.NameAttribute(x509.OID_COMMON_NAME, n) for n in names),
         x509.random_serial_number(),
     )
-    times = now - timedelta(1000), now + timedelta(seconds=seconds)
+    times = now - timedelta(seconds=age_s), now + timedelta(seconds=seconds)
     builder = x509.CertificateBuilder(
         by.certificate.subject if by else subject, subject, key.public_key(), serial, *times
     )

@@ -209,10 +209,10 @@ def test_the_list_locks_nobody_out_while_the_ca_is_replaced(cluster, tmp_path):
     assert "not a revocation list" in said(cluster, f"certs crl {folder}/ca.key --dir {folder}", 1)
 
 
-def days_left(text):
+def days_left(text, metric="mqtt_expiry"):
     """By the labels of the metric."""
     families = text_string_to_metric_families(text)
-    samples = (each for family in families for each in family.samples if "mqtt_expiry" in each.name)
+    samples = (each for family in families for each in family.samples if metric in each.name)
     return {" ".join(each.labels.values()): round((each.value - time.time()) / 86400) for each in samples}
 
 
@@ -221,9 +221,10 @@ def test_a_worker_tells_when_the_bridge_and_the_broker_expire(cluster):
     with urllib.request.urlopen(
         f"http://{cluster.worker.spec.http_address}/metrics", timeout=WITHIN_S
     ) as page:
-        found = days_left(page.read().decode())
+        text = page.read().decode()
 
-    assert found == {"default bridge": 10, "default broker": 100, "spare bridge": 10}
+    assert days_left(text) == {"default bridge": 10, "default broker": 100, "spare bridge": 10}
+    assert days_left(text, "mqtt_alert")["default broker critical"] == 98
 
 
 def test_the_folder_tells_when_the_first_device_expires(cluster, tmp_path):

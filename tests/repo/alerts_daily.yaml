@@ -60,3 +60,13 @@ tests:
         eval_time: 73h
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastMaintenanceUnfinished", alertstate="firing", severity="warning", cluster="blue", kind="upgrade-unfinished"}', value: 1}
+
+  - name: replicas are not compared while a cordoned node is down
+    interval: 30m
+    input_series:
+      - {series: 'up{job="holdfast", cluster="blue", instance="n1"}', values: "1x26"}
+      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n1", shard="2"}', values: "60x26"}
+      - {series: 'holdfast_node_cordoned{cluster="blue", instance="n1", node="3"}', values: "1x26"}
+      - {series: 'holdfast_peer_connected{cluster="blue", instance="n1", node="3"}', values: "0x26"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 13h}

@@ -100,3 +100,79 @@ tests:
         eval_time: 4m
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="n2", node="b"}', value: 1}
+
+  - name: a cordoned node is stopped, a cordoned pod is gone, and a cordoned node catches up
+    interval: 1m
+    input_series:
+      - {series: 'up{cluster="blue", instance="n1", job="holdfast"}', values: "1x10"}
+      - {series: 'up{cluster="blue", instance="n2", job="holdfast"}', values: "1 0x9"}
+      - {series: 'holdfast_node_info{cluster="blue", instance="n2", node="2"}', values: "1 stale"}
+      - {series: 'holdfast_node_cordoned{cluster="blue", instance="n1", node="2"}', values: "_ 1x9"}
+      - {series: 'holdfast_peer_connected{cluster="blue", instance="n1", node="2"}', values: "1 0x9"}
+      - {series: 'up{cluster="green", instance="m1", job="holdfast"}', values: "1x10"}
+      - {series: 'holdfast_node_cordoned{cluster="green", instance="m1", node="3"}', values: "1x10"}
+      - {series: 'holdfast_peer_connected{cluster="green", instance="m1", node="3"}', values: "1 0x9"}
+      - {series: 'holdfast_node_info{cluster="red", instance="r1", node="1"}', values: "1x10"}
+      - {series: 'holdfast_node_cordoned{cluster="red", instance="r2", node="1"}', values: "1x10"}
+      - {series: 'holdfast_shard_lag_entries{cluster="red", instance="r1", shard="2"}', values: "20000x10"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m}
+
+  - name: a cordon hides no other node, and ends while its own node is still down
+    interval: 1m
+    input_series:
+      - {series: 'up{cluster="blue", instance="n1", job="holdfast"}', values: "1x10"}
+      - {series: 'up{cluster="blue", instance="n2", job="holdfast"}', values: "1 0x9"}
+      - {series: 'holdfast_node_info{cluster="blue", instance="n2", node="2"}', values: "1 stale"}
+      - {series: 'holdfast_node_cordoned{cluster="blue", instance="n1", node="2"}', values: "1x7 stale"}
+      - {series: 'holdfast_peer_connected{cluster="blue", instance="n1", node="4"}', values: "1 0x9"}
+      - {series: 'up{cluster="green", instance="m1", job="holdfast"}', values: "1x10"}
+      - {series: 'up{cluster="green", instance="m2", job="holdfast"}', values: "1 0x9"}
+      - {series: 'holdfast_node_info{cluster="green", instance="m2", node="2"}', values: "1 stale"}
+      - {series: 'holdfast_node_cordoned{cluster="green", instance="m1", node="3"}', values: "1x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastNodeMissing", alertstate="firing", severity="warning", cluster="blue", node="4"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastNodeDown", alertstate="firing", severity="warning", cluster="green", instance="m2", job="holdfast"}', value: 1}
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastNodeDown", alertstate="firing", severity="warning", cluster="blue", instance="n2", job="holdfast"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastNodeDown", alertstate="firing", severity="warning", cluster="green", instance="m2", job="holdfast"}', value: 1}
+
+  - name: fresh certificates of 24 hours
+    interval: 1m
+    input_series:
+      - {series: 'up{cluster="blue", instance="n1", job="holdfast"}', values: "1x16"}
+      - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n1"}', values: "86400x16"}
+      - {series: 'holdfast_tls_alert_timestamp_seconds{cluster="blue", instance="n1", severity="warning"}', values: "64800x16"}
+      - {series: 'holdfast_tls_alert_timestamp_seconds{cluster="blue", instance="n1", severity="critical"}', values: "75600x16"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="w1", of="broker"}', values: "86400x16"}
+      - {series: 'holdfast_mqtt_alert_timestamp_seconds{cluster="blue", instance="w1", of="broker", severity="warning"}', values: "64800x16"}
+      - {series: 'holdfast_mqtt_alert_timestamp_seconds{cluster="blue", instance="w1", of="broker", severity="critical"}', values: "75600x16"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m}
+
+  - name: certificates of an hour that nobody renews
+    interval: 1m
+    input_series:
+      - {series: 'up{cluster="blue", instance="n1", job="holdfast"}', values: "1x16"}
+      - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n1"}', values: "1200x16"}
+      - {series: 'holdfast_tls_alert_timestamp_seconds{cluster="blue", instance="n1", severity="warning"}', values: "300x16"}
+      - {series: 'holdfast_tls_alert_timestamp_seconds{cluster="blue", instance="n1", severity="critical"}', values: "750x16"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="w1", of="broker"}', values: "1200x16"}
+      - {series: 'holdfast_mqtt_alert_timestamp_seconds{cluster="blue", instance="w1", of="broker", severity="warning"}', values: "300x16"}
+      - {series: 'holdfast_mqtt_alert_timestamp_seconds{cluster="blue", instance="w1", of="broker", severity="critical"}', values: "750x16"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 12m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresSoon", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastMqttCertificateExpiresSoon", alertstate="firing", severity="warning", cluster="blue", instance="w1", of="broker"}', value: 1}
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 14m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastMqttCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="w1", of="broker"}', value: 1}

@@ -52,9 +52,7 @@ def retries(site: Site) -> None:
         _uninstall(site)
         expect_refusal("INSTALLATION FAILED", *INSTALL, *values, "--timeout=40s")
         assert "bootstrap" not in _recorded()
-    with site.step(
-        "an upgrade with other values bootstraps, although the first certificate of admin is wrong"
-    ):
+    with site.step("after a wrong certificate of admin, an upgrade with the right one bootstraps"):
         create_tls_secret("tls")
         create_secret("holdfast-admin", "certs/ca.crt,certs/tls.crt,certs/tls.key")
         site.wait_for_log("holdfast-bootstrap", "`holdfast cluster init --wait 2m` failed")

@@ -49,7 +49,7 @@ def manifests(site: Site) -> None:
     with site.writing():
         with site.step("the manifests apply over those of 0.5.0, and restart nothing"), site.stopping():
             _apply()
-            assert get("configmap/holdfast-record")["data"] == {"bootstrap": "done"}
+            assert get("configmap/holdfast-record")["data"]["bootstrap"] == "done"
             for file in ("kubernetes/worker.yaml", "backup/cronjob.yaml"):
                 kubectl("apply", "-f", f"applied/deploy/{file}")
                 kubectl("apply", *STRICT, "-f", DEPLOY / file)

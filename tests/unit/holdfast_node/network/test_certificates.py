@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import subprocess
+import time
 from ipaddress import ip_network
 from pathlib import Path
 from types import SimpleNamespace
@@ -226,6 +227,28 @@ def test_an_old_copy_of_the_root_locks_nobody_out(tmp_path, monkeypatch):
     monkeypatch.undo()
     with pytest.raises(credentials.CredentialsError, match=r"every CA in .* has expired"):
         CredentialFiles(holdfast.Tls(copies[0].file))
+
+
+@pytest.mark.parametrize(
+    ("node_hours", "ca_hours", "severities"),
+    [
+        pytest.param((0, 24), (0, 9000), [], id="fresh"),
+        pytest.param((16, 8), (0, 9000), [], id="cert-manager renews it now"),
+        pytest.param((19, 5), (0, 9000), ["warning"], id="overdue"),
+        pytest.param((22, 2), (0, 9000), ["warning", "critical"], id="nearly expired"),
+        pytest.param((0, 24), (9000, 240), ["warning"], id="fresh under an old CA"),
+        pytest.param((9000, 47), (0, 9000), ["warning", "critical"], id="long-lived"),
+    ],
+)
+def test_each_certificate_is_overdue_by_its_own_lifetime(tmp_path, node_hours, ca_hours, severities):
+    """Each pair is the age and the time that is left."""
+    root = issue(tmp_path, "root", age_s=3600 * ca_hours[0], seconds=3600 * ca_hours[1])
+    issued_now = node_of(tmp_path, root, age_s=3600 * node_hours[0], seconds=3600 * node_hours[1])
+
+    own = NodeCertificates(config_of(tmp_path, tls=issued_now.table(root)))
+
+    assert [severity for severity, at_s in own.alert_times.items() if at_s < time.time()] == severities
+    assert bool(own.warnings()) == bool(severities)
 
 
 def test_an_open_link_ends_with_its_certificate(ca):
