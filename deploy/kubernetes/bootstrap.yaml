@@ -47,6 +47,19 @@ data:
         return uids
 
 
+    def replace_outdated(pods: list[dict]) -> None:
+        """Deletes the pods that a corrected release has left behind, and raises NotYetError if there were any.
+
+        The roll cannot do that: it may run only after this Job, and evictions need a healthy cluster.
+        """
+        revision = cluster.find("statefulsets", "holdfast").get("status", {}).get("updateRevision")
+        outdated = [pod["metadata"] for pod in pods if revision and cluster.revision_of(pod) != revision]
+        for pod in outdated:
+            cluster.request("DELETE", "pods", pod["name"], {"preconditions": {"uid": pod["uid"]}})
+        if outdated:
+            raise NotYetError("the pods of an earlier attempt are being replaced")
+
+
     def bootstrap() -> bool:
         """Runs `cluster init` unless a cluster exists or may have existed, and returns whether it did."""
         state = cluster.recorded("bootstrap")
@@ -56,6 +69,7 @@ data:
         attempt = f"started on the claims {', '.join(claims)}"
         if state not in ("", attempt) or any(map(cluster.is_ready, pods)):
             return False
+        replace_outdated(pods)
         for pod in pods:
             if not cluster.container_status(pod).get("started"):
                 raise NotYetError(f"{pod['metadata']['name']} has not started")
@@ -208,6 +222,11 @@ data:
         return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
 
+    def revision_of(pod: dict) -> str:
+        """Returns the revision of the StatefulSet's template that a pod runs."""
+        return pod["metadata"]["labels"]["controller-revision-hash"]
+
+
     def container_status(pod: dict) -> dict:
         """Returns the status of the container that runs the nodes, which is empty until a kubelet has the pod."""
         return next((each for each in pod["status"].get("containerStatuses", []) if each["name"] == "node"), {})
@@ -248,7 +267,8 @@ metadata:
 rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-record], verbs: [get, create, patch]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-bootstrap], verbs: [get]}
-  - {apiGroups: [""], resources: [pods], resourceNames: [holdfast-1, holdfast-2, holdfast-3], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [holdfast-1, holdfast-2, holdfast-3], verbs: [get, delete]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [holdfast], verbs: [get]}
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     resourceNames: [data-holdfast-1, data-holdfast-2, data-holdfast-3]

@@ -108,11 +108,7 @@ data:
     def replace_next() -> bool:
         """Evicts one outdated pod, beginning with those that are down. Returns False when all is done."""
         status, pods = read_pods()
-        outdated = [
-            name
-            for name, pod in pods.items()
-            if pod["metadata"]["labels"]["controller-revision-hash"] != status["updateRevision"]
-        ]
+        outdated = [name for name, pod in pods.items() if cluster.revision_of(pod) != status["updateRevision"]]
         upcoming = min(outdated, key=lambda name: rank(pods[name]), default=None)
         if upcoming is None or cluster.is_ready(pods[upcoming]):
             require_bootstrapped()
@@ -287,6 +283,11 @@ data:
         """Returns whether a pod is ready and is not being deleted."""
         conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", [])}
         return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+    def revision_of(pod: dict) -> str:
+        """Returns the revision of the StatefulSet's template that a pod runs."""
+        return pod["metadata"]["labels"]["controller-revision-hash"]
 
 
     def container_status(pod: dict) -> dict:

@@ -25,6 +25,7 @@ class Namespace:
     def create(self, name, **parts):
         moment = f"{next(self._clock):04}"
         metadata = {"name": name, "uid": f"{name}-{moment}", "creationTimestamp": moment}
+        metadata["labels"] = {"controller-revision-hash": "first"}
         self.objects[name] = {"metadata": metadata, "spec": {}, **parts}
 
     def install(self, *, started=True, seeds=3):
@@ -42,7 +43,7 @@ class Namespace:
     def request(self, method, _kind, name, body=None):
         if method == "PATCH":
             self.objects.setdefault(self._cluster.RECORD, {"data": {}})["data"] |= body["data"]
-        return self.objects.get(name, {})
+        return self.objects.pop(name) if method == "DELETE" else self.objects.get(name, {})
 
     def holdfast(self, *words, **_):
         self.commands.append(words[:2])
@@ -103,6 +104,15 @@ def test_claims_that_the_record_does_not_know_are_not_bootstrapped(namespace):
     assert not bootstraps(namespace, started=False)
     namespace.create("data-holdfast-2")
     assert not bootstraps(namespace)
+
+
+@pytest.mark.parametrize("has_existed", [False, True])
+def test_the_bootstrap_replaces_outdated_pods_only_before_there_is_a_cluster(namespace, has_existed):
+    bootstraps(namespace, started=has_existed)
+    namespace.create("holdfast", status={"updateRevision": "corrected"})
+
+    assert not bootstraps(namespace)
+    assert ("holdfast-1" in namespace.objects) == has_existed
 
 
 def test_a_copied_volume_is_not_bootstrapped(namespace):

@@ -50,14 +50,17 @@ def retries(site: Site) -> None:
         expect_refusal("INSTALLATION FAILED", *INSTALL, *values, "--timeout=40s")
         site.wait_for_log("holdfast-bootstrap", "has not started")
         _uninstall(site)
-        expect_refusal("INSTALLATION FAILED", *INSTALL, *values, "--timeout=40s")
+        expect_refusal("INSTALLATION FAILED", *INSTALL, *values, "--timeout=40s", "--set=image.tag=crashing")
         assert "bootstrap" not in _recorded()
-    with site.step("after a wrong certificate of admin, an upgrade with the right one bootstraps"):
+    with site.step("an upgrade replaces the pods that crash, but has a wrong certificate of admin"):
         create_tls_secret("tls")
         create_secret("holdfast-admin", "certs/ca.crt,certs/tls.crt,certs/tls.key")
+        wait_until(lambda: all(pod.restarts for pod in site.kubelet.pods().values()), "the nodes crash")
+        expect_refusal("UPGRADE FAILED", *UPGRADE, *values, "--timeout=15s")
         site.wait_for_log("holdfast-bootstrap", "`holdfast cluster init --wait 2m` failed")
+    with site.step("the next upgrade, with the right certificate, bootstraps"):
         create_secret("corrected", "certs/ca.crt,tls.crt=certs/admin.crt,tls.key=certs/admin.key")
-        values += ("--set=tls.adminSecretName=corrected,podAnnotations.change=first",)
+        values += ("--set=tls.adminSecretName=corrected",)
         run(*UPGRADE, *values)
         assert {pod.spec["nodeName"] for pod in site.kubelet.pods().values()} == {"machine-a1"}
         with connect() as client:

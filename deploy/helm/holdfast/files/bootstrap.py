@@ -33,6 +33,19 @@ def find_new_claims() -> list[str]:
     return uids
 
 
+def replace_outdated(pods: list[dict]) -> None:
+    """Deletes the pods that a corrected release has left behind, and raises NotYetError if there were any.
+
+    The roll cannot do that: it may run only after this Job, and evictions need a healthy cluster.
+    """
+    revision = cluster.find("statefulsets", "holdfast").get("status", {}).get("updateRevision")
+    outdated = [pod["metadata"] for pod in pods if revision and cluster.revision_of(pod) != revision]
+    for pod in outdated:
+        cluster.request("DELETE", "pods", pod["name"], {"preconditions": {"uid": pod["uid"]}})
+    if outdated:
+        raise NotYetError("the pods of an earlier attempt are being replaced")
+
+
 def bootstrap() -> bool:
     """Runs `cluster init` unless a cluster exists or may have existed, and returns whether it did."""
     state = cluster.recorded("bootstrap")
@@ -42,6 +55,7 @@ def bootstrap() -> bool:
     attempt = f"started on the claims {', '.join(claims)}"
     if state not in ("", attempt) or any(map(cluster.is_ready, pods)):
         return False
+    replace_outdated(pods)
     for pod in pods:
         if not cluster.container_status(pod).get("started"):
             raise NotYetError(f"{pod['metadata']['name']} has not started")

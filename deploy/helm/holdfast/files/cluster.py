@@ -117,6 +117,11 @@ def is_ready(pod: dict) -> bool:
     return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
 
+def revision_of(pod: dict) -> str:
+    """Returns the revision of the StatefulSet's template that a pod runs."""
+    return pod["metadata"]["labels"]["controller-revision-hash"]
+
+
 def container_status(pod: dict) -> dict:
     """Returns the status of the container that runs the nodes, which is empty until a kubelet has the pod."""
     return next((each for each in pod["status"].get("containerStatuses", []) if each["name"] == "node"), {})

@@ -94,11 +94,7 @@ def evict(pod: dict) -> None:
 def replace_next() -> bool:
     """Evicts one outdated pod, beginning with those that are down. Returns False when all is done."""
     status, pods = read_pods()
-    outdated = [
-        name
-        for name, pod in pods.items()
-        if pod["metadata"]["labels"]["controller-revision-hash"] != status["updateRevision"]
-    ]
+    outdated = [name for name, pod in pods.items() if cluster.revision_of(pod) != status["updateRevision"]]
     upcoming = min(outdated, key=lambda name: rank(pods[name]), default=None)
     if upcoming is None or cluster.is_ready(pods[upcoming]):
         require_bootstrapped()

@@ -12,7 +12,8 @@ kind: Role
 rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-record], verbs: [get, create, patch]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-bootstrap], verbs: [get]}
-  - {apiGroups: [""], resources: [pods], resourceNames: [holdfast-1, holdfast-2, holdfast-3], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [holdfast-1, holdfast-2, holdfast-3], verbs: [get, delete]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [holdfast], verbs: [get]}
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     resourceNames: [data-holdfast-1, data-holdfast-2, data-holdfast-3]
