@@ -214,6 +214,7 @@ def test_an_installation_for_a_restore_neither_bootstraps_nor_waits():
         ),
         ("tls.certManager.enabled=true", "issuerRef.name is empty"),
         ("monitoring.prometheusRule.runbookUrl=docs/runbooks.md", "runbookUrl"),
+        ("serviceAccount.annotations.role=backups", "would have no effect"),
         ("userId=0", "userId"),
         ("backup.enabled=true", "backup.location is empty"),
         ("backup.location=/var/backups", "location"),

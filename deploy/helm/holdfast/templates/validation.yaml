@@ -17,6 +17,9 @@
 {{- if eq .Values.tls.secretName .Values.tls.adminSecretName }}
   {{- fail "tls.adminSecretName equals tls.secretName, but a node's certificate cannot bootstrap a cluster. Use two secrets" }}
 {{- end }}
+{{- if and (.Values.serviceAccount).annotations (not .Values.serviceAccount.create) }}
+  {{- fail "serviceAccount.annotations would have no effect. Set serviceAccount.create, or annotate your own account" }}
+{{- end }}
 {{- if and .Values.backup.enabled (not .Values.backup.location) }}
   {{- fail "backup.location is empty. Set it to the URL of a store, such as s3://BUCKET/holdfast" }}
 {{- end }}
