@@ -12,11 +12,11 @@ import string
 
 import yaml
 
+from tests.repo import runbooks
 from tests.repo.sources import ROOT
 
 FOLDER = ROOT / "deploy/grafana/dashboards"
 SOURCE = yaml.safe_load((ROOT / "deploy/grafana/source.yaml").read_text())
-RUNBOOKS = "docs/operations/runbooks.md"
 DATA_SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 SCHEMA_VERSION = 39  # Grafana 10.4; later versions migrate it
 GRID_WIDTH, FIGURE_HEIGHT, CHART_HEIGHT = 24, 4, 8
@@ -46,8 +46,7 @@ def description(spec: dict) -> str:
     """With the commands of the runbook, which help also where its link is not set up."""
     if "alert" not in spec:
         return spec["about"]
-    runbook = (ROOT / RUNBOOKS).read_text().split(f"## {spec['alert']}\n")[1]
-    commands = re.search(r"(?s)```sh\n.*?```", runbook)[0]
+    commands = f"```sh\nholdfast cluster health\n{runbooks.commands_of(spec['alert'])}```"
     return f"{spec['about']}\n\nIf **{spec['alert']}** fires:\n\n{commands}"
 
 
@@ -64,7 +63,7 @@ def panel(title: str, spec: dict, variables: list[str]) -> dict:
     }
     links = []
     if alert := spec.get("alert"):
-        url = f"${{repository:raw}}/{RUNBOOKS}#{alert.lower()}"
+        url = f"${{repository:raw}}/{runbooks.PAGE}#{alert.lower()}"
         links.append({"title": f"Runbook: {alert}", "url": url, "targetBlank": True})
     queries = spec.get("queries") or {title: spec["query"]}
     return {

@@ -12,12 +12,11 @@ import yaml
 from holdfast._shared.status.advice import ADVICE
 from holdfast_cli.app import root
 
+from tests.repo.runbooks import PAGE, SECTIONS, commands_of
 from tests.repo.sources import ROOT
 
-PAGE = "docs/operations/runbooks.md"
 GROUPS = yaml.safe_load((ROOT / "deploy/prometheus-rules.yaml").read_text())["groups"]
 RULES = {rule["alert"]: rule for group in GROUPS for rule in group["rules"]}
-SECTIONS = dict(re.findall(r"(?ms)^## (\w+)\n(.*?)(?=^## |\Z)", (ROOT / PAGE).read_text()))
 CASES = "".join(file.read_text() for file in (ROOT / "tests/repo").glob("alerts*.yaml"))
 
 
@@ -49,7 +48,7 @@ def test_an_alert_names_its_cluster_and_its_runbook(alert):
 @pytest.mark.parametrize("alert", RULES)
 def test_the_commands_of_a_runbook_parse(alert):
     """Their variables are labels of the alert."""
-    (script,) = re.findall(r"(?s)```sh\n(.*?)```", SECTIONS[alert])
+    script = commands_of(alert)
     labels = re.findall(r'(\w+)="', re.search(f'alertname="{alert}"(.*)', CASES)[1])
 
     assert set(re.findall(r"\$\{?(\w+)", script)) <= set(labels)
