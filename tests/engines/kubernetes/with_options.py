@@ -97,7 +97,8 @@ def _create_client_secrets() -> None:
 def _trust(*authorities: operators.Authority) -> None:
     """Gives the pods and the run's own clients these CAs, as trust-manager would."""
     bundle = "".join(each.pem for each in authorities)
-    Path("certs/ca.crt").write_text(bundle)
+    Path("bundle.crt").write_text(bundle)
+    Path("bundle.crt").replace("certs/ca.crt")  # a client may be reading it
     apply(
         {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "trusted"}, "data": {"ca.crt": bundle}}
     )
