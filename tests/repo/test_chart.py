@@ -213,7 +213,7 @@ def test_an_installation_for_a_restore_neither_bootstraps_nor_waits():
             "block every scrape",
         ),
         ("tls.certManager.enabled=true", "issuerRef.name is empty"),
-        ("monitoring.prometheusRule.runbookUrl=docs/runbooks.md", "runbookUrl"),
+        ("monitoring.prometheusRule.runbookUrl=docs/operations/runbooks.md", "runbookUrl"),
         ("serviceAccount.annotations.role=backups", "would have no effect"),
         ("userId=0", "userId"),
         ("backup.enabled=true", "backup.location is empty"),
@@ -262,7 +262,7 @@ def test_every_pod_and_monitor_trusts_the_bundle_of_cas(objects):
         assert endpoint["tlsConfig"]["ca"] == {"configMap": {"name": "trusted", "key": "all.pem"}}
 
 
-def test_a_worker_can_take_its_certificate_from_cert_manager(objects):
+def test_a_worker_can_take_its_certificate_from_a_tls_secret(objects):
     pods = pods_of(objects)
 
     assert source_of(pods["Deployment/holdfast-worker"], "HOLDFAST_TLS_KEY") == ("issued", "tls.key")

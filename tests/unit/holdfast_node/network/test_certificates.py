@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import shutil
 import subprocess
-import time
 from ipaddress import ip_network
 from pathlib import Path
 from types import SimpleNamespace
@@ -243,11 +242,12 @@ def test_an_old_copy_of_the_root_locks_nobody_out(tmp_path, monkeypatch):
 def test_each_certificate_is_overdue_by_its_own_lifetime(tmp_path, node_hours, ca_hours, severities):
     """Each pair is the age and the time that is left."""
     root = issue(tmp_path, "root", age_s=3600 * ca_hours[0], seconds=3600 * ca_hours[1])
-    issued_now = node_of(tmp_path, root, age_s=3600 * node_hours[0], seconds=3600 * node_hours[1])
+    leaf = node_of(tmp_path, root, age_s=3600 * node_hours[0], seconds=3600 * node_hours[1])
+    now = leaf.certificate.not_valid_after_utc.timestamp() - 3600 * node_hours[1]
 
-    own = NodeCertificates(config_of(tmp_path, tls=issued_now.table(root)))
+    own = NodeCertificates(config_of(tmp_path, tls=leaf.table(root)))
 
-    assert [severity for severity, at_s in own.alert_times.items() if at_s < time.time()] == severities
+    assert [severity for severity, at_s in own.alert_times.items() if at_s < now] == severities
     assert bool(own.warnings()) == bool(severities)
 
 
