@@ -93,7 +93,7 @@ def adoption(site: Site) -> None:
             assert _versions(site) == old
         with site.step("the guide's commands ask for larger volumes, and keep the pods"), site.stopping():
             enlarge = (*UPGRADE, old_image, "--set=storage.size=20Gi")
-            expect_refusal("Forbidden", *enlarge)
+            expect_refusal("Enlarge the volumes", *enlarge)
             patch = '{"spec": {"resources": {"requests": {"storage": "20Gi"}}}}'
             kubectl("patch", "pvc", *(f"data-{pod}" for pod in PODS), "--patch", patch)
             kubectl("delete", "statefulset", "holdfast", "--cascade=orphan")
