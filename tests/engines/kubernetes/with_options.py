@@ -169,8 +169,9 @@ def _check_monitoring(site: Site) -> None:
         lambda: all(_label_values("instance", query) == found for query, found in expected.items()),
         str(expected),
     )
-    namespaces = _label_values("namespace", '{job="holdfast"}')
+    namespaces = _label_values("namespace", '{job="holdfast", __name__!~"ALERTS.*"}')
     assert "default" in namespaces
     assert "holdfast" not in namespaces
+    assert _label_values("namespace", "ALERTS") == {"holdfast"}
     prometheus.terminate()
     prometheus.wait()
