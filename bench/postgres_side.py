@@ -9,7 +9,7 @@ import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -25,9 +25,10 @@ from tests.integration.process_cluster import eventually
 NAME = "PostgreSQL"
 ABSENT = "PostgreSQL is not installed: apt-get install postgresql"
 STANDBYS = 2
-SETTINGS = {
-    "listen_addresses": "127.0.0.1",
-    "unix_socket_directories": "",
+RECOVERY_S = 600
+INITDB_FLAGS = ("--no-sync", "--auth=trust", "--username=bench", "--encoding=UTF8", "--no-locale")
+LOOPBACK = {"listen_addresses": "127.0.0.1", "unix_socket_directories": ""}
+REPLICATED = {
     "synchronous_standby_names": "ANY 1 (*)",
     # The data stays in memory, as ours does, and checkpoints are rare.
     "shared_buffers": "2GB",
@@ -49,7 +50,7 @@ class Postgres:
     settle_s = 0.0
 
     def __init__(self, port: int) -> None:
-        self.address = f"127.0.0.1:{port}"
+        self.port, self.address = port, f"127.0.0.1:{port}"
         self.pids: dict[str, int] = {}
         """The main process of each server. Its children do the work."""
 
@@ -88,9 +89,9 @@ def _create(folder: Path, name: str, *flags: str) -> None:
 
 
 @contextmanager
-def _server(folder: Path, port: int) -> Iterator[int]:
+def _server(folder: Path, port: int, settings: Mapping[str, str] = REPLICATED) -> Iterator[int]:
     words = [program("postgres"), "-D", str(folder), "-p", str(port)]
-    words += [f"--{name}={value}" for name, value in SETTINGS.items()]
+    words += [f"--{name}={value}" for name, value in (LOOPBACK | settings).items()]
     with folder.with_suffix(".log").open("wb") as log:
         server = subprocess.Popen(
             words, user=_USER, cwd="/", stdin=subprocess.DEVNULL, stdout=log, stderr=log
@@ -105,22 +106,36 @@ def _server(folder: Path, port: int) -> Iterator[int]:
         server.wait(timeout=30)
 
 
-@contextmanager
-def running(home: Path) -> Iterator[Postgres]:
-    """Runs fresh servers, and stops them at the end. Raises PeerAbsentError.
-
-    They do not run as root, so root hands `home` to another user, and lets others pass through its parent.
-    """
-    if not IS_INSTALLED:
-        raise PeerAbsentError(ABSENT)
+def _hand_over(home: Path) -> None:
+    """Gives `home` to the servers' user, because they do not run as root, and lets it pass the parent."""
     if _USER:
         shutil.chown(home, _USER)
         home.parent.chmod(0o711)
+
+
+@contextmanager
+def alone(home: Path, postgres: Postgres) -> Iterator[None]:
+    """Runs one server with default settings, on the data that an earlier call has left in `home`."""
+    folder = home / "primary"
+    if not folder.exists():
+        home.mkdir(exist_ok=True)
+        _hand_over(home)
+        _create(folder, "initdb", *INITDB_FLAGS)
+    with _server(folder, postgres.port, {}) as postgres.pids["primary"]:
+        eventually(postgres.is_ready, f"PostgreSQL answers; see the log in {home}", RECOVERY_S)
+        yield
+
+
+@contextmanager
+def running(home: Path) -> Iterator[Postgres]:
+    """Runs fresh servers, and stops them at the end. Raises PeerAbsentError."""
+    if not IS_INSTALLED:
+        raise PeerAbsentError(ABSENT)
+    _hand_over(home)
     first, *others = free_ports(1 + STANDBYS)
     postgres = Postgres(first)
     with ExitStack() as stack:
-        flags = ("--no-sync", "--auth=trust", "--username=bench", "--encoding=UTF8", "--no-locale")
-        _create(home / "primary", "initdb", *flags)
+        _create(home / "primary", "initdb", *INITDB_FLAGS)
         postgres.pids["primary"] = stack.enter_context(_server(home / "primary", first))
         eventually(postgres.is_ready, "PostgreSQL answers")
         for number, port in enumerate(others, 1):

@@ -83,9 +83,11 @@ func measure() {
 	}
 }
 
+// atOnce is the number of calls under way in work on all places. Each shard needs several to fill its log entries.
+const atOnce = 512
+
 // forEach makes one call for each place. A failure ends the program.
 func forEach(places int, call func(ctx context.Context, place int) error) {
-	const atOnce = 128
 	var all sync.WaitGroup
 	for first := range atOnce {
 		all.Go(func() {

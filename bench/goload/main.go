@@ -42,6 +42,12 @@ func main() {
 		returning()
 	case "idle":
 		idle()
+	case "steady":
+		steady()
+	case "report":
+		reportAll()
+	case "compare":
+		compare()
 	default:
 		measure()
 	}

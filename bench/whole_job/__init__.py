@@ -1,0 +1,1 @@
+"""One run of the whole job, from a table to a restored fleet: `make bench SUITE=job`."""

@@ -1,0 +1,211 @@
+"""The parts of the run. Each checks its own result, and can be repeated after an interruption."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import NamedTuple
+
+import holdfast
+
+from bench import postgres_side
+from bench.quiet import wait
+from bench.whole_job import database
+from bench.whole_job.meters import Figures, disk_bytes
+from bench.whole_job.site import NAMESPACE, NODES, Site
+
+POLL_S = 2
+QUIET_S, DOWN_S = 60, 20
+SETTLE_S = 1800
+"""How long the defaults of a device may lag behind its row before the comparison counts it as wrong."""
+REPORT_DEVICES = 100_000
+"""The number of devices after which the part `report` saves its progress."""
+POISON = "overclock"
+"""The setting on which devices hang, here and in goload."""
+
+
+@contextmanager
+def timed(figures: Figures, name: str) -> Iterator[None]:
+    began = time.monotonic()
+    yield
+    figures[name] = round(time.monotonic() - began, 1)
+
+
+def poll(site: Site, is_reached: Callable[[], bool]) -> None:
+    """Waits for a condition that is too expensive to test several times a second."""
+    site.wait_until(lambda: is_reached() or bool(wait(POLL_S)))
+
+
+def create_table(site: Site, figures: Figures) -> None:
+    state = site.state
+    with site.database() as connection:
+        database.create(connection, state.devices, state.sites, state.groups)
+        (size,) = connection.execute("SELECT pg_total_relation_size('lamps')").fetchone()
+    figures["table_mb"] = size // 10**6
+    if not any(each["name"] == NAMESPACE for each in site.command("namespace list")):
+        site.command(f"namespace create {NAMESPACE} --hashed --noevict --shards {site.state.shards}")
+
+
+def fill(site: Site, _figures: Figures) -> None:
+    site.command(f"follow create lamps --devices --label site,model --install -n {NAMESPACE}")
+
+
+def start_groups(site: Site, figures: Figures) -> None:
+    """Starts one group after the other, as a script would, without waiting for their members."""
+    with site.client() as client, site.database() as connection:
+        started = {rollout.name for rollout in client.rollouts.list()}
+        with timed(figures, "started_s"):
+            for name, defaults in connection.execute("SELECT site, defaults FROM groups").fetchall():
+                if name not in started:
+                    client.rollouts.start(name, defaults, labels={"site": name}, standing=True, canary="100%")
+        poll(site, lambda: groups_stand(site, client))
+
+
+def groups_stand(site: Site, client: holdfast.BlockingClient) -> bool:
+    groups = [each for each in client.rollouts.list() if each.name.startswith("site-")]
+    assert len(groups) == site.state.groups, f"there are {len(groups)} groups"
+    for group in groups:
+        assert group.state in {"running", "standing"}, f"{group.name} is {group.state}: {group.reason}"
+    return all(group.state == "standing" for group in groups)
+
+
+def report(site: Site, _figures: Figures) -> None:
+    state = site.state
+    while state.reported < state.devices:
+        end = min(state.reported + REPORT_DEVICES, state.devices)
+        subprocess.run(site.goload("report", first=state.reported, keys=end, deadline=600), check=True)
+        state.reported = end
+        site.save()
+
+
+def keep_steady(_site: Site, _figures: Figures) -> None:
+    wait(QUIET_S)
+
+
+def kill_node(site: Site, figures: Figures) -> None:
+    node = site.nodes[0]
+    node.kill()
+    wait(DOWN_S)
+    with timed(figures, "ready_s"):
+        node.start()
+        site.await_nodes()
+    with timed(figures, "checked_s"):
+        check_replicas(site)
+
+
+def check_replicas(site: Site) -> None:
+    """Has the cluster compare its replicas. The planner may still be moving leaders, which is no fault."""
+    groups = [row for row in site.command("cluster check --wait 1h", may_fail=True) if row["shard"]]
+    for group in groups:
+        digests = [*group["digests"].values()]
+        assert len(digests) == NODES, f"a replica was not compared: {group}"
+        assert len(set(digests)) == 1, f"the replicas differ: {group}"
+
+
+def undo_bad_rollout(site: Site, figures: Figures) -> None:
+    """A tenth of a group gets a bad default. A third of those devices fetch it and hang, until the undo."""
+    with site.client() as client, ThreadPoolExecutor(16) as pool:
+        rollouts, devices = client.rollouts, client.devices
+        earlier = [each for each in rollouts.list() if each.name.startswith("bad-")]
+        for interrupted in (each.name for each in earlier if each.state != "undone"):
+            rollouts.undo(interrupted)
+            rollouts.wait(interrupted)
+        name, rules = f"bad-{len(earlier) + 1}", {"canary": "10%", "soak": 5, "deadline": 20}
+        with timed(figures, "canary_s"):
+            canary = rollouts.start(name, {POISON: 9}, labels={"site": "site-0"}, standing=True, **rules).limit
+            poll(site, lambda: rollouts.get(name).verdicts["unknown"] >= canary)
+        hung = [each.name for each in rollouts.devices(name, "unknown")][::3]
+        figures |= {"canary_devices": canary, "hung_devices": len(hung)}
+        with timed(figures, "aborted_s"):
+            assert any([POISON in change.patch for change in pool.map(devices.sync, hung)]), "nobody has it"
+            assert (state := rollouts.wait(name).state) == "aborted", f"the rollout is {state}"
+
+        def restart(device: str) -> None:
+            site.wait_until(lambda: POISON not in (devices.get_desired(device) or {}))
+            change = devices.sync(device)
+            devices.sync(device, change.point, reported=change.patch)
+
+        with timed(figures, "undone_s"):
+            rollouts.undo(name)
+            [*pool.map(restart, hung)]
+            assert (state := rollouts.wait(name).state) == "undone", f"the rollout is {state}"
+
+
+def compared(site: Site, query: str) -> Figures:
+    """Has goload read the document of each row of the query, and compare the two."""
+    copy = [postgres_side.program("psql"), "--no-psqlrc", "-c", f"COPY ({query}) TO STDOUT", site.postgres.url()]
+    with subprocess.Popen(copy, stdout=subprocess.PIPE) as rows:
+        result = subprocess.check_output(site.goload("compare", deadline=600), stdin=rows.stdout)
+    assert not rows.returncode, "the query has failed"
+    return json.loads(result)
+
+
+def compare(site: Site, figures: Figures) -> None:
+    """Waits until the rows that have changed have arrived, and then compares every document once."""
+    site.command("follow wait lamps --wait 24h")
+    with timed(figures, "settled_s"):
+        end = time.monotonic() + SETTLE_S
+        poll(site, lambda: not compared(site, database.TOUCHED_DOCUMENTS)["wrong"] or time.monotonic() > end)
+    compare_all(site, figures)
+    with site.client() as client:
+        poll(site, lambda: groups_stand(site, client))
+
+
+def compare_all(site: Site, figures: Figures) -> None:
+    figures |= compared(site, database.ALL_DOCUMENTS)
+    assert not figures["wrong"], "documents are wrong"
+    assert figures["with_report"] >= site.state.reported, "reports are missing"
+    keys = site.command(f"namespace show {NAMESPACE}")["keys"]
+    assert keys == figures["compared"], f"the namespace has {keys} keys"
+
+
+def back_up(site: Site, figures: Figures) -> None:
+    site.command("backup create backups --keep 1")
+    figures["backup_mb"] = disk_bytes(site.folder / "backups") // 10**6
+
+
+def restore(site: Site, _figures: Figures) -> None:
+    """Deletes the old cluster first, because two would not fit a small machine."""
+    assert (site.folder / "backups").exists(), "there is no backup"
+    site.replace_cluster("--restore")
+    poll(site, lambda: site.command("backup restore backups --dry-run", may_fail=True) is not None)
+    site.command("backup restore backups")
+    site.await_nodes()
+    site.state.has_cluster = True
+    site.save()
+    site.start_worker()
+
+
+def take_over(site: Site, _figures: Figures) -> None:
+    site.command("follow compare lamps --take-over")
+
+
+class Part(NamedTuple):
+    """A part, and which of the steady load runs beside it."""
+
+    what: str
+    run: Callable[[Site, Figures], None]
+    load: tuple[str, ...] = ("reads", "syncs", "changes")
+
+
+_SAME_TABLE = ("reads", "syncs")
+PARTS = {
+    "table": Part("create the table in PostgreSQL, and an empty namespace", create_table, ()),
+    "fill": Part("follow it, until every device has its document", fill, ("reads", "changes")),
+    "groups": Part("give each group its defaults by a standing rollout", start_groups),
+    "report": Part("every device reports its settings", report),
+    "steady": Part(f"only the steady load, for {QUIET_S} s", keep_steady),
+    "kill": Part(f"kill a node, start it after {DOWN_S} s, and compare the replicas", kill_node),
+    "bad": Part("a bad standing rollout aborts, and is undone", undo_bad_rollout),
+    "compare": Part("compare every document with the table and the defaults", compare, _SAME_TABLE),
+    "backup": Part("take a backup, at the default pace", back_up, _SAME_TABLE),
+    "restore": Part("delete the cluster, and restore the backup on equal nodes", restore, ()),
+    "restored": Part("compare every document, before the job could repair one", compare_all, _SAME_TABLE),
+    "take-over": Part("let the restored job follow the table again", take_over),
+    "final": Part("compare every document once more", compare, _SAME_TABLE),
+}
+"""The parts, in the order in which they run."""
