@@ -55,3 +55,69 @@ async def test_a_group_does_not_wait_for_devices_that_have_left_before_their_tur
         await world.update(name, labels={"site": "bergen"})
 
     assert (await world.work("it", 60)).state == "standing"
+
+
+async def stand_groups(world, count):
+    """Returns the tasks of standing rollouts, each with one member and a default of its own."""
+    for number in range(count):
+        await world.update(f"d{number}", labels={"site": f"s{number}"})
+        selection = {"labels": {"site": f"s{number}"}}
+        await world.start(
+            f"g{number}", {"tone": number}, standing=True, selection=selection, canary_percent=100
+        )
+    working = [asyncio.create_task(world.work(f"g{number}", 1000)) for number in range(count)]
+    await asyncio.sleep(5)
+    return working
+
+
+def slow_counts(world, seconds):
+    """Makes each count of a whole group take this time. Returns the list of their starts and rollouts."""
+    serve, counts = world._serve, []
+
+    async def slowly(method, request):
+        if method == "Survey" and not request.devices:
+            counts.append((asyncio.get_running_loop().time(), request.name))
+            await asyncio.sleep(seconds[0])
+        return await serve(method, request)
+
+    world._serve = slowly
+    return counts
+
+
+@in_world
+async def test_many_groups_count_one_after_the_other_and_serve_new_members_meanwhile(world):
+    counts = slow_counts(world, seconds := [0])
+    working = await stand_groups(world, 6)
+    seconds[0] = 2
+    counts.clear()
+
+    for number in range(6):
+        await world.sync(f"d{number}", {"tone": number})
+    await world.update("new", labels={"site": "s5"})
+    await asyncio.sleep(1)
+    assert world.desired()["new"] == {"tone": 5}
+    await asyncio.sleep(60)
+
+    assert {name for _, name in counts} == {f"g{number}" for number in range(6)}
+    assert min(later - earlier for (earlier, _), (later, _) in itertools.pairwise(counts)) >= 10
+    for task in working:
+        task.cancel()
+
+
+@in_world
+async def test_a_group_with_more_new_members_than_it_is_told_of_does_not_wait_for_its_turn(
+    world, monkeypatch
+):
+    monkeypatch.setattr("holdfast_worker.rollout.news.MOVERS_MAX", 0)
+    slow_counts(world, seconds := [0])
+    working = await stand_groups(world, 6)
+    seconds[0] = 2
+
+    for number in range(6):
+        await world.sync(f"d{number}", {"tone": number})
+    await world.update("new", labels={"site": "s5"})
+    await asyncio.sleep(5)
+
+    assert world.desired()["new"] == {"tone": 5}
+    for task in working:
+        task.cancel()

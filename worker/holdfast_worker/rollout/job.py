@@ -32,7 +32,7 @@ from holdfast.v1.rollouts_pb2 import (
 
 from holdfast_worker.rollout.cluster import Cluster, ConnectedCluster
 from holdfast_worker.rollout.news import News
-from holdfast_worker.rollout.pace import IDLE_REST_FACTOR, REST_FACTOR, WRITING_REST_FACTOR, Pace
+from holdfast_worker.rollout.pace import CHECK_S, IDLE_REST_FACTOR, REST_FACTOR, WRITING_REST_FACTOR, Pace
 from holdfast_worker.rollout.search import Search, Totals, devices_in
 from holdfast_worker.rollout.stages import Settings, State, Tally, decide, next_due_ms
 from holdfast_worker.run import Run, StoppedError
@@ -143,9 +143,12 @@ class Rollout:
         self._news, state, due_at = news, self._state, 0.0
         while not state.reason:
             count_at = max(self._pace.count_at, due_at if news.is_live and not news.must_count else 0)
-            if self._clock() >= count_at:  # it goes first, however fast devices join
-                news.must_count = False
+            if self._clock() >= count_at:
+                count_at = news.turn_at()
+            if (began := self._clock()) >= count_at:  # it goes first, however fast devices join
+                news.must_count = news.has_lost_movers = False
                 tally = await self._count(IDLE_REST_FACTOR, _FOLLOW_GROUP)
+                news.end_turn(self._clock() - began)
                 decide(state, self._plan, self._settings, tally)
                 await self._save()
                 due_ms = next_due_ms(state, self._plan, tally)
@@ -155,7 +158,7 @@ class Rollout:
                 await self._serve_movers(news)
                 await self._save()
             else:
-                await news.wait(count_at - self._clock())
+                await news.wait(min(count_at - self._clock(), CHECK_S))
         self._news = None
 
     async def _serve_movers(self, news: News) -> None:
@@ -243,6 +246,8 @@ class Rollout:
             totals.add(pages, busy_s)
             self._state.step = max(self._state.step, *(page.step for page in pages))  # after a restore
             if listed := devices_in(pages):
+                if self._news:  # at a low rate, the steps could keep the other groups waiting for hours
+                    self._news.end_turn(totals.busy_s)
                 totals.replace(listed, await self._act(actions, listed))
             self._report()
             if self._news and self._news.movers:

@@ -26,6 +26,8 @@ from holdfast.types import Event
 from holdfast.v1.device_record_pb2 import DeviceRecord
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 
+from holdfast_worker.rollout.turns import Turns
+
 if TYPE_CHECKING:
     from holdfast.client import Client
     from holdfast.watch import Watch
@@ -49,22 +51,32 @@ class News:
         is_live: Whether every write from now on is noticed.
         must_count: Whether an outcome may have changed since the owner has reset it.
         movers: The devices that may have joined or left the group, which the owner removes.
+        has_lost_movers: Whether there were too many of those since the owner has reset it.
+        turns: The queue for counts that it shares with the other rollouts of its feed.
     """
 
     def __init__(self, plan: RolloutPlan, job_id: str) -> None:
         self.is_live, self.must_count, self.movers = False, True, dict[str, None]()
         self.mark, self._changed = mark_id(job_id), asyncio.Event()
+        self.has_lost_movers, self.turns = False, Turns()
         self._prefix, self._labels = plan.selection.prefix, dict(plan.selection.labels).items()
         self._readers = [
             reader_of(("reported", *path)) for path in patches.fields(patches.loads(plan.desired))
         ]
 
     async def wait(self, seconds: float) -> None:
-        """Returns after this time, or earlier if there are movers or `must_count` is set."""
+        """Returns after this time, or earlier if there are movers, a reason to count, or a turn."""
         self._changed.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._changed.wait()
+
+    def turn_at(self) -> float:
+        """Asks for a turn to count, and returns its time. A group with unserved movers need not wait."""
+        return 0.0 if self.has_lost_movers else self.turns.join(self._changed)
+
+    def end_turn(self, busy_s: float = 0) -> None:
+        self.turns.leave(self._changed, busy_s)
 
     def tell(self) -> None:
         if not self.must_count:
@@ -74,9 +86,9 @@ class News:
     def add_mover(self, device: str) -> None:
         if len(self.movers) < MOVERS_MAX:
             self.movers[device] = None
-            self._changed.set()
         else:
-            self.tell()
+            self.has_lost_movers = self.must_count = True
+        self._changed.set()
 
     def selects(self, device: str, labels: patches.Json | None) -> bool:
         return labels is not None and self._labels <= labels.items() and device.startswith(self._prefix)
@@ -113,7 +125,7 @@ class Feed:
     def __init__(self) -> None:
         self._news: dict[News, None] = {}
         self._by_mark: dict[int, News] = {}
-        self._turn, self._is_live = asyncio.Lock(), False
+        self._watcher, self._is_live, self._turns = asyncio.Lock(), False, Turns()
 
     @asynccontextmanager
     async def following(self, news: News, client: Client) -> AsyncIterator[None]:
@@ -128,8 +140,10 @@ class Feed:
 
     def add(self, news: News) -> None:
         self._news[news], self._by_mark[news.mark], news.is_live = None, news, self._is_live
+        news.turns = self._turns
 
     def remove(self, news: News) -> None:
+        news.end_turn()
         del self._news[news]
         self._by_mark = {each.mark: each for each in self._news}
 
@@ -140,7 +154,7 @@ class Feed:
         self._tell_all()
 
     async def _keep_watching(self, client: Client) -> None:
-        async with self._turn:
+        async with self._watcher:
             while True:
                 try:
                     async with client.watch(with_previous=True) as watch:

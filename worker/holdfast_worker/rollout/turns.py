@@ -1,0 +1,36 @@
+"""Lets the standing rollouts of a namespace count their groups one after the other.
+
+Each count reads a whole group, and devices that report give every group a reason for one. If each rollout
+only rested after its own counts, a hundred of them would keep the nodes busy all the time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from typing import Final
+
+REST_FACTOR: Final = 4
+"""The pause after a turn, as a multiple of its duration."""
+
+
+class Turns:
+    """A queue of rollouts. Each is known by the event that wakes it when it has moved to the front."""
+
+    def __init__(self) -> None:
+        self._queue: dict[asyncio.Event, None] = {}
+        self._free_at = 0.0
+
+    def join(self, waiter: asyncio.Event) -> float:
+        """Queues a rollout, unless it is queued. Returns the loop's time of its turn, if that is known."""
+        self._queue.setdefault(waiter)
+        return self._free_at if waiter is next(iter(self._queue)) else math.inf
+
+    def leave(self, waiter: asyncio.Event, busy_s: float = 0) -> None:
+        """Removes a rollout, if it is queued. If it has had its turn, that took `busy_s`."""
+        if waiter not in self._queue:
+            return
+        del self._queue[waiter]
+        self._free_at = max(self._free_at, asyncio.get_running_loop().time() + REST_FACTOR * busy_s)
+        if self._queue:
+            next(iter(self._queue)).set()
