@@ -181,12 +181,12 @@ example.regions = $(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(AR
 
 bench: setup #: run benchmarks; the default is SUITE=speed
 	$(call variant,SUITE,speed)
-#- SUITE=speed: benchmark against PostgreSQL, etcd and Redis, then run all other benchmarks (needs Go); or compare with BEFORE=a version or commit (ROWS=standard,secured,...; ARGS=--help)
+#- SUITE=speed: benchmark against PostgreSQL, etcd and Redis (needs Go); or compare with BEFORE=a version or commit (ROWS=standard,secured,...; ARGS=--help)
 bench.speed = $(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
-#- SUITE=fleet: import, search, back up and change a whole fleet of devices, beside PostgreSQL (ARGS="--devices 100000 import export"; ARGS=--help)
+#- SUITE=fleet: import, search, export and back up a whole fleet of devices, beside PostgreSQL (ARGS="--devices 100000 import export"; ARGS=--help)
 bench.fleet = $(PY) -m bench.whole_fleet $(ARGS)
-#- SUITE=scale: measure scaling curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
-bench.scale = $(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
+#- SUITE=job: follow a table, serve groups, lose a node, undo a rollout and restore, in parts that resume (ARGS="FOLDER --devices 100000"; ARGS=--help)
+bench.job = $(PY) -m bench.whole_job $(ARGS)
 #- SUITE=outages: compare Holdfast and Redis under Django, FastAPI and Flask during cache outages, about 11 min (ARGS=--help)
 bench.outages = $(PY) -m bench.outages $(ARGS)
 

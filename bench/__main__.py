@@ -1,6 +1,6 @@
 """`make bench`: compares Holdfast with its peers on this machine, row by row.
 
-    python -m bench                           all rows, those of devices first; writes .cache/bench
+    python -m bench                           all rows, those of devices first
     python -m bench --rows standard,put-256   some rows. `standard`: all rows that start with it
     python -m bench --smoke                   all rows for a moment each: tests the program, not the speed
     python -m bench --before 0.5.0            compares with a version or commit instead of the peers
@@ -24,48 +24,26 @@ import time
 import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from holdfast_chaos.cluster import releases
 
-from bench import (
-    blocking_row,
-    device_rows,
-    earlier,
-    evidence,
-    growth_rows,
-    idle_row,
-    machine,
-    million_rows,
-    near_rows,
-    rate_rows,
-    standard_rows,
-)
+from bench import device_rows, earlier, machine, rate_rows, standard_rows
 from bench.bench import Bench, exit_on_sigterm
 from bench.driving import ROOT
 from bench.go_driver import PeerAbsentError
+from bench.latest import Latest
 from bench.processes import StealMeter
 from bench.result import RowResult
 
-Measuring = Callable[[Bench], RowResult]
-
-SINGLE: dict[str, Measuring] = {
-    blocking_row.ROW: blocking_row.beside_async,
-    **{row: partial(idle_row.idle, row=row) for row in idle_row.SHARDS},
-}
-SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
+MEASURING: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
     **dict.fromkeys(device_rows.ROWS, device_rows.beside_postgres),
     **dict.fromkeys(standard_rows.ROWS, standard_rows.beside_peers),
-    **dict.fromkeys(near_rows.ROWS, near_rows.beside_peers),
-    **dict.fromkeys(growth_rows.SHARDED, growth_rows.more_shards),
-    **dict.fromkeys(growth_rows.NODES, growth_rows.more_nodes),
     **dict.fromkeys(rate_rows.PAIRINGS, rate_rows.against_etcd),
-    **dict.fromkeys(million_rows.ROWS, million_rows.million),
 }
 """The function that measures each row. Rows with the same function share their clusters."""
-ROWS = (*SHARED, *SINGLE)
+ROWS = tuple(MEASURING)
 """All rows, in the order in which they are measured."""
 
 
@@ -77,7 +55,7 @@ def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
         if row not in rows or row in done:
             continue
         began, stolen = time.monotonic(), StealMeter()
-        together = [each for each in ROWS if each in rows and SHARED.get(each, each) == SHARED.get(row, row)]
+        together = [each for each in ROWS if each in rows and MEASURING[each] is MEASURING[row]]
         print(f"--- {', '.join(together)}", flush=True)
         new_results = attempted(bench, together)
         bench.keep([result for result in new_results if result.measures])  # a failure keeps earlier rounds
@@ -92,9 +70,7 @@ def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
 def attempted(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     """Measures rows that share a cluster. If one fails, its error is reported and the other rows continue."""
     try:
-        if rows[0] in SHARED:
-            return SHARED[rows[0]](bench, rows)
-        return [SINGLE[row](bench) for row in rows]
+        return MEASURING[rows[0]](bench, rows)
     except Exception as error:  # noqa: BLE001 - any error: the other rows must not be lost
         traceback.print_exc()
         return [RowResult(row, [], skipped=f"it failed: {error}") for row in rows]
@@ -117,9 +93,7 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=Bench.turn_seconds, help="duration of a turn")
     parser.add_argument("--warmup", type=float, default=Bench.warmup, help="seconds before the first turn")
     parser.add_argument("--generators", type=int, default=1, help="processes that generate our load")
-    parser.add_argument("--scale", type=float, default=1.0, help="multiplies keys and times of big rows")
     parser.add_argument("--smoke", action="store_true", help="very short; the figures mean nothing")
-    parser.add_argument("--evidence", action="store_true", help="write .cache/bench/bench.* in any case")
     parser.add_argument("--folder", type=Path, default=ROOT / ".cache", help="holds the data of both sides")
     options = parser.parse_args(arguments)
     if min(options.rounds, options.turns, options.seconds) <= 0:
@@ -136,10 +110,6 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
         parser.error(f"unknown row: {', '.join(sorted(unknown))}; available are {', '.join(available)}")
     if options.before and not releases.exists(options.before):
         parser.error(releases.why_missing(options.before))
-    if options.before and options.evidence:
-        parser.error("--before only prints its table, so it excludes --evidence")
-    if options.smoke and options.evidence:
-        parser.error("--smoke gives no valid figures, so it excludes --evidence")
     return options
 
 
@@ -151,17 +121,10 @@ def bench_of(options: argparse.Namespace, folder: Path) -> Bench:
         turn_seconds=options.seconds,
         warmup=options.warmup,
         generators=options.generators,
-        scale=options.scale,
     )
     if options.smoke:
         return replace(bench, rounds=1, turn_seconds=0.3, warmup=0.3, scale=0.02)
     return bench
-
-
-def is_complete(options: argparse.Namespace, results: Sequence[RowResult]) -> bool:
-    """Returns whether every row was measured at full scale, so that the results may be published."""
-    shown = {result.row for result in results if not result.skipped}
-    return not options.smoke and options.scale >= 1 and set(ROWS) <= shown
 
 
 def main() -> None:
@@ -180,7 +143,7 @@ def main() -> None:
     try:
         bench = bench_of(options, folder)
         if not options.smoke:
-            bench = replace(bench, keep=evidence.Latest(metadata).keep)
+            bench = replace(bench, keep=Latest(metadata).keep)
         if options.before:
             stolen = StealMeter()
             table = earlier.table(earlier.measured(bench, options.before, options.rows))
@@ -192,17 +155,7 @@ def main() -> None:
         sys.exit(f"{error}. The rows of the standard load need it: choose others with --rows")
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-    metadata["how"] = {
-        "rounds": bench.rounds,
-        "turns": bench.turns,
-        "seconds": bench.turn_seconds,
-        "warmup": bench.warmup,
-        "generators": bench.generators,
-        "load_after": machine.machine(options.folder)["load_before"],
-    }
     print("\n".join(result.summary() for result in results))
-    if options.evidence or is_complete(options, results):
-        print("written: " + ", ".join(evidence.written(metadata, results)))
     if not_shown := [result.row for result in results if result.skipped]:
         sys.exit(f"not shown: {', '.join(not_shown)}")
 

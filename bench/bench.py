@@ -31,8 +31,7 @@ class Bench:
 
     Attributes:
         rounds, turns, turn_seconds: The schedule of rows that take turns, as turns.py describes.
-        seconds: The duration of a measurement that takes no turns.
-        scale: A factor for the keys and durations of large rows. Below 1, the results mean nothing.
+        scale: A factor for the number of devices. Below 1, the results mean nothing.
         keep: A callback that receives the results of rows, including partial ones after each round.
     """
 
@@ -40,14 +39,10 @@ class Bench:
     rounds: int = 5
     turns: int = 2
     turn_seconds: float = 1.0
-    seconds: float = 4.0
     warmup: float = 1.0
     generators: int = 1
     scale: float = 1.0
     keep: Callable[[Sequence[RowResult]], None] = lambda _: None
-
-    def say(self, text: str) -> None:
-        print(f"    {text}", flush=True)
 
     @contextmanager
     def _home(self) -> Iterator[Path]:
@@ -59,26 +54,10 @@ class Bench:
             os.sync()
 
     @contextmanager
-    def ours(
-        self,
-        *,
-        nodes: int = 3,
-        splits: tuple[str, ...] = (),
-        budget_bytes: int = 0,
-        module: str = "holdfast_node",
-        environment: dict[str, str] | None = None,
-    ) -> Iterator[Holdfast]:
+    def ours(self, *, nodes: int = 3, environment: dict[str, str] | None = None) -> Iterator[Holdfast]:
         with (
             self._home() as home,
-            holdfast_side.running(
-                home,
-                self.generators,
-                nodes=nodes,
-                splits=splits,
-                budget_bytes=budget_bytes,
-                module=module,
-                environment=environment,
-            ) as side,
+            holdfast_side.running(home, self.generators, nodes=nodes, environment=environment) as side,
         ):
             yield side
 

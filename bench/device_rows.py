@@ -1,16 +1,18 @@
 """Device documents in their default stored form, beside the same documents as plain jsonb in PostgreSQL.
 
-A document has 13 settings, two of them nested, and a report. Both systems sync each write on two of three
-servers. PostgreSQL does less: it keeps no stamps for fields, recognizes no retry, and asks no quorum to read.
+A document has 19 settings, a report of them and two labels, as in bench/whole_job. Both systems sync each
+write on two of three servers. PostgreSQL does less: it keeps no stamps for fields, recognizes no retry, and
+asks no quorum to read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from bench import go_driver, near_rows, postgres_side, turns
+from bench import go_driver, postgres_side, turns
 from bench.bench import Bench
 from bench.go_driver import GoLoad
 from bench.holdfast_side import Setup
@@ -25,32 +27,44 @@ OURS, PEER = "Holdfast", postgres_side.NAME
 
 
 class DeviceRow(NamedTuple):
-    """A load of 256 callers, with goload's client for each system."""
+    """A load, with goload's client for each system."""
 
     what: str
     put_share: float
     client: str = "devices"
     peer_client: str = "postgres"
     devices: int = DEVICES
+    callers: int = MANY
+    scenes: int = 0
+
+    def __str__(self) -> str:
+        return f"one caller, {self.what}" if self.callers == 1 else f"{self.callers} callers, {self.what}"
 
     def load(self, scale: float = 1.0) -> GoLoad:
-        return GoLoad(
-            self.client, MANY, put_share=self.put_share, keys=max(MANY, round(scale * self.devices))
-        )
+        keys = max(MANY, round(scale * self.devices))
+        return GoLoad(self.client, self.callers, put_share=self.put_share, keys=keys, scenes=self.scenes)
 
 
 IN_TURNS = {
+    "devices-c1g": DeviceRow("read the settings", 0, callers=1),
     "devices-c256g": DeviceRow("read the settings", 0),
-    "devices-c256": DeviceRow("95 % reads, and changes of one setting", PUT_SHARE),
+    "devices-c256": DeviceRow("95 % reads, 5 % changes", PUT_SHARE),
+    "devices-c1p": DeviceRow("change one setting", 1, callers=1),
     "devices-c256p": DeviceRow("change one setting", 1),
     "devices-sync": DeviceRow("a sync that reports one setting", 1, "devices-sync", "postgres-sync"),
 }
+LARGE = {
+    "devices-large-c256g": DeviceRow("read large settings", 0, devices=5000, scenes=20),
+    "devices-large-c256p": DeviceRow("change one of large settings", 1, devices=5000, scenes=20),
+}
+"""The rows whose documents have 100 more settings, and which therefore need servers of their own."""
 NEAR = "devices-near"
-"""The row that takes no turns, for the reason that near_rows.py gives."""
+"""The row that takes no turns, because they would freeze a near cache until its proof is too old."""
 ROWS = {
     **IN_TURNS,
+    **LARGE,
     NEAR: DeviceRow(
-        "95 % reads from a near cache, which are not linearizable, and reports by another client",
+        "95 % near-cache reads, up to 1 s old",
         PUT_SHARE,
         "devices-near",
         "postgres-sync",
@@ -74,14 +88,24 @@ def beside_postgres(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
         return [result(row, runs) for row, runs in runs_by_row.items()]
 
     runs_by_row: dict[str, Runs] = {}
-    if chosen := {row: entries(row, bench.scale) for row in rows if row in IN_TURNS}:
-        runs_by_row = turns.compared(bench.schedule, starts, chosen, lambda runs: bench.keep(results(runs)))
+    for sharing in (IN_TURNS, LARGE):
+        if chosen := {row: entries(row, bench.scale) for row in sharing if row in rows}:
+            runs_by_row |= turns.compared(
+                bench.schedule, starts, chosen, lambda runs: bench.keep(results(runs))
+            )
     if NEAR in rows:
-        clients = {side: entry.load.client for side, entry in entries(NEAR, bench.scale).items()}
-        sides = [(start, [clients[side]]) for side, start in starts.items()]
-        runs = near_rows.without_turns(bench, sides, ROWS[NEAR].load(bench.scale))
-        runs_by_row[NEAR] = {side: runs[client] for side, client in clients.items()}
+        runs_by_row[NEAR] = without_turns(bench, starts, entries(NEAR, bench.scale))
     return results(runs_by_row)
+
+
+def without_turns(bench: Bench, starts: Mapping[str, turns.Start], row: turns.Row) -> Runs:
+    """Starts each side afresh in each round, and measures it alone."""
+    runs, seconds = defaultdict(list), 2 * bench.turns * bench.turn_seconds
+    for number in range(bench.rounds):
+        for name in turns.in_order([*starts], number):
+            with starts[name]() as side, side.driven(row[name].load, seconds, fill=True) as driver:
+                runs[name].append(turns.reported(name, driver.measure(seconds)))
+    return runs
 
 
 def result(name: str, runs: Runs) -> RowResult:
@@ -90,7 +114,9 @@ def result(name: str, runs: Runs) -> RowResult:
     every_run = [run for of_side in runs.values() for run in of_side]
     if any(run.errors for run in every_run):
         return RowResult(name, [], notes=problems, skipped="calls have failed")
-    figures = FIGURES | (FIGURES_OF_PUTS if all(run.put_samples for run in every_run) else {})
+    main = "rate" if ROWS[name].callers > 1 else "p50"
+    figures = {main: FIGURES[main], **FIGURES}
+    figures |= FIGURES_OF_PUTS if all(run.put_samples for run in every_run) else {}
     del figures["servers' memory"]  # PostgreSQL's processes share theirs, so no sum would be right
     return RowResult(
         name,
@@ -100,5 +126,5 @@ def result(name: str, runs: Runs) -> RowResult:
         ],
         cpu=cpu_medians([run.cpu_us for run in runs[OURS]]),
         latency=latencies(runs),
-        notes=[f"{MANY} callers: {ROWS[name].what}; {SETUP}", *problems],
+        notes=[f"{ROWS[name]}; {SETUP}", *problems],
     )

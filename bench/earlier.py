@@ -12,13 +12,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 from holdfast_chaos.cluster import releases
 
-from bench import device_rows, go_driver, growth_rows, spread, standard_rows, turns
+from bench import device_rows, go_driver, spread, standard_rows, turns
 from bench.bench import Bench
-from bench.cuts import cuts
 from bench.driving import Run
 from bench.go_driver import GoLoad
 from bench.holdfast_side import Holdfast, Setup
@@ -29,35 +27,31 @@ from bench.turns import Entry, Runs
 SIDES = ("now", "before")
 
 
-class SdkSetup(NamedTuple):
-    """A cluster for the SDK's rows, whose keys are spread evenly over its shards."""
-
-    shards: int
-
-
-def _loads() -> dict[Setup | SdkSetup, dict[str, Load | GoLoad]]:
-    loads: dict[Setup | SdkSetup, dict[str, Load | GoLoad]] = {
+def _loads() -> dict[Setup | None, dict[str, Load | GoLoad]]:
+    loads: dict[Setup | None, dict[str, Load | GoLoad]] = {
         device_rows.SETUP: {name: row.load() for name, row in device_rows.IN_TURNS.items()}
     }
     for name in standard_rows.in_order_of_loads([*standard_rows.ROWS]):
         row = standard_rows.ROWS[name]
         loads.setdefault(row.variant.setup, {})[name] = row.go_load
-    loads[SdkSetup(1)] = {name: pairing.load for name, pairing in PAIRINGS.items()}
-    loads[SdkSetup(growth_rows.SHARDS)] = {**growth_rows.SHARDED}
+    loads[None] = {name: pairing.load for name, pairing in PAIRINGS.items()}
     return loads
 
 
 LOADS = _loads()
-"""For each cluster, the load of each of its rows, in the order in which they are measured."""
+"""For each cluster, the load of each of its rows, in the order in which they are measured.
+
+The SDK's rows use the namespace that a new cluster has, so they need no setup.
+"""
 ROWS = tuple(row for loads in LOADS.values() for row in loads)
 
 
 def started(
-    bench: Bench, setup: Setup | SdkSetup, environment: dict[str, str] | None = None
+    bench: Bench, setup: Setup | None, environment: dict[str, str] | None = None
 ) -> AbstractContextManager[Holdfast]:
-    if isinstance(setup, Setup):
+    if setup is not None:
         return bench.for_standard_load(setup, environment)
-    return bench.ours(splits=cuts(setup.shards, Load("put", "")), environment=environment)
+    return bench.ours(environment=environment)
 
 
 def environment_of(release: str) -> dict[str, str]:

@@ -1,8 +1,7 @@
-"""Measures devices: `python -m bench.fleet return|idle|memory`.
+"""Measures devices: `python -m bench.fleet return|idle`.
 
     return    a fleet returns at once; with --tls, each device makes a handshake of its own
     idle      what an idle gRPC connection costs a node
-    memory    what a document costs a replica
 
 The documents are made by the product's code and written as keys, which is many times faster than Update.
 """
@@ -12,7 +11,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import random
 import tempfile
 import threading
 import time
@@ -26,7 +24,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import holdfast
-from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import SEAL, Home
 from holdfast._shared.documents.patches import dumps
 from holdfast._shared.revised import ending_with
@@ -121,48 +119,6 @@ def filled(client: holdfast.BlockingClient, count: int, value: bytes, home: Home
         else:
             client.put_many(dict.fromkeys(names[first : first + BATCH], value))
     return names
-
-
-def varied(document: Document, rng: random.Random) -> bytes:
-    """Gives a document other values, times and request ids. Equal documents would compress far too well."""
-    record = document.record
-    settings = {name: rng.choice(SETTINGS[name]) for name in sorted(SETTINGS)}
-    record.desired.json = record.reported.json = dumps(settings)
-    labels = LABELS | {"floor": str(rng.randrange(10)), "room": str(rng.randrange(1000))}
-    record.labels.json = dumps(dict(sorted(labels.items())))
-    record.created_ms -= rng.randrange(10_000)
-    for receipt in record.receipts:
-        receipt.id = rng.getrandbits(64)
-    return document.encoded()
-
-
-def memory(fleet: Fleet, options) -> None:
-    """Measures the memory that a document takes on each replica.
-
-    The model is a device that was created and synced, and then changed and reported three times.
-    """
-    side, client = fleet.side, fleet.client
-    client.devices.update("model", TEN, labels=LABELS)
-    point = client.devices.sync("model", None, TEN).point
-    for name in [*SETTINGS][:3]:
-        client.devices.update("model", change := {name: SETTINGS[name][1]})
-        point = client.devices.sync("model", point, change).point
-    stored, count = client.get("model"), options.devices or 1_000_000
-    document = Document("model", stored.value, stored.revision, 0, home_in("model", stored.value))
-    del document.record.receipts[:-2]  # the others are more than a minute old in real life
-    size = sum(len(dumps(document.values(name))) for name in SECTIONS)
-    before = [rss_bytes(node.pid) for node in side.nodes]
-    rng = random.Random(1)
-    for first in range(0, count, BATCH):
-        numbers = range(first, min(count, first + BATCH))
-        client.put_many({f"lamp-{number:07}": varied(document, rng) for number in numbers})
-    side.come_to_rest()
-    assert client.devices.get(f"lamp-{count - 1:07}").labels.keys() == LABELS.keys()
-    grown = [round((rss_bytes(node.pid) - at) / count) for node, at in zip(side.nodes, before, strict=True)]
-    print(
-        f"{fleet.name}: JSON {size} B, stored {len(document.encoded())} B, allowed {1.5 * size + 200:.0f} B"
-    )
-    print(f"growth of each node's RSS, per device: {grown} B")
 
 
 def idle(fleet: Fleet, options) -> None:
@@ -300,10 +256,8 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("part", choices=("return", "idle", "memory"))
-    parser.add_argument(
-        "--devices", type=int, help="default: 100000; with --tls or idle 10000; memory 1000000"
-    )
+    parser.add_argument("part", choices=("return", "idle"))
+    parser.add_argument("--devices", type=int, help="default: 100000; with --tls or idle 10000")
     parser.add_argument("--tls", action="store_true", help="mutual TLS, and a connection for each device")
     parser.add_argument("--main-port", action="store_true", help="without `device_port`")
     parser.add_argument(
@@ -325,8 +279,7 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
 def main() -> None:
     options = options_of()
     exit_on_sigterm()
-    if options.part in ("return", "idle"):
-        go_driver.built()
+    go_driver.built()
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         sides = {"now": {}}
@@ -337,7 +290,7 @@ def main() -> None:
             returning(fleets, options)
         else:
             for fleet in fleets:
-                {"idle": idle, "memory": memory}[options.part](fleet, options)
+                idle(fleet, options)
 
 
 if __name__ == "__main__":

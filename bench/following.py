@@ -1,7 +1,6 @@
-"""Measures following a table of PostgreSQL: `python -m bench.following [latency|bulk|trigger]`.
+"""Measures following a table of PostgreSQL: `python -m bench.following [latency|trigger]`.
 
 latency: the time from a commit to a device's watch, at 200 changes a second.
-bulk: the first fill, and one UPDATE of all rows, beside `warm --devices`.
 trigger: what the trigger costs the database, with pgbench and with one UPDATE of all rows.
 
 Three nodes, one worker and PostgreSQL share the machine, and all logs are synced.
@@ -24,9 +23,9 @@ from pathlib import Path
 import holdfast
 import psycopg
 import uvloop
+from holdfast_chaos.cluster.worker_process import WorkerProcess
 
 from bench import holdfast_side, processes, spread
-from bench.write_behind import connect, worker
 from examples.settings_service import postgres
 
 RATE, WATCHED, LATENCY_ROWS = 200, 200, 10_000
@@ -36,7 +35,6 @@ TABLE = """
         jsonb_build_object('mtu', 1400, 'ssid', md5(n::text)), 'site-' || n % 100
     FROM generate_series(1, {1}) n
 """
-QUERY = 'SELECT id, row_version, brightness, mode, net, site AS "labels/site" FROM {}'
 UPDATE = "UPDATE {} SET brightness = brightness + 1, row_version = row_version + 1"
 
 
@@ -48,24 +46,30 @@ class Setup:
         self.database.execute(TABLE.format(name, rows))
         self.database.execute(f"VACUUM ANALYZE {name}")
 
-    def seconds(self, *words):
-        """Runs a command of the command line, and returns how long it took."""
-        began = time.monotonic()
+    def run(self, *words):
         command = [sys.executable, "-m", "holdfast.cli", *words, "--endpoints", self.endpoints]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-        return time.monotonic() - began
 
     def create_namespace(self):
-        self.seconds("namespace", "create", "fleet", "--hashed", "--noevict", "--shards", "auto")
+        self.run("namespace", "create", "fleet", "--hashed", "--noevict", "--shards", "auto")
 
     def follow(self):
-        return self.seconds(
-            "follow", "create", "lamps", "-n", "fleet", "--devices", "--label", "site", "--install"
-        )
+        self.run("follow", "create", "lamps", "-n", "fleet", "--devices", "--label", "site", "--install")
 
-    def warm(self):
-        source = ("--database", self.url, "--query", QUERY.format("lamps"))
-        return self.seconds("warm", "--devices", "-n", "fleet", *source, "--rate", "10000000")
+
+def connect(url, kind=psycopg.Connection):
+    return kind.connect(url.replace("+psycopg", ""), autocommit=True)
+
+
+@contextmanager
+def worker(home, endpoints, destinations):
+    process = WorkerProcess(1, home, destinations, {"HOLDFAST_ENDPOINTS": endpoints})
+    process.start()
+    try:
+        asyncio.run(process.ready())
+        yield
+    finally:
+        process.kill()
 
 
 @contextmanager
@@ -117,7 +121,7 @@ async def latencies(setup, seconds):
     return took, len(sent), rate
 
 
-def measure_latency(_options):
+def measure_latency():
     with set_up(LATENCY_ROWS) as setup:
         setup.follow()
         took, missed, rate = uvloop.run(latencies(setup, 30))
@@ -126,34 +130,13 @@ def measure_latency(_options):
     print(f"from commit to watch: median {cuts[49]:.0f} ms, 99th percentile {cuts[98]:.0f} ms")
 
 
-def measure_bulk(options):
-    """`warm` and the job each have a new cluster. The time of the UPDATE itself does not count."""
-    rows, warm_rows = options.rows, options.warm_rows or options.rows
-    with set_up(warm_rows) as setup:
-        warm_rate = warm_rows / setup.warm()
-    print(f"warm of {warm_rows} rows: {warm_rate:.0f} rows/s", flush=True)
-
-    def report(what, seconds):
-        print(f"{what}: {rows / seconds:.0f} rows/s, {rows / seconds / warm_rate:.2f} of warm's", flush=True)
-
-    with set_up(rows) as setup:
-        report("first fill", setup.follow())
-        setup.database.execute(UPDATE.format("lamps"))
-        report("UPDATE of all rows", setup.seconds("follow", "wait", "lamps", "--wait", "1h"))
-        with holdfast.connect_blocking(setup.endpoints, namespace="fleet", timeout_s=60) as client:
-            assert client.devices.count().total == rows
-            for number in random.sample(range(1, rows + 1), min(rows, 1000)):
-                assert client.devices.get_desired(f"lamp-{number}")["brightness"] == number % 100 + 1
-    print("every device has a document, and a sample of them has the update")
-
-
-def measure_trigger(_options, rows=100_000):
+def measure_trigger(rows=100_000):
     """The job is paused, so that only the trigger is measured."""
     pgbench = Path(postgres._INITDB).with_name("pgbench")
     with set_up(rows) as setup, tempfile.NamedTemporaryFile("w") as script:
         setup.create_table("plain", rows)
         setup.follow()
-        setup.seconds("job", "pause", "lamps")
+        setup.run("job", "pause", "lamps")
         figures = {table: ([], [], []) for table in ("plain", "lamps")}
         for number in range(5):
             for table in sorted(figures, reverse=bool(number % 2)):
@@ -177,18 +160,16 @@ def measure_trigger(_options, rows=100_000):
 
 
 def main():
-    parts = {"latency": measure_latency, "bulk": measure_bulk, "trigger": measure_trigger}
+    parts = {"latency": measure_latency, "trigger": measure_trigger}
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("what", nargs="?", choices=parts, help="default: all")
-    parser.add_argument("--rows", type=int, default=1_000_000, help="of bulk; default: %(default)s")
-    parser.add_argument("--warm-rows", type=int, help="fewer rows for warm, to save time; default: --rows")
     options, steal = parser.parse_args(), processes.StealMeter()
     if not postgres.IS_INSTALLED:
         parser.error("PostgreSQL is not installed: apt-get install postgresql")
     for name in [options.what] if options.what else parts:
-        parts[name](options)
+        parts[name]()
     print(steal)
 
 

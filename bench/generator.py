@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import itertools
 import json
 import sys
 import time
@@ -37,9 +36,6 @@ async def wait_for_start() -> str:
 
 def prepared(client: holdfast.Client, load: Load) -> Callable[[float], Awaitable[Tally]]:
     """Returns a function that sends the load for some seconds. Creates the keys now, not while measuring."""
-    if load.rate:
-        numbered = traffic.by_number(client, load)
-        return lambda seconds: tallied(numbered, itertools.count(), seconds, rate=load.rate)
     placed = traffic.by_place(client, load)
     places = traffic.places(load)
     return lambda seconds: tallied(placed, places, seconds, callers=load.callers)

@@ -35,8 +35,7 @@ class GoLoad(NamedTuple):
         rate: The calls per second, which arrive at random times.
         put_share: The share of the calls that are puts. The others are gets.
         batch, serializable: Options that apply only to etcd.
-        skew: The exponent of Zipf's law for the keys.
-        clients: The number of clients that share the calls.
+        scenes: The number of scenes, of five settings each, that enlarge a device's document.
     """
 
     client: str
@@ -46,8 +45,7 @@ class GoLoad(NamedTuple):
     keys: int = KEYS
     batch: int = 1
     serializable: bool = False
-    skew: float = 0.0
-    clients: int = 1
+    scenes: int = 0
 
 
 @functools.cache

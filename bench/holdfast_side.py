@@ -1,22 +1,20 @@
 """Runs Holdfast's side of a benchmark: three node processes with fsync on and default settings.
 
-Some rows change the configuration (a budget for their keys, or splits of the key space). They do so in their
-own code and mention it in their notes. Policies that split and merge shards are paused, because a row
-measures a given number of shards, and a peer's group does not divide during its run either. With all nodes on
-the same cores, more shards would not add capacity. The device rows leave `split-by-size` on, but stay far
-below the size at which it splits.
+Policies that split and merge shards are paused, because a row measures a given number of shards, and a peer's
+group does not divide during its run either. With all nodes on the same cores, more shards would not add
+capacity. The device rows leave `split-by-size` on, but stay far below the size at which it splits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 from bench import exposition, go_driver
-from bench.driving import Driver, Run, driven_by_ours
+from bench.driving import Driver, driven_by_ours
 from bench.go_driver import GoLoad
 from bench.load import Load
 from bench.quiet import wait
@@ -102,11 +100,6 @@ class Holdfast:
         load = replace(load, endpoints=self.endpoints, warmup=warmup, fill=fill)
         return driven_by_ours(load, self.generators, self.pids(), self.cluster.environment)
 
-    def run(self, load: Load, meanwhile: Callable[[], None] = lambda: None) -> Run:
-        """Runs one measurement, and calls `meanwhile` after its start."""
-        with self.driven(load, load.warmup, fill=load.fill) as driver:
-            return driver.measure(meanwhile=meanwhile)
-
     def metrics(self) -> list[exposition.Samples]:
         """Fetches the current metrics of each node."""
         return [exposition.parsed(node.ask("/metrics")[1]) for node in self.nodes]
@@ -118,15 +111,6 @@ class Holdfast:
             group = str(replica.shard.group)
             highest[group] = max(highest.get(group, 0.0), replica.term)
         return highest
-
-    def snapshots(self) -> dict[int, int]:
-        """Returns the index of each node's latest snapshot of the first shard."""
-        return {
-            node.number: replica.snapshot_index
-            for node in self.nodes
-            for replica in node.replicas()
-            if replica.shard.group == FIRST_GROUP
-        }
 
     def writes_snapshot(self) -> list[bool]:
         """Returns for each node whether it is writing a snapshot of the first shard."""
@@ -146,26 +130,13 @@ class Holdfast:
 
 @contextmanager
 def running(
-    home: Path,
-    generators: int = 1,
-    *,
-    nodes: int = 3,
-    splits: tuple[str, ...] = (),
-    budget_bytes: int = 0,
-    module: str = "holdfast_node",
-    environment: dict[str, str] | None = None,
+    home: Path, generators: int = 1, *, nodes: int = 3, environment: dict[str, str] | None = None
 ) -> Iterator[Holdfast]:
     """Runs a fresh cluster, and stops it at the end. Its nodes and generators get `environment`."""
-    cluster = ProcessCluster(home, nodes=nodes, splits=splits, module=module, environment=environment)
-    if budget_bytes:
-        for node in cluster.nodes.values():  # the namespace is the last table in the file
-            with node.config.open("a") as config:
-                config.write(f"budget_bytes = {budget_bytes}\n")
+    cluster = ProcessCluster(home, nodes=nodes, environment=environment)
     try:
         cluster.start(init=True)
-        # With spare nodes, balancing would move shards during the measurement.
-        policies = (*PAUSED, "balance") if nodes > 3 else PAUSED
-        paused = command_line.Holdfast(cluster.endpoints)("plan", "pause", *policies)
+        paused = command_line.Holdfast(cluster.endpoints)("plan", "pause", *PAUSED)
         assert paused.status == 0, paused.err
         yield Holdfast(cluster, generators)
     finally:

@@ -19,8 +19,7 @@ class Load:
     """The work of one generator.
 
     Attributes:
-        kind: One of put, lget, sget, batch (`put_many` of `batch` pairs) and mixed (reads and writes).
-        rate: The requests per second of an open loop, or 0 for a closed loop with `callers`.
+        kind: One of put, lget, sget and batch (`put_many` of `batch` pairs).
         first: The number of the first caller, so that generators do not use the same keys at the same time.
     """
 
@@ -34,15 +33,8 @@ class Load:
     value_bytes: int = VALUE_BYTES
     key_form: str = "device/{:012d}"
     fill: bool = False
-    fill_from: int = 0
-    """The number of the first key to fill in, because those below it exist already."""
     batch: int = 1
-    rate: float = 0.0
     timeout_s: float = TIMEOUT_S
-    reads: float = 0.95
-    hot: float = 0.0
-    """The share of all reads that go to one key."""
-    seed: int = 1
     samples: str = ""
 
     def text(self) -> str:

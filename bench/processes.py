@@ -48,9 +48,15 @@ def peak_rss_bytes(pid: int) -> int:
     return rss_bytes(pid)
 
 
-def written_bytes(pid: int) -> int:
-    """Returns the bytes that a process has sent to a disk, or to the page cache on their way there."""
-    return int(Path(f"/proc/{pid}/io").read_text().partition("\nwrite_bytes:")[2].split()[0])
+def disk_written_bytes(folder: Path) -> int:
+    """Returns the bytes that all processes have written to the block device of a folder.
+
+    The count in /proc/PID/io can be many times too high: each small synced write counts as a whole folio.
+    """
+    device = folder.stat().st_dev
+    return 512 * int(
+        Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()[6]
+    )
 
 
 class StealMeter:

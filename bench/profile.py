@@ -25,7 +25,7 @@ SHOWN = 12
 FOLDER = re.compile(r"\((holdfast\w*/\w+|\w+)")
 
 
-def setting(row: str) -> tuple[Setup | earlier.SdkSetup, Load | GoLoad]:
+def setting(row: str) -> tuple[Setup | None, Load | GoLoad]:
     """Returns the cluster setup and the load of a row, or exits if the row is unknown."""
     for setup, loads in earlier.LOADS.items():
         if row in loads:

@@ -1,12 +1,13 @@
-"""Publishes the standard load: `python -m bench.readme_chart RESULTS.json ...`.
+"""Publishes the comparisons with the peers: `python -m bench.readme_chart RESULTS.json ...`.
 
-From the result files of `make bench`, it writes the table in docs/measurements.md and draws the README's
-chart. Together the files must have every row of `ROWS=standard`, with Redis. The chart shows these, and the
-table also the other rows of standard_rows.py that the files have. Later files override earlier ones.
+From the result files of `make bench`, it writes two tables in docs/measurements.md and draws the README's
+chart. Together the files must have every row of `ROWS=devices,standard`, with Redis. The chart shows these,
+and the tables also the other rows of standard_rows.py that the files have. Later files override earlier ones.
 """
 
 from __future__ import annotations
 
+import io
 import json
 import math
 import re
@@ -15,23 +16,28 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
-from bench import plots
+from bench import device_rows
 from bench.spread import shown
 from bench.standard_rows import ROWS, STANDARD, Variant, beside_redis
 
 DOCS = Path(__file__).parents[1] / "docs"
-TABLE = re.compile(r"(?m)^\| row \| load \| Holdfast \| etcd [\d.]+ \|.*\n(?:\|.*\n)+")
+DEVICES_TABLE = re.compile(r"(?m)^\| row \| load \| Holdfast \| PostgreSQL [\d.]+ \|.*\n(?:\|.*\n)+")
+KEYS_TABLE = re.compile(r"(?m)^\| row \| load \| Holdfast \| etcd [\d.]+ \|.*\n(?:\|.*\n)+")
 COLOURS = ("#2f6fdb", "#7d8590", "#c5cad1")
-"""The colours of Holdfast, etcd and Redis."""
+"""The colours of Holdfast, its replicated peer, and Redis."""
 COLUMNS = 3
+PEERS = {"PostgreSQL": "postgres", "etcd": "etcd", "Redis": "redis"}
+"""The key of each peer among the versions of a result file."""
 TAIL_LATENCY = ("standard-r1000", "p99")
 """The one figure that is published besides the main figure of each row."""
 CAPTION = (
-    "Each system through its Go client, on one machine with the load. Redis is one process without a disk.\n"
-    "Holdfast (48 shards) and etcd have three nodes that sync to disk, and their gets are linearizable."
+    "Each system through its Go client, on one machine with the load. Holdfast, PostgreSQL and etcd have"
+    " three servers that sync to disk.\nRedis is one process without a disk, and its client pipelines, as"
+    " Holdfast's does."
 )
 
 
@@ -49,6 +55,8 @@ class Line(NamedTuple):
 
     @property
     def load(self) -> str:
+        if row := device_rows.ROWS.get(self.row):
+            return str(row) if self.is_rate else f"{row}: p50"
         calls = ROWS[self.row].calls
         if self.is_rate:
             return str(calls)
@@ -59,28 +67,36 @@ class Line(NamedTuple):
 
 
 class Results(NamedTuple):
-    """The lines to publish, and the names of the three systems with the peers' versions."""
+    """The lines of one table, and the names of its systems with the peers' versions."""
 
     systems: list[str]
     lines: list[Line]
 
 
-def read(documents: Sequence[Mapping[str, Any]]) -> Results:
-    """Merges parsed result files. Raises ValueError if rows are missing or the peers' versions differ."""
-    systems = ["Holdfast"]
-    for peer in ("etcd", "Redis"):
-        versions = sorted({document["versions"][peer.lower()] or "missing" for document in documents})
-        if len(versions) > 1:
-            raise ValueError(f"the results are of {peer} {' and '.join(versions)}: measure all beside one")
-        systems.append(f"{peer} {versions[0]}")
-    rows_by_name = {row["row"]: row for document in documents for row in document["rows"] if row["peer_name"]}
-    lines = [line for name in ROWS if name in rows_by_name for line in _lines_of(rows_by_name[name])]
-    complete = {line.row for line in lines if line.of_redis}
-    if missing := [row for row in STANDARD if row not in complete]:
+def read(documents: Sequence[Mapping[str, Any]]) -> tuple[Results, Results]:
+    """Merges parsed result files into the results of devices and of keys.
+
+    Raises ValueError if rows are missing or the peers' versions differ.
+    """
+    postgres, etcd, redis = (_peer(documents, name, key) for name, key in PEERS.items())
+    rows = {row["row"]: row for document in documents for row in document["rows"] if row["peer_name"]}
+    devices, keys = (
+        [line for name in names if name in rows for line in _lines_of(rows[name])]
+        for names in (device_rows.ROWS, ROWS)
+    )
+    complete = {line.row for line in keys if line.of_redis} | {line.row for line in devices}
+    if missing := [row for row in (*device_rows.ROWS, *STANDARD) if row not in complete]:
         raise ValueError(
-            f"the results lack {', '.join(missing)} beside both peers: measure them, and name that file too"
+            f"the results lack {', '.join(missing)} beside all peers: measure them, and name that file too"
         )
-    return Results(systems, lines)
+    return Results(["Holdfast", postgres], devices), Results(["Holdfast", etcd, redis], keys)
+
+
+def _peer(documents: Sequence[Mapping[str, Any]], name: str, key: str) -> str:
+    versions = sorted({document["versions"][key] or "missing" for document in documents})
+    if len(versions) > 1:
+        raise ValueError(f"the results are of {name} {' and '.join(versions)}: measure all beside one")
+    return f"{name} {versions[0]}"
 
 
 def _lines_of(row: Mapping[str, Any]) -> list[Line]:
@@ -93,45 +109,51 @@ def _lines_of(row: Mapping[str, Any]) -> list[Line]:
 
 
 def table(results: Results) -> str:
-    head = ["row", "load", *results.systems, "ratio to etcd", "server CPU per call, µs"]
+    peer = results.systems[1].split()[0]
+    head = ["row", "load", *results.systems, f"ratio to {peer}", "server CPU per call, µs"]
     lines = [head, ["---"] * len(head), *map(_cells, results.lines)]
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
 def _cells(line: Line) -> list[str]:
-    row, figure = ROWS[line.row], line.figure
-    load = line.load if row.variant == Variant() else f"{line.load}; {row.variant}"
-    theirs = line.with_unit(figure["peer"])
+    figure, load = line.figure, line.load
+    peers = [line.with_unit(figure["peer"])]
     ratio = "{median:.2f} ({least:.2f} to {greatest:.2f})".format(**figure["pairs"])
-    if row.plain:
-        ratio += f" to {theirs} without them"
-    return [
-        f"`{line.row}`",
-        load,
-        line.with_unit(figure["ours"]),
-        "" if row.plain else theirs,
-        line.with_unit(line.of_redis["peer"]) if line.of_redis else "",
-        ratio,
-        f"{shown(line.cpu['ours'])} / {shown(line.cpu['peer'])}",
-    ]
+    if row := ROWS.get(line.row):
+        peers.append(line.with_unit(line.of_redis["peer"]) if line.of_redis else "")
+        if row.variant != Variant():
+            load += f"; {row.variant}"
+        if row.plain:
+            ratio, peers = f"{ratio} to {peers[0]} without them", ["", ""]
+    cpu = f"{shown(line.cpu['ours'])} / {shown(line.cpu['peer'])}"
+    return [f"`{line.row}`", load, line.with_unit(figure["ours"]), *peers, ratio, cpu]
 
 
-def drawn(results: Results) -> Figure:
-    """Draws a panel for each standard result, on white so that it is readable on a dark page too."""
-    lines = sorted((line for line in results.lines if line.row in STANDARD), key=lambda line: line.is_rate)
-    rows = math.ceil(len(lines) / COLUMNS)
-    figure = Figure(figsize=(10, 1.2 + 1.35 * rows), layout="constrained", facecolor="white")
+def drawn(devices: Results, keys: Results) -> Figure:
+    """Draws a panel for each main result, on white so that it is readable on a dark page too."""
+    standard = keys._replace(lines=[line for line in keys.lines if line.row in STANDARD])
+    figure = Figure(figsize=(11, 8.5), layout="constrained", facecolor="white")
     figure.get_layout_engine().set(h_pad=0.1, w_pad=0.08)
-    for number, line in enumerate(lines, 1):
-        _draw_panel(figure.add_subplot(rows, COLUMNS, number), line, results.systems)
-    figure.suptitle("Latency (shorter is better) and throughput (longer is better)")
+    halves = figure.subfigures(2, height_ratios=(5, 6))
+    for half, results, title in zip(halves, (devices, standard), ("Devices", "Plain keys"), strict=True):
+        half.suptitle(f"{title}: latency (shorter is better) and throughput (longer is better)")
+        rows = math.ceil(len(results.lines) / COLUMNS)
+        for number, line in enumerate(sorted(results.lines, key=lambda line: line.is_rate), 1):
+            _draw_panel(half.add_subplot(rows, COLUMNS, number), line, results.systems)
     figure.supxlabel(CAPTION, size=9)
     return figure
 
 
+def as_svg(figure: Figure) -> str:
+    """Renders a figure as SVG. Text stays text, and the same figure gives the same bytes."""
+    out = io.StringIO()
+    with mpl.rc_context({"svg.fonttype": "none", "svg.hashsalt": "holdfast"}):
+        figure.savefig(out, format="svg", metadata={"Date": None})
+    return out.getvalue()
+
+
 def _draw_panel(axes: Axes, line: Line, systems: Sequence[str]) -> None:
-    assert line.of_redis
-    values = [line.figure["ours"], line.figure["peer"], line.of_redis["peer"]]
+    values = [line.figure["ours"], *(each["peer"] for each in (line.figure, line.of_redis) if each)]
     bars = axes.barh(systems, values, height=0.7, color=COLOURS)
     axes.bar_label(bars, [line.with_unit(value) for value in values], padding=3, size=9)
     axes.set_title(line.load, size=9, weight=700, loc="right")
@@ -143,16 +165,18 @@ def _draw_panel(axes: Axes, line: Line, systems: Sequence[str]) -> None:
 
 def main(files: Sequence[str], docs: Path = DOCS) -> None:
     if not files:
-        sys.exit("name a result file of `make bench ROWS=standard`, such as .cache/bench/latest.json")
+        sys.exit("name a result file of `make bench ROWS=devices,standard`, such as .cache/bench/latest.json")
     try:
-        results = read([json.loads(Path(file).read_text()) for file in files])
+        devices, keys = read([json.loads(Path(file).read_text()) for file in files])
     except (OSError, ValueError) as error:
         sys.exit(str(error))
-    page, tables = TABLE.subn(table(results), (docs / "measurements.md").read_text())
-    if tables != 1:
-        sys.exit(f"measurements.md must have one table that starts with `| row | load |`, but has {tables}")
+    page = (docs / "measurements.md").read_text()
+    for pattern, results in ((DEVICES_TABLE, devices), (KEYS_TABLE, keys)):
+        page, tables = pattern.subn(table(results), page)
+        if tables != 1:
+            sys.exit(f"measurements.md must have one table beside {results.systems[1]}, but has {tables}")
     (docs / "measurements.md").write_text(page)
-    (docs / "images/beside-etcd.svg").write_text(plots.as_svg(drawn(results)))
+    (docs / "images/beside-etcd.svg").write_text(as_svg(drawn(devices, keys)))
 
 
 if __name__ == "__main__":

@@ -26,7 +26,6 @@ ETCD, REDIS = "etcd", "Redis"
 CLIENTS = {
     "package": "Go package",
     "stub": "bare stub",
-    "stream": "bare stream",
 }
 
 
@@ -99,16 +98,13 @@ def _family(name: str, variant: Variant, loads: Sequence[str] = tuple(LOADS)) ->
     return {f"{name}-{load}": StandardRow(variant, load) for load in loads}
 
 
-_SECURED = Setup(is_secured=True)
 STANDARD = _family("standard", Variant())
 ROWS = {
     **STANDARD,
-    **_family("stream", Variant(client="stream"), ["c256g"]),
     **_family("unary", Variant(client="stub"), ["c1", "c256g", "c256", "c256p"]),
     **_family("one-shard", Variant(Setup(shards=1))),
     **_family("leases", Variant(Setup(has_leases=True)), ["c1", "c256g"]),
-    **_family("secured", Variant(_SECURED)),
-    **_family("secured-stream", Variant(_SECURED, "stream"), ["c256g"]),
+    **_family("secured", Variant(Setup(is_secured=True))),
 }
 
 

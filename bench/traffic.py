@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import random
-from collections.abc import Awaitable, Iterator
+from collections.abc import Iterator
 
 import holdfast
 from holdfast import Level
@@ -13,11 +12,6 @@ from holdfast import Level
 from bench.load import CALLER_STRIDE, STRIDE, Load
 from bench.tally import Call
 
-PLAN = 1 << 18
-"""The number of precomputed requests that an open loop repeats.
-
-Drawing them while measuring would cost time.
-"""
 FILLERS = 384
 FILL_BYTES = 1 << 22
 FILL_ATTEMPTS = 20
@@ -30,7 +24,7 @@ def places(load: Load) -> Iterator[int]:
 
 
 def by_place(client: holdfast.Client, load: Load) -> Call:
-    """Returns a function that makes a closed loop's call for the key with a given number."""
+    """Returns a function that makes the load's call for the key with a given number."""
     value = b"v" * load.value_bytes
     keys = [load.key(place) for place in range(load.keys)]
 
@@ -46,38 +40,10 @@ def by_place(client: holdfast.Client, load: Load) -> Call:
     return calls[load.kind]
 
 
-def by_number(client: holdfast.Client, load: Load) -> Call:
-    """Returns a function that makes an open loop's nth call: a linearizable get, session get or put."""
-    keys, kinds = drawn(load)
-    value = b"v" * load.value_bytes
-    get, put, session = client.get, client.put, Level.SESSION
-
-    def call(number: int) -> Awaitable[object]:
-        at = number % PLAN
-        kind = kinds[at]
-        if kind == "sget":
-            return get(keys[at], level=session)
-        return get(keys[at]) if kind == "lget" else put(keys[at], value)
-
-    return call
-
-
-def drawn(load: Load) -> tuple[list[bytes], list[str]]:
-    """Draws `PLAN` random keys and kinds of requests from the load's seed."""
-    places = random.Random(load.seed).choices(range(load.keys), k=PLAN)
-    rng = random.Random(load.seed + 1)
-    kinds = rng.choices(("lget", "sget", "put"), (load.reads / 2, load.reads / 2, 1 - load.reads), k=PLAN)
-    if load.hot:
-        for at, kind in enumerate(kinds):
-            if kind != "put" and rng.random() < load.hot:
-                places[at] = 0
-    return [load.key(place) for place in places], kinds
-
-
 async def fill(client: holdfast.Client, load: Load) -> None:
     """Puts every missing key. Refused puts (a full queue, an election) are retried."""
     value = b"v" * load.value_bytes
-    left = iter(range(load.fill_from, load.keys))
+    left = iter(range(load.keys))
 
     async def filler() -> None:
         for place in left:

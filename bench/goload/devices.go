@@ -1,22 +1,42 @@
 package main
 
-// Device documents through the Go package. A document has 13 settings, two of them nested, and a report of them.
+// Device documents through the Go package. A document has 19 settings, a report of them, and two labels.
 
 import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
+	"math/rand/v2"
 	"sync/atomic"
 	"time"
 
 	"holdfast.invalid/holdfast"
 )
 
+var scenes = flag.Int("scenes", 0, "devices: scenes, of five settings each, that enlarge a document")
+
+// settingsOf returns about 420 bytes, and 80 more for each scene. The values differ between devices.
 func settingsOf(place int) json.RawMessage {
-	return fmt.Appendf(nil, `{"name":%q,"owner":"%08x","firmware":"2.%d.1","mode":"eco","brightness":%d,"target_c":20.5,`+
-		`"timezone":"Europe/Berlin","report_every_s":60,"child_lock":false,"schedule":{"on":"06:30","off":"22:15"},`+
-		`"alarm_above":55,"updated_at":1780000000}`, keys[place], uint32(place)*2654435761, place%4, place%101)
+	draw := rand.New(rand.NewPCG(uint64(place), 0))
+	zone := []string{"Europe/Oslo", "Europe/Lisbon", "America/Denver", "Asia/Seoul"}[draw.IntN(4)]
+	settings := fmt.Appendf(nil, `{"name":%q,"account":"%016x","firmware":"3.%d.%d","mode":"eco","brightness":%d,`+
+		`"volume":%d,"target_celsius":%d,"child_lock":false,"report_interval_s":%d,"log_level":"warning",`+
+		`"wifi":{"ssid":"home-%06x","channel":%d},"quiet_hours":{"from":%d,"until":%d},"updated_at":%d,`+
+		`"time_zone":%q,"locale":"en_US","ntp_server":"ntp%d.example.com","update_channel":"stable"`,
+		keys[place], draw.Uint64(), draw.IntN(5), draw.IntN(10), draw.IntN(101), draw.IntN(11), 15+draw.IntN(12),
+		30<<draw.IntN(5), draw.IntN(1<<24), 1+draw.IntN(13), 18+draw.IntN(6), draw.IntN(9), 1790000000+draw.IntN(1<<24),
+		zone, place%100)
+	for scene := range *scenes {
+		settings = fmt.Appendf(settings, `,"scene_%02d":{"at":"%02d:%02d","days":%d,"colour":"#%06x","brightness":%d,"fade_s":%d}`,
+			scene, draw.IntN(24), draw.IntN(60), draw.IntN(128), draw.IntN(1<<24), draw.IntN(101), draw.IntN(60))
+	}
+	return append(settings, '}')
+}
+
+func labelsOf(place int) json.RawMessage {
+	return fmt.Appendf(nil, `{"site":"site-%d","model":"m%d"}`, place%100, place%7)
 }
 
 // newPatch changes one setting.
@@ -46,7 +66,8 @@ func connectDevices() deviceClient {
 func (c deviceClient) prepare() {
 	if *fill {
 		forEach(len(keys), func(ctx context.Context, place int) error {
-			return c.update(ctx, place, holdfast.DeviceUpdate{Desired: settingsOf(place), Reported: settingsOf(place)})
+			settings := settingsOf(place)
+			return c.update(ctx, place, holdfast.DeviceUpdate{Desired: settings, Reported: settings, Labels: labelsOf(place)})
 		})
 	}
 }
@@ -97,7 +118,11 @@ func (c syncClient) sync(ctx context.Context, place int, report json.RawMessage)
 type nearDeviceClient struct{ deviceClient }
 
 func newNearDevices() client {
-	return nearDeviceClient{deviceClient{connectNear(false), connectPackage(), nearLevel}}
+	config := packageConfig()
+	config.NearCache = &holdfast.NearCache{Prefixes: []string{"device/"}}
+	reader, err := holdfast.Connect(config)
+	check("connecting to Holdfast", err)
+	return nearDeviceClient{deviceClient{reader, connectPackage(), holdfast.Bounded(time.Second)}}
 }
 
 func (c nearDeviceClient) put(ctx context.Context, place int) error {

@@ -26,7 +26,6 @@ var (
 
 type packageClient struct {
 	cache      *holdfast.Client
-	level      holdfast.Level
 	putOptions []holdfast.PutOption
 }
 
@@ -49,7 +48,7 @@ func newPackage() client {
 }
 
 func (c packageClient) get(ctx context.Context, place int) ([]byte, error) {
-	item, err := c.cache.Get(ctx, keys[place], c.level)
+	item, err := c.cache.Get(ctx, keys[place])
 	if item == nil {
 		return nil, err
 	}
@@ -65,9 +64,7 @@ func (c packageClient) put(ctx context.Context, place int) error {
 // key with each write.
 type stubClient struct{ cache pb.CacheClient }
 
-func newStub() client { return connectStub() }
-
-func connectStub() stubClient {
+func newStub() client {
 	config, err := os.ReadFile(serviceConfig)
 	check("reading the service config", err)
 	var nodes resolver.State
@@ -93,12 +90,8 @@ func (c stubClient) get(ctx context.Context, place int) ([]byte, error) {
 }
 
 func (c stubClient) put(ctx context.Context, place int) error {
-	_, err := c.write(ctx, place)
-	return err
-}
-
-func (c stubClient) write(ctx context.Context, place int) (*pb.PutResponse, error) {
 	ctx = metadata.AppendToOutgoingContext(withHeaders(ctx), "idempotency-key", rand.Text())
 	put := &pb.Put{Value: values[place], TtlMs: uint64(ttl.Milliseconds())}
-	return c.cache.Put(ctx, &pb.PutRequest{Key: keyAt(place), Put: put})
+	_, err := c.cache.Put(ctx, &pb.PutRequest{Key: keyAt(place), Put: put})
+	return err
 }

@@ -8,25 +8,21 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"math"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
 )
 
 var (
-	callers     = flag.Int("callers", 1, "without -rate: callers, each with one call under way")
-	rate        = flag.Float64("rate", 0, "calls a second, at random times, whether or not the servers keep up")
-	putShare    = flag.Float64("put-share", 0, "the share of the calls that are puts; the others are gets")
-	keyCount    = flag.Int("keys", 10000, "number of keys")
-	skew        = flag.Float64("skew", 0, "the exponent of Zipf's law for the keys; 0: all are equally likely")
-	clientCount = flag.Int("clients", 1, "clients, as in so many processes; each call takes one at random")
-	valueBytes  = flag.Int("value", 256, "bytes of a value")
-	batch       = flag.Int("batch", 1, "etcd: keys that a put writes, in one transaction")
-	fill        = flag.Bool("fill", false, "put every key first")
-	deadline    = flag.Float64("deadline", 5, "seconds that a call may take")
+	callers    = flag.Int("callers", 1, "without -rate: callers, each with one call under way")
+	rate       = flag.Float64("rate", 0, "calls a second, at random times, whether or not the servers keep up")
+	putShare   = flag.Float64("put-share", 0, "the share of the calls that are puts; the others are gets")
+	keyCount   = flag.Int("keys", 10000, "number of keys")
+	valueBytes = flag.Int("value", 256, "bytes of a value")
+	batch      = flag.Int("batch", 1, "etcd: keys that a put writes, in one transaction")
+	fill       = flag.Bool("fill", false, "put every key first")
+	deadline   = flag.Float64("deadline", 5, "seconds that a call may take")
 )
 
 // client reads and writes the key at a place of `keys`. A get returns nil for a key that does not exist.
@@ -40,15 +36,13 @@ type preparer interface{ prepare() }
 
 // clients has a function that connects for each -load.
 var clients = map[string]func() client{
-	"package": newPackage, "stub": newStub, "stream": newStream,
+	"package": newPackage, "stub": newStub,
 	"devices": newDevices, "devices-sync": newSync, "devices-near": newNearDevices,
-	"near": newNear(false), "near-values": newNear(true),
 }
 
 var (
-	keys    []string
-	values  [][]byte  // each repeats its key, so that the answer to another call is noticed
-	weights []float64 // cumulative
+	keys   []string
+	values [][]byte // each repeats its key, so that the answer to another call is noticed
 )
 
 func isMixed() bool { return 0 < *putShare && *putShare < 1 }
@@ -59,22 +53,16 @@ func measure() {
 	if !isKnown {
 		log.Fatalf("no such load: %q; see -help", *loadName)
 	}
-	total := 0.0
 	for place := range *keyCount {
-		total += math.Pow(float64(place+1), -*skew)
-		weights = append(weights, total)
 		key := fmt.Sprintf("device/%012d", place)
 		keys = append(keys, key)
 		values = append(values, bytes.Repeat([]byte(key), *valueBytes/len(key)+1)[:*valueBytes])
 	}
-	var connected []client
-	for range *clientCount {
-		connected = append(connected, connect())
-	}
-	if first, isPreparer := connected[0].(preparer); isPreparer {
+	connected := connect()
+	if first, isPreparer := connected.(preparer); isPreparer {
 		first.prepare()
 	} else if *fill {
-		forEach(len(keys), connected[0].put)
+		forEach(len(keys), connected.put)
 	}
 	offer(connected, duration(*warmup))
 	for length := waitForStart(); ; length = nextMeasurement() {
@@ -92,7 +80,7 @@ func forEach(places int, call func(ctx context.Context, place int) error) {
 	for first := range atOnce {
 		all.Go(func() {
 			for place := first; place < places; place += atOnce {
-				ctx, cancel := withDeadline()
+				ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 				check("preparing", call(ctx, place))
 				cancel()
 			}
@@ -107,15 +95,15 @@ func withDeadline() (context.Context, context.CancelFunc) {
 
 // run is one measurement.
 type run struct {
-	clients  []client
+	client   client
 	underWay sync.WaitGroup
 	lock     sync.Mutex
 	outcome
 }
 
 // offer sends the load for some time, and waits for the last answer.
-func offer(connected []client, length time.Duration) outcome {
-	r := &run{clients: connected}
+func offer(connected client, length time.Duration) outcome {
+	r := &run{client: connected}
 	end := time.Now().Add(length)
 	if *rate > 0 {
 		r.callAtRate(end)
@@ -147,13 +135,13 @@ func (r *run) callAtRate(end time.Time) {
 func (r *run) call(due time.Time) {
 	ctx, cancel := withDeadline()
 	defer cancel()
-	through, place := r.clients[rand.IntN(len(r.clients))], drawPlace()
+	place := rand.IntN(len(keys))
 	isPut := rand.Float64() < *putShare
 	var err error
 	if isPut {
-		err = through.put(ctx, place)
+		err = r.client.put(ctx, place)
 	} else {
-		err = checkedGet(ctx, through, place)
+		err = checkedGet(ctx, r.client, place)
 	}
 	took := time.Since(due).Seconds()
 
@@ -167,14 +155,6 @@ func (r *run) call(due time.Time) {
 	default:
 		r.took = append(r.took, took)
 	}
-}
-
-func drawPlace() int {
-	if *skew == 0 {
-		return rand.IntN(len(keys))
-	}
-	place, _ := slices.BinarySearch(weights, rand.Float64()*weights[len(weights)-1])
-	return place
 }
 
 func checkedGet(ctx context.Context, through client, place int) error {

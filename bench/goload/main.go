@@ -25,8 +25,8 @@ import (
 )
 
 var (
-	loadName  = flag.String("load", "", "the client: package, stub, stream, devices, devices-sync, devices-near, near, near-values, etcd, postgres, postgres-sync, redis, rueidis or rueidis-cached; or fleet or idle")
-	endpoints = flag.String("endpoints", "", "HOST:PORT, several with commas; for stream in the order of the nodes' ids")
+	loadName  = flag.String("load", "", "the client: package, stub, devices, devices-sync, devices-near, etcd, postgres, postgres-sync or redis; or fleet, idle, steady, report or compare")
+	endpoints = flag.String("endpoints", "", "HOST:PORT, several with commas")
 	warmup    = flag.Float64("warmup", 1, "seconds before the first measurement")
 	seconds   = flag.Float64("seconds", 3, "of a measurement")
 	samples   = flag.String("samples", "", "file for the latencies; those of the puts among gets go to FILE.puts")

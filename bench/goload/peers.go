@@ -8,10 +8,8 @@ import (
 	"context"
 	"flag"
 	"sync/atomic"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/redis/go-redis/v9"
 	"github.com/redis/rueidis"
 	etcd "go.etcd.io/etcd/client/v3"
 )
@@ -23,8 +21,6 @@ func init() {
 	clients["postgres"] = func() client { return connectPostgres() }
 	clients["postgres-sync"] = newPostgresSync
 	clients["redis"] = newRedis
-	clients["rueidis"] = func() client { return newRueidis(false) }
-	clients["rueidis-cached"] = func() client { return newRueidis(true) }
 }
 
 type etcdClient struct {
@@ -84,11 +80,12 @@ func (c postgresClient) prepare() {
 	if !*fill {
 		return
 	}
-	const create = "CREATE TABLE devices (id text PRIMARY KEY, version bigint, desired jsonb, reported jsonb)"
+	const create = "CREATE TABLE devices (id text PRIMARY KEY, version bigint, desired jsonb, reported jsonb, labels jsonb)"
 	_, err := c.pool.Exec(context.Background(), create)
 	check("creating the table", err)
 	forEach(len(keys), func(ctx context.Context, place int) error {
-		_, err := c.pool.Exec(ctx, "INSERT INTO devices VALUES ($1, 1, $2, $2)", keys[place], settingsOf(place))
+		const insert = "INSERT INTO devices VALUES ($1, 1, $2, $2, $3)"
+		_, err := c.pool.Exec(ctx, insert, keys[place], settingsOf(place), labelsOf(place))
 		return err
 	})
 	_, err = c.pool.Exec(context.Background(), "VACUUM ANALYZE devices")
@@ -135,40 +132,19 @@ func (c postgresSyncClient) put(ctx context.Context, place int) error {
 	return err
 }
 
-type redisClient struct{ server *redis.Client }
+// redisClient uses rueidis, which pipelines concurrent calls as Holdfast's package does.
+type redisClient struct{ rueidis.Client }
 
 func newRedis() client {
-	return redisClient{redis.NewClient(&redis.Options{Addr: addresses()[0]})}
+	connected, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: addresses()[:1], DisableCache: true})
+	check("connecting to Redis", err)
+	return redisClient{connected}
 }
 
 func (c redisClient) get(ctx context.Context, place int) ([]byte, error) {
-	return c.server.Get(ctx, keys[place]).Bytes()
+	return c.Do(ctx, c.B().Get().Key(keys[place]).Build()).AsBytes()
 }
 
 func (c redisClient) put(ctx context.Context, place int) error {
-	return c.server.Set(ctx, keys[place], values[place], 0).Err()
-}
-
-// rueidisClient pipelines by itself. With isCached it keeps values until Redis invalidates them.
-type rueidisClient struct {
-	rueidis.Client
-	isCached bool
-}
-
-func newRueidis(isCached bool) client {
-	connected, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: addresses()[:1]})
-	check("connecting to Redis", err)
-	return rueidisClient{connected, isCached}
-}
-
-func (c rueidisClient) get(ctx context.Context, place int) ([]byte, error) {
-	command := c.B().Get().Key(keys[place])
-	if c.isCached {
-		return c.DoCache(ctx, command.Cache(), time.Minute).AsBytes()
-	}
-	return c.Do(ctx, command.Build()).AsBytes()
-}
-
-func (c rueidisClient) put(ctx context.Context, place int) error {
 	return c.Do(ctx, c.B().Set().Key(keys[place]).Value(rueidis.BinaryString(values[place])).Build()).Error()
 }

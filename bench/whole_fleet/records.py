@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -37,13 +36,10 @@ def device_of(number: int) -> dict[str, Any]:
     }
 
 
-def write(count: int, lines: Path, rows: Path | None) -> None:
-    """Writes the devices as JSON Lines, and also as rows for PostgreSQL's COPY if a file is given."""
-    with ExitStack() as stack:
-        lines_file = stack.enter_context(lines.open("w"))
-        rows_file = rows and stack.enter_context(rows.open("w"))
+def write(count: int, lines: Path, rows: Path) -> None:
+    """Writes the devices as JSON Lines, and as rows for PostgreSQL's COPY."""
+    with lines.open("w") as lines_file, rows.open("w") as rows_file:
         for device in map(device_of, range(count)):
             print(json.dumps(device), file=lines_file)
-            if rows_file:
-                sections = (json.dumps(device[name]) for name in SECTIONS)
-                print(device["device"], 1, *sections, sep="\t", file=rows_file)
+            sections = (json.dumps(device[name]) for name in SECTIONS)
+            print(device["device"], 1, *sections, sep="\t", file=rows_file)

@@ -9,32 +9,25 @@ import json
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import grpc
 import holdfast
 from holdfast.v1.devices_pb2 import DevicesCountRequest
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 
-from bench import postgres_side, processes
+from bench import postgres_side
 from bench.postgres_side import Postgres
-from bench.quiet import wait
 from bench.whole_fleet.records import desired_of, members_of, name_of
 from tests.integration import secured_cluster
 from tests.integration.process_cluster import ProcessCluster, eventually
 
 SAMPLE_DEVICES = 200
-CANARY_SITE, FOUND_SITE = 0, 4
-CANARY_SETTING = "tone"
-"""The setting of the bad rollout, which its devices keep after the abort."""
+FOUND_SITE = 4
 PATIENCE_S = 4 * 3600
-MEMORY_EVERY_S = 0.2
-WORKER_START_S = 5
-CHANGE = {"night_mode": 1}
 COLUMNS = "id text PRIMARY KEY, row_version bigint, desired jsonb, reported jsonb, labels jsonb"
 WARM_QUERY = "SELECT id, row_version, desired FROM fleet"
 
@@ -43,82 +36,43 @@ Checked = Iterator[None]
 
 @dataclass
 class Fleet:
-    """The two systems, and a folder for their files. `postgres` is None if Holdfast runs alone.
-
-    `groups` are the sites that get defaults from standing rollouts.
-    """
+    """The two systems, and a folder for their files."""
 
     cluster: ProcessCluster
     client: holdfast.BlockingClient
-    postgres: Postgres | None
+    postgres: Postgres
     folder: Path
     devices: int
-    quiet_s: float
-    groups: range
-    command_peak_bytes: int = 0
 
     @property
     def sample(self) -> list[int]:
         return [*range(0, self.devices, max(1, self.devices // SAMPLE_DEVICES)), self.devices - 1]
 
-    def start(self, *words: str, **options: Any) -> subprocess.Popen[str]:
-        """Starts the command line in the folder."""
-        environment = self.cluster.environment | {"HOLDFAST_ENDPOINTS": self.cluster.endpoints}
-        command = [sys.executable, "-m", "holdfast_cli", *words]
-        options |= {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL}
-        return subprocess.Popen(command, cwd=self.folder, env=environment, text=True, **options)
-
     def run(self, line: str, *more: str) -> None:
-        """Runs a command, and samples its peak memory, because the peak in `rusage` includes the parent's."""
-        with self.start(*line.split(), *more, stderr=subprocess.PIPE) as process:
-            try:
-                while process.returncode is None:
-                    peak_bytes = processes.peak_rss_bytes(process.pid)
-                    self.command_peak_bytes = max(self.command_peak_bytes, peak_bytes)
-                    with suppress(subprocess.TimeoutExpired):
-                        _, errors = process.communicate(timeout=MEMORY_EVERY_S)
-            finally:
-                process.kill()
-        assert not process.returncode, f"{line}: {errors[-1000:]}"
-
-    @contextmanager
-    def worker(self) -> Iterator[int]:
-        """Runs the worker that rollouts need, and yields its process id."""
-        with self.start("worker", stderr=subprocess.DEVNULL) as process:
-            try:
-                wait(WORKER_START_S)
-                assert process.poll() is None, "the worker has ended"
-                yield process.pid
-            finally:
-                process.kill()
+        """Runs the command line in the folder."""
+        environment = self.cluster.environment | {"HOLDFAST_ENDPOINTS": self.cluster.endpoints}
+        words = [sys.executable, "-m", "holdfast_cli", *line.split(), *more]
+        done = subprocess.run(
+            words, check=False, cwd=self.folder, env=environment, capture_output=True, text=True
+        )
+        assert not done.returncode, f"{line}: {done.stderr[-1000:]}"
 
     def sql(self, statement: str, database: str = "postgres") -> list[str]:
-        assert self.postgres
         return self.postgres.sql(statement, database)
 
-    def check_devices(self, namespace: str, changed: Mapping[str, int] | None = None) -> None:
+    def check_devices(self, namespace: str) -> None:
         """Checks the number of devices, and the settings of a sample."""
         with holdfast.connect_blocking(self.cluster.endpoints, namespace=namespace, timeout_s=600) as client:
             assert (total := client.devices.count().total) == self.devices, f"there are {total} devices"
             for number in self.sample:
                 desired = client.devices.get_desired(name_of(number))
-                expected = {**desired_of(number), **(changed or {})}
-                settings = {name: value for name, value in (desired or {}).items() if name != CANARY_SETTING}
-                assert settings == expected, f"{name_of(number)} has {desired}"
+                assert desired == desired_of(number), f"{name_of(number)} has {desired}"
 
     def check_rows(self, rows: str, database: str = "postgres") -> None:
         assert self.sql(f"SELECT count(*) FROM {rows}", database) == [str(self.devices)], "rows are missing"
 
     def firmware(self) -> Counter[str]:
         return Counter(desired_of(number)["firmware"] for number in range(self.devices))
-
-    def await_setting(self, names: Iterable[str], setting: str, value: int) -> None:
-        for name in names:
-            eventually(
-                lambda name=name: self.client.devices.get_desired(name).get(setting) == value,
-                f"{name} has {setting}={value}",
-                PATIENCE_S,
-            )
 
 
 def import_devices(fleet: Fleet) -> Checked:
@@ -223,13 +177,11 @@ def restore_rows(fleet: Fleet) -> Checked:
 
 
 def _run_on(fleet: Fleet, database: str, program: str, *flags: str) -> None:
-    assert fleet.postgres
     words = [postgres_side.program(program), "--dbname", fleet.postgres.url(database), *flags]
     subprocess.run(words, check=True, cwd=fleet.folder, stdout=subprocess.DEVNULL)
 
 
 def warm_devices(fleet: Fleet) -> Checked:
-    assert fleet.postgres
     url = fleet.postgres.url(scheme="postgresql+psycopg")
     fleet.run("warm --devices -n warmed --rate 10000000", "--database", url, "--query", WARM_QUERY)
     yield
@@ -242,80 +194,13 @@ def warm_rows(fleet: Fleet) -> Checked:
     fleet.check_rows("warmed")
 
 
-def abort_canary(fleet: Fleet) -> Checked:
-    """Lets a site's devices fetch a change and fall silent, until the rollout aborts after its deadline."""
-    flags = "--canary 100% --soak 1s --deadline 3s -n fleet --timeout 10m"
-    fleet.run(f"rollout start bad {CANARY_SETTING}=9 --label site=site-{CANARY_SITE} {flags}")
-    for name in members_of(CANARY_SITE):
-        eventually(
-            lambda name=name: CANARY_SETTING in fleet.client.devices.sync(name).patch, "a change", PATIENCE_S
-        )
-    state = fleet.client.rollouts.wait("bad").state
-    yield
-    assert state == "aborted", f"the rollout is {state}"
-
-
-def change_devices(fleet: Fleet) -> Checked:
-    """Changes every device by a rollout. The sample is cheap to poll, and a count then finds the rest."""
-    ((setting, value),) = CHANGE.items()
-
-    def is_everywhere() -> bool:
-        return dict(fleet.client.devices.count(by=f"desired/{setting}").groups) == {value: fleet.devices}
-
-    fleet.run(f"rollout start all {setting}={value} --all --canary 100% --rate 100000 -n fleet --timeout 10m")
-    fleet.await_setting(map(name_of, fleet.sample), setting, value)
-    eventually(is_everywhere, "all devices have the change", PATIENCE_S)
-    yield
-    fleet.run("rollout pause all -n fleet")
-    fleet.check_devices("fleet", CHANGE)
-
-
-def change_rows(fleet: Fleet) -> Checked:
-    fleet.sql(f"UPDATE fleet SET desired = desired || '{json.dumps(CHANGE)}'")
-    yield
-    fleet.check_rows(f"fleet WHERE desired @> '{json.dumps(CHANGE)}'")
-
-
-def start_groups(fleet: Fleet) -> Checked:
-    for site in fleet.groups:
-        flags = "--canary 100% --standing -n fleet --timeout 10m"
-        fleet.run(f"rollout start group-{site} group={site} --label site=site-{site} {flags}")
-    for site in fleet.groups:
-        fleet.await_setting(members_of(site), "group", site)
-    yield
-    _check_groups(fleet)
-
-
-def join_groups(fleet: Fleet) -> Checked:
-    for site in fleet.groups:
-        fleet.client.devices.update(f"new-{site}", {"mode": "eco"}, labels={"site": f"site-{site}"})
-    for site in fleet.groups:
-        fleet.await_setting([f"new-{site}"], "group", site)
-    yield
-    _check_groups(fleet)
-
-
-def keep_standing(fleet: Fleet) -> Checked:
-    wait(fleet.quiet_s)
-    yield
-    _check_groups(fleet)
-
-
-def _check_groups(fleet: Fleet) -> None:
-    """Checks that the members of each group have its setting, and that no other device has."""
-    counts = dict(fleet.client.devices.count("lamp-", by="desired/group").groups)
-    members = {site: len(members_of(site)) for site in fleet.groups}
-    assert {site: counts.get(site) for site in fleet.groups} == members, f"the groups are wrong: {counts}"
-
-
 class Step(NamedTuple):
     """A step of Holdfast, its counterpart in PostgreSQL, and the earlier step that it needs."""
 
     what: str
     ours: Callable[[Fleet], Checked]
-    theirs: Callable[[Fleet], Checked] | None = None
+    theirs: Callable[[Fleet], Checked]
     needs: str = "import"
-    needs_worker: bool = False
 
 
 STEPS = {
@@ -329,12 +214,5 @@ STEPS = {
     "backup": Step("take a backup at full speed", back_up_devices, back_up_rows),
     "restore": Step("restore it under another name", restore_devices, restore_rows, needs="backup"),
     "warm": Step("copy all settings from PostgreSQL", warm_devices, warm_rows),
-    "canary": Step("a bad rollout to a site, from its start to its abort", abort_canary, needs_worker=True),
-    "change": Step("change all devices by a rollout", change_devices, change_rows, needs_worker=True),
-    "groups": Step("give some sites defaults by standing rollouts", start_groups, needs_worker=True),
-    "join": Step("a new device at each gets its defaults", join_groups, needs="groups", needs_worker=True),
-    "standing": Step(
-        "do nothing while those rollouts stand", keep_standing, needs="groups", needs_worker=True
-    ),
 }
 """The steps, in the order in which they run."""

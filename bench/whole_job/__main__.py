@@ -4,8 +4,8 @@ Devices follow a table of PostgreSQL on three replicas, in groups with defaults.
 read settings, devices sync, and an application changes, adds and deletes rows.
 
 FOLDER keeps the data, the logs and the figures (results.jsonl). Repeat the command to continue with the first
-part that has not succeeded; the fleet's options then come from the folder. A part that fails ends the run with
-the exit status 1. Nothing has a deadline, so watch the figures that are printed once a minute.
+part that has not succeeded; the fleet's options then come from the folder. A failure ends the run with the
+exit status 1. Nothing has a deadline, so watch the figures that are printed once a minute.
 """
 
 from __future__ import annotations
@@ -75,6 +75,8 @@ def sizes(site: Site) -> Figures:
 def take(site: Site, name: str, part: Part, rates: Rates) -> None:
     """Runs a part under the meters, and records its figures. Exits if it fails."""
     figures: Figures = {}
+    if name == "restore":
+        site.stop()  # or the peaks would be those of the old nodes
     try:
         with ExitStack() as stack:
             if part.load:
@@ -82,7 +84,9 @@ def take(site: Site, name: str, part: Part, rates: Rates) -> None:
                 load = meters.of_load(figures, site, rates._replace(**paused), is_filled=name != "fill")
                 stack.enter_context(load)
             stack.enter_context(
-                meters.of_processes(figures, site, lambda so_far: record(site, "progress.jsonl", "...", so_far))
+                meters.of_processes(
+                    figures, site, lambda so_far: record(site, "progress.jsonl", "...", so_far)
+                )
             )
             part.run(site, figures)
         if name not in {"start", "table"}:

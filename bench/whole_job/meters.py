@@ -53,7 +53,9 @@ def repeated(call: Callable[[], object], every_s: float) -> Iterator[None]:
 def of_load(figures: Figures, site: Site, rates: Rates, *, is_filled: bool) -> Iterator[None]:
     """Runs the steady load. A read or sync that returns wrong settings fails the part."""
     state = site.state
-    words = site.goload("steady", keys=state.devices, rate=rates.reads, syncs=rates.syncs, filling=not is_filled)
+    words = site.goload(
+        "steady", keys=state.devices, rate=rates.reads, syncs=rates.syncs, filling=not is_filled
+    )
     with (
         site.database() as connection,
         subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load,
@@ -72,13 +74,12 @@ def of_load(figures: Figures, site: Site, rates: Rates, *, is_filled: bool) -> I
 
 class _Usage(NamedTuple):
     cpu_s: float = 0
-    written: int = 0
     resident: int = 0
     peak: int = 0
 
 
 def _usage_of(pid: int) -> _Usage:
-    meters = processes.cpu_seconds, processes.written_bytes, processes.rss_bytes, processes.peak_rss_bytes
+    meters = processes.cpu_seconds, processes.rss_bytes, processes.peak_rss_bytes
     return _Usage(*(meter(pid) for meter in meters))
 
 
@@ -117,7 +118,6 @@ class _Sampler:
             "nodes_cpu_s": [round(node.cpu_s) for node in nodes],
             "nodes_mb": [node.resident // 10**6 for node in nodes],
             "nodes_peak_mb": [node.peak // 10**6 for node in nodes],
-            "nodes_written_mb": [node.written // 10**6 for node in nodes],
             "nodes_disk_mb": [size // 10**6 for size in self._disks],
             "nodes_disk_peak_mb": [size // 10**6 for size in self._disk_peaks],
             "resident_bytes_per_device": max(node.resident for node in nodes) // self._site.state.devices,
@@ -130,8 +130,7 @@ class _Sampler:
         for pid, last in [*usages.items()]:
             first = self._first.get(pid, _Usage())
             cpu_s = total.cpu_s + last.cpu_s - first.cpu_s
-            written = total.written + last.written - first.written
-            total = _Usage(cpu_s, written, last.resident, max(total.peak, last.peak))
+            total = _Usage(cpu_s, last.resident, max(total.peak, last.peak))
         return total
 
 
@@ -143,6 +142,7 @@ def of_processes(figures: Figures, site: Site, report: Callable[[Figures], None]
         logs = [node.spec.log for node in site.nodes if node.spec.log.exists()]
         return {
             "postgres_cpu_s": sum(map(processes.cpu_seconds_with_children, site.postgres.pids.values())),
+            "machine_written_mb": processes.disk_written_bytes(site.folder) / 1e6,
             "elections": sum(log.read_bytes().count(b"because no leader is heard") for log in logs),
         }
 

@@ -77,7 +77,7 @@ def report(site: Site, _figures: Figures) -> None:
     state = site.state
     while state.reported < state.devices:
         end = min(state.reported + REPORT_DEVICES, state.devices)
-        subprocess.run(site.goload("report", first=state.reported, keys=end, deadline=600), check=True)
+        subprocess.run(site.goload("report", first=state.reported, keys=end), check=True)
         state.reported = end
         site.save()
 
@@ -116,12 +116,15 @@ def undo_bad_rollout(site: Site, figures: Figures) -> None:
             rollouts.wait(interrupted)
         name, rules = f"bad-{len(earlier) + 1}", {"canary": "10%", "soak": 5, "deadline": 20}
         with timed(figures, "canary_s"):
-            canary = rollouts.start(name, {POISON: 9}, labels={"site": "site-0"}, standing=True, **rules).limit
+            canary = rollouts.start(
+                name, {POISON: 9}, labels={"site": "site-0"}, standing=True, **rules
+            ).limit
             poll(site, lambda: rollouts.get(name).verdicts["unknown"] >= canary)
-        hung = [each.name for each in rollouts.devices(name, "unknown")][::3]
+        hung = [each.device for each in rollouts.devices(name, "unknown")][::3]
         figures |= {"canary_devices": canary, "hung_devices": len(hung)}
         with timed(figures, "aborted_s"):
-            assert any([POISON in change.patch for change in pool.map(devices.sync, hung)]), "nobody has it"
+            changes = [*pool.map(devices.sync, hung)]
+            assert any(POISON in change.patch for change in changes), "no device has fetched the bad default"
             assert (state := rollouts.wait(name).state) == "aborted", f"the rollout is {state}"
 
         def restart(device: str) -> None:
@@ -137,7 +140,13 @@ def undo_bad_rollout(site: Site, figures: Figures) -> None:
 
 def compared(site: Site, query: str) -> Figures:
     """Has goload read the document of each row of the query, and compare the two."""
-    copy = [postgres_side.program("psql"), "--no-psqlrc", "-c", f"COPY ({query}) TO STDOUT", site.postgres.url()]
+    copy = [
+        postgres_side.program("psql"),
+        "--no-psqlrc",
+        "-c",
+        f"COPY ({query}) TO STDOUT",
+        site.postgres.url(),
+    ]
     with subprocess.Popen(copy, stdout=subprocess.PIPE) as rows:
         result = subprocess.check_output(site.goload("compare", deadline=600), stdin=rows.stdout)
     assert not rows.returncode, "the query has failed"
@@ -160,7 +169,7 @@ def compare_all(site: Site, figures: Figures) -> None:
     assert not figures["wrong"], "documents are wrong"
     assert figures["with_report"] >= site.state.reported, "reports are missing"
     keys = site.command(f"namespace show {NAMESPACE}")["keys"]
-    assert keys == figures["compared"], f"the namespace has {keys} keys"
+    assert keys == figures["compared"] + 1, f"the namespace has {keys} keys, including the job's marker"
 
 
 def back_up(site: Site, figures: Figures) -> None:
@@ -170,7 +179,7 @@ def back_up(site: Site, figures: Figures) -> None:
 
 def restore(site: Site, _figures: Figures) -> None:
     """Deletes the old cluster first, because two would not fit a small machine."""
-    assert (site.folder / "backups").exists(), "there is no backup"
+    assert "backup" in site.state.done, "there is no backup"
     site.replace_cluster("--restore")
     poll(site, lambda: site.command("backup restore backups --dry-run", may_fail=True) is not None)
     site.command("backup restore backups")
@@ -181,6 +190,11 @@ def restore(site: Site, _figures: Figures) -> None:
 
 
 def take_over(site: Site, _figures: Figures) -> None:
+    """Resumes the jobs, which a restore brings back paused."""
+    with site.client() as client:
+        for rollout in client.rollouts.list():
+            if rollout.state == "paused":
+                client.rollouts.resume(rollout.name)
     site.command("follow compare lamps --take-over")
 
 
@@ -205,7 +219,7 @@ PARTS = {
     "backup": Part("take a backup, at the default pace", back_up, _SAME_TABLE),
     "restore": Part("delete the cluster, and restore the backup on equal nodes", restore, ()),
     "restored": Part("compare every document, before the job could repair one", compare_all, _SAME_TABLE),
-    "take-over": Part("let the restored job follow the table again", take_over),
+    "take-over": Part("resume the groups, and follow the table again", take_over),
     "final": Part("compare every document once more", compare, _SAME_TABLE),
 }
 """The parts, in the order in which they run."""

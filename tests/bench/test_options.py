@@ -1,39 +1,16 @@
-"""The command line, and which results may be published."""
+"""The command line of `make bench`."""
 
 from __future__ import annotations
 
 import pytest
 
-from bench.__main__ import ROWS, SINGLE, attempted, bench_of, is_complete, options_of
-from bench.result import RowResult
+from bench.__main__ import MEASURING, attempted, bench_of, options_of
 
 pytestmark = pytest.mark.extended
 
 
-def shown(rows):
-    return [RowResult(row, []) for row in rows]
-
-
 def test_the_device_rows_come_first_and_then_the_standard_load_on_keys():
-    assert options_of([]).rows[:13] == options_of(["--rows", "devices,standard"]).rows
-
-
-def test_only_a_complete_run_is_published():
-    """All rows with their peers, and nothing scaled down."""
-    whole = options_of([])
-    absent = [*shown(ROWS[:-1]), RowResult(ROWS[-1], [], skipped="etcd is not installed")]
-
-    assert is_complete(whole, shown(ROWS))
-    assert not is_complete(whole, shown(ROWS[1:]))
-    assert not is_complete(whole, absent)
-    assert not is_complete(options_of(["--scale", "0.5"]), shown(ROWS))
-    assert not is_complete(options_of(["--smoke"]), shown(ROWS))
-
-
-def test_a_smoke_run_is_never_published():
-    """Its figures mean nothing."""
-    with pytest.raises(SystemExit):
-        options_of(["--smoke", "--evidence"])
+    assert options_of([]).rows[:17] == options_of(["--rows", "devices,standard"]).rows
 
 
 def test_an_unknown_row_is_refused():
@@ -51,11 +28,11 @@ def test_the_start_of_a_name_selects_its_rows():
 def test_a_failed_row_does_not_stop_the_others(tmp_path, monkeypatch):
     """Its result has the error."""
 
-    def fails(_):
+    def fails(*_):
         raise RuntimeError("no leader")
 
-    monkeypatch.setitem(SINGLE, "idle-64", fails)
+    monkeypatch.setitem(MEASURING, "put-1", fails)
 
-    (result,) = attempted(bench_of(options_of([]), tmp_path), ["idle-64"])
+    (result,) = attempted(bench_of(options_of([]), tmp_path), ["put-1"])
 
     assert result.verdict == "NOT SHOWN: it failed: no leader"

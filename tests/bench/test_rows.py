@@ -26,11 +26,11 @@ def ratios(result) -> dict[str, float]:
 
 
 def test_rows_with_the_same_load_share_their_peers_and_puts_come_last():
-    loads = standard_rows.entries(["standard-c256p", "one-shard-c1", "standard-c1", "stream-c256g"])
+    loads = standard_rows.entries(["standard-c256p", "one-shard-c1", "standard-c1", "unary-c256g"])
 
     assert [(load, set(entries)) for load, entries in loads.items()] == [
         ("c1", {PLAIN, "Go package, 1 shard", "etcd", "Redis"}),
-        ("c256g", {"bare stream, 48 shards", "etcd"}),
+        ("c256g", {"bare stub, 48 shards", "etcd"}),
         ("c256p", {PLAIN, "etcd", "Redis"}),
     ]
 

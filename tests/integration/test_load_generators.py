@@ -12,7 +12,6 @@ from holdfast_chaos.cluster import releases
 
 from bench import earlier
 from bench.bench import Bench
-from bench.churn_curve import churn
 from bench.tally import Tally, tallied
 from tests.integration.process_cluster import ProcessCluster, running
 
@@ -23,11 +22,6 @@ pytestmark = pytest.mark.extended
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     with running(tmp_path_factory.mktemp("generators")) as found:
         yield found
-
-
-def test_the_churn_generator_counts_its_connections_and_ends(cluster: ProcessCluster) -> None:
-    """Even if some are refused."""
-    assert asyncio.run(churn(cluster.endpoints, 1.0, 1)) > 0
 
 
 def test_an_open_loop_accounts_for_every_request(cluster: ProcessCluster) -> None:
