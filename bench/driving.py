@@ -167,16 +167,7 @@ def ours(load: Load, generators: int) -> list[Load]:
     """Divides a load among generators."""
     loads, first = [], load.first
     for number, callers in enumerate(shares(load.callers, generators)):
-        loads.append(
-            replace(
-                load,
-                callers=callers,
-                first=first,
-                rate=load.rate / generators,
-                seed=load.seed + number,
-                fill=load.fill and number == 0,
-            )
-        )
+        loads.append(replace(load, callers=callers, first=first, fill=load.fill and number == 0))
         first += callers
     return loads
 

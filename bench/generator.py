@@ -73,7 +73,7 @@ def measured(tally: Tally, seconds: float, batch: int) -> dict[str, Any]:
     return {
         "event": "measured",
         "operations": len(tally.samples) * batch,
-        "errors": sum(tally.reasons.values()) + tally.dropped,
+        "errors": sum(tally.reasons.values()),
         "last_error": ", ".join(tally.reasons),
         "seconds": seconds,
         "sdk": holdfast.__file__,

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from bench import exposition, go_driver
+from bench import go_driver
 from bench.driving import Driver, driven_by_ours
 from bench.go_driver import GoLoad
 from bench.load import Load
@@ -99,10 +99,6 @@ class Holdfast:
             return go_driver.driven(load, addresses, self.pids(), warmup=warmup, fill=fill, **self._go_flags)
         load = replace(load, endpoints=self.endpoints, warmup=warmup, fill=fill)
         return driven_by_ours(load, self.generators, self.pids(), self.cluster.environment)
-
-    def metrics(self) -> list[exposition.Samples]:
-        """Fetches the current metrics of each node."""
-        return [exposition.parsed(node.ask("/metrics")[1]) for node in self.nodes]
 
     def terms(self) -> dict[str, float]:
         """Returns the highest known term of each shard, which grows with every change of the leader."""

@@ -34,11 +34,6 @@ def summary_ms(ordered: Sequence[float], points: Iterable[float] = POINTS) -> di
     }
 
 
-def percent_of(name: str) -> float:
-    """Returns the percentage in a name, such as 99.9 for "p99.9" and 100 for "max"."""
-    return 100.0 if name == "max" else float(name.removeprefix("p"))
-
-
 def medians(summaries: Iterable[Mapping[str, float]]) -> dict[str, float]:
     """Returns the median of each percentile over several rounds, omitting any that a round lacks."""
     kept = [summary for summary in summaries if summary]

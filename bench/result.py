@@ -80,7 +80,6 @@ class RowResult:
     latency: dict[str, dict[str, float]] = field(default_factory=dict)
     """The latency percentiles of each side, in milliseconds."""
     notes: list[str] = field(default_factory=list)
-    details: dict[str, Any] = field(default_factory=dict)
     skipped: str = ""
 
     @property
@@ -99,7 +98,6 @@ class RowResult:
             "cpu_us_per_operation": self.cpu,
             "latency_ms": self.latency,
             "notes": self.notes,
-            "details": self.details,
         }
 
     def summary(self) -> str:

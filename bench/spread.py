@@ -87,11 +87,3 @@ def shown(figure: float) -> str:
     if figure == 0 or abs(figure) >= 100:
         return f"{figure:,.0f}".replace(",", " ")
     return f"{figure:.3g}"
-
-
-def amount(figure: float) -> str:
-    """Abbreviates a number, such as 1500000 to 1.5M."""
-    for size, letter in ((1e9, "G"), (1e6, "M"), (1e3, "k")):
-        if figure >= size:
-            return f"{figure / size:g}{letter}"
-    return f"{figure:g}"

@@ -79,17 +79,15 @@ def test_a_run_without_success_has_no_cpu_time_per_operation():
 
 def test_a_load_is_divided_completely():
     """One generator fills the keys, and caller numbers are unique."""
-    made = ours(Load("put", "", callers=256, rate=900.0, fill=True), 3)
+    made = ours(Load("put", "", callers=256, fill=True), 3)
 
     assert [each.callers for each in made] == [86, 85, 85] == shares(256, 3)
     assert [each.first for each in made] == [0, 86, 171]
-    assert [each.rate for each in made] == [300.0] * 3
     assert [each.fill for each in made] == [True, False, False]
-    assert len({each.seed for each in made}) == 3
 
 
 def test_a_load_survives_a_round_trip():
     """The generator gets what the parent process wrote."""
-    load = Load("mixed", "127.0.0.1:1", rate=36_000, hot=0.5, samples="x")
+    load = Load("batch", "127.0.0.1:1", batch=100, samples="x")
 
     assert Load.parsed(load.text()) == load

@@ -50,12 +50,3 @@ def test_medians_skip_missing_percentiles():
     rounds = [{"p50": 1.0, "p99": 9.0}, {"p50": 3.0}, {}, {"p50": 2.0}]
 
     assert percentiles.medians(rounds) == {"p50": 2.0}
-
-
-@pytest.mark.parametrize("point", percentiles.POINTS)
-def test_names_of_percentiles_can_be_parsed(point):
-    """Charts read the names in summaries."""
-    (name, last) = percentiles.summary_ms([1.0], [point])
-
-    assert percentiles.percent_of(name) == point
-    assert percentiles.percent_of(last) == 100.0

@@ -2,7 +2,7 @@
 
 The tests share one node. Its timer is off, and a test makes the checks of a connection itself, so no outcome
 depends on time. After each test another caller is served while the bad clients are still connected. Then
-they leave, and the node must count nothing for them. `python -m bench.bad_clients` runs floods at full size.
+they leave, and the node must count nothing for them.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
-"""The load generators of the benches on a real cluster: no request is lost or counted twice."""
+"""The load generators of the benches, on a real cluster."""
 
 from __future__ import annotations
-
-import asyncio
-import itertools
-from collections.abc import Iterator
 
 import holdfast
 import pytest
@@ -12,30 +8,8 @@ from holdfast_chaos.cluster import releases
 
 from bench import earlier
 from bench.bench import Bench
-from bench.tally import Tally, tallied
-from tests.integration.process_cluster import ProcessCluster, running
 
 pytestmark = pytest.mark.extended
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
-    with running(tmp_path_factory.mktemp("generators")) as found:
-        yield found
-
-
-def test_an_open_loop_accounts_for_every_request(cluster: ProcessCluster) -> None:
-    """Each is answered, has failed, or was never sent."""
-
-    async def asked() -> Tally:
-        async with holdfast.connect(cluster.endpoints) as client:
-            keys = itertools.cycle(["key", "k" * 2000])
-            return await tallied(lambda _: client.get(next(keys)), itertools.count(), 0.999, rate=200)
-
-    tally = asyncio.run(asked())
-
-    assert len(tally.samples) + tally.reasons.total() + tally.dropped == 200
-    assert len(tally.samples) - tally.reasons.total() in {0, 1}
 
 
 @pytest.mark.skipif(not releases.exists(releases.LATEST), reason=releases.why_missing(releases.LATEST))
