@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
@@ -52,6 +52,7 @@ class News:
         must_count: Whether an outcome may have changed since the owner has reset it.
         movers: The devices that may have joined or left the group, which the owner removes.
         has_lost_movers: Whether there were too many of those since the owner has reset it.
+        label: One of the labels that all members have, or None if the group is selected without any.
         turns: The queue for counts that it shares with the other rollouts of its feed.
     """
 
@@ -60,6 +61,7 @@ class News:
         self.mark, self._changed = mark_id(job_id), asyncio.Event()
         self.has_lost_movers, self.turns = False, Turns()
         self._prefix, self._labels = plan.selection.prefix, dict(plan.selection.labels).items()
+        self.label = min(self._labels, default=None)
         self._readers = [
             reader_of(("reported", *path)) for path in patches.fields(patches.loads(plan.desired))
         ]
@@ -125,6 +127,7 @@ class Feed:
     def __init__(self) -> None:
         self._news: dict[News, None] = {}
         self._by_mark: dict[int, News] = {}
+        self._by_label: dict[tuple[str, str] | None, list[News]] = {}
         self._watcher, self._is_live, self._turns = asyncio.Lock(), False, Turns()
 
     @asynccontextmanager
@@ -141,10 +144,12 @@ class Feed:
     def add(self, news: News) -> None:
         self._news[news], self._by_mark[news.mark], news.is_live = None, news, self._is_live
         news.turns = self._turns
+        self._by_label.setdefault(news.label, []).append(news)
 
     def remove(self, news: News) -> None:
         news.end_turn()
         del self._news[news]
+        self._by_label[news.label].remove(news)
         self._by_mark = {each.mark: each for each in self._news}
 
     def set_live(self, *, is_live: bool) -> None:
@@ -210,8 +215,14 @@ class Feed:
             for it in (before, after)
         )
         earlier = {mark.id for mark in before.marks[:]}
-        for news in self._news:
+        for news in self._concerned((old, new), (*earlier, *marks)):
             news.follow(device, old, new, had_mark=news.mark in earlier, mark=marks.get(news.mark))
+
+    def _concerned(self, sections: Iterable[patches.Json | None], marks: Iterable[int]) -> Iterable[News]:
+        """Returns the rollouts that may select a device with these labels, or that have one of the marks."""
+        labels = [label for each in sections for label in (each or {}).items() if isinstance(label[1], str)]
+        selecting = [news for label in (None, *labels) for news in self._by_label.get(label, ())]
+        return dict.fromkeys([*selecting, *(self._by_mark[mark] for mark in marks if mark in self._by_mark)])
 
 
 def _essence(record: DeviceRecord) -> tuple[object, ...]:
