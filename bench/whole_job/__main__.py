@@ -43,7 +43,7 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--groups", type=int, default=100, help="default: %(default)s")
     parser.add_argument("--sites", type=int, help="more than --groups leaves devices without a group")
     parser.add_argument("--shards", default="auto", help="at the start; default: %(default)s")
-    parser.add_argument("--node-mib", type=int, default=6144, help="memory limit; default: %(default)s")
+    parser.add_argument("--node-mib", type=int, default=7168, help="memory limit; default: %(default)s")
     parser.add_argument("--reads", type=float, default=200, help="a second; default: %(default)s")
     parser.add_argument("--syncs", type=float, default=50, help="a second; default: %(default)s")
     parser.add_argument("--changes", type=float, default=5, help="of rows a second; default: %(default)s")
@@ -64,7 +64,7 @@ def record(site: Site, file: str, part: str, figures: Figures) -> None:
 
 def sizes(site: Site) -> Figures:
     """Returns the cluster's own account of one replica of the fleet."""
-    shown, devices = site.command(f"namespace show {NAMESPACE}"), site.state.devices
+    shown, devices = site.command(f"namespace show {NAMESPACE} --timeout 1m"), site.state.devices
     return {
         "shards": shown["shards"],
         "logical_bytes_per_device": shown["bytes"] // devices,

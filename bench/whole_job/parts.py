@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 import holdfast
+from holdfast.rollouts import Rollout
 
 from bench import postgres_side
 from bench.quiet import wait
@@ -106,6 +107,11 @@ def check_replicas(site: Site) -> None:
         assert len(set(digests)) == 1, f"the replicas differ: {group}"
 
 
+def has_written(rollout: Rollout, devices: int) -> bool:
+    written = sum(rollout.verdicts.get(verdict, 0) for verdict in ("good", "bad", "unknown"))
+    return written >= devices or rollout.state != "running"
+
+
 def undo_bad_rollout(site: Site, figures: Figures) -> None:
     """A tenth of a group gets a bad default. A third of those devices fetch it and hang, until the undo."""
     with site.client() as client, ThreadPoolExecutor(16) as pool:
@@ -119,7 +125,7 @@ def undo_bad_rollout(site: Site, figures: Figures) -> None:
             canary = rollouts.start(
                 name, {POISON: 9}, labels={"site": "site-0"}, standing=True, **rules
             ).limit
-            poll(site, lambda: rollouts.get(name).verdicts["unknown"] >= canary)
+            poll(site, lambda: has_written(rollouts.get(name), canary))
         hung = [each.device for each in rollouts.devices(name, "unknown")][::3]
         figures |= {"canary_devices": canary, "hung_devices": len(hung)}
         with timed(figures, "aborted_s"):
@@ -168,7 +174,7 @@ def compare_all(site: Site, figures: Figures) -> None:
     figures |= compared(site, database.ALL_DOCUMENTS)
     assert not figures["wrong"], "documents are wrong"
     assert figures["with_report"] >= site.state.reported, "reports are missing"
-    keys = site.command(f"namespace show {NAMESPACE}")["keys"]
+    keys = site.command(f"namespace show {NAMESPACE} --timeout 1m")["keys"]
     assert keys == figures["compared"] + 1, f"the namespace has {keys} keys, including the job's marker"
 
 

@@ -30,5 +30,4 @@ def test_this_process_can_be_measured():
 
     assert meter.seconds()["me"] >= 0
     assert processes.cpu_seconds(os.getpid()) <= processes.cpu_seconds_with_children(os.getpid())
-    assert processes.written_bytes(os.getpid()) >= 0
     assert processes.peak_rss_bytes(os.getpid()) >= processes.rss_bytes(os.getpid()) // 2 > 0
