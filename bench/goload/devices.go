@@ -63,12 +63,16 @@ func connectDevices() deviceClient {
 	return deviceClient{reader: cache, writer: cache}
 }
 
+// restAfterFill lets the nodes train a dictionary and compress the documents, which would count against the first row.
+const restAfterFill = 8 * time.Second
+
 func (c deviceClient) prepare() {
 	if *fill {
 		forEach(len(keys), func(ctx context.Context, place int) error {
 			settings := settingsOf(place)
 			return c.update(ctx, place, holdfast.DeviceUpdate{Desired: settings, Reported: settings, Labels: labelsOf(place)})
 		})
+		time.Sleep(restAfterFill)
 	}
 }
 
