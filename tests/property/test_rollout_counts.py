@@ -121,3 +121,20 @@ async def test_a_group_with_more_new_members_than_it_is_told_of_does_not_wait_fo
     assert world.desired()["new"] == {"tone": 5}
     for task in working:
         task.cancel()
+
+
+@in_world
+async def test_groups_do_not_pause_between_their_counts_after_the_watch_has_missed_a_member(world):
+    slow_counts(world, seconds := [0])
+    working = await stand_groups(world, 6)
+    seconds[0], world.keys.feed = 2, None
+
+    await world.update("new", labels={"site": "s5"})
+    world.feed.set_live(is_live=True)
+    await asyncio.sleep(1)
+    assert world.desired()["new"] == {}
+    await asyncio.sleep(14)
+
+    assert world.desired()["new"] == {"tone": 5}
+    for task in working:
+        task.cancel()

@@ -146,7 +146,7 @@ class Rollout:
             if self._clock() >= count_at:
                 count_at = news.turn_at()
             if (began := self._clock()) >= count_at:  # it goes first, however fast devices join
-                news.must_count = news.has_lost_movers = False
+                news.must_count = news.has_lost_movers = news.has_gap = False
                 tally = await self._count(IDLE_REST_FACTOR, _FOLLOW_GROUP)
                 news.end_turn(self._clock() - began)
                 decide(state, self._plan, self._settings, tally)

@@ -52,6 +52,7 @@ class News:
         must_count: Whether an outcome may have changed since the owner has reset it.
         movers: The devices that may have joined or left the group, which the owner removes.
         has_lost_movers: Whether there were too many of those since the owner has reset it.
+        has_gap: Whether the watch may have missed a write since the owner has reset it.
         label: One of the labels that all members have, or None if the group is selected without any.
         turns: The queue for counts that it shares with the other rollouts of its feed.
     """
@@ -59,7 +60,7 @@ class News:
     def __init__(self, plan: RolloutPlan, job_id: str) -> None:
         self.is_live, self.must_count, self.movers = False, True, dict[str, None]()
         self.mark, self._changed = mark_id(job_id), asyncio.Event()
-        self.has_lost_movers, self.turns = False, Turns()
+        self.has_lost_movers, self.has_gap, self.turns = False, True, Turns()
         self._prefix, self._labels = plan.selection.prefix, dict(plan.selection.labels).items()
         self.label = min(self._labels, default=None)
         self._readers = [
@@ -75,7 +76,7 @@ class News:
 
     def turn_at(self) -> float:
         """Asks for a turn to count, and returns its time. A group with unserved movers need not wait."""
-        return 0.0 if self.has_lost_movers else self.turns.join(self._changed)
+        return 0.0 if self.has_lost_movers else self.turns.join(self._changed, has_gap=self.has_gap)
 
     def end_turn(self, busy_s: float = 0) -> None:
         self.turns.leave(self._changed, busy_s)
@@ -155,7 +156,7 @@ class Feed:
     def set_live(self, *, is_live: bool) -> None:
         self._is_live = is_live
         for news in self._news:
-            news.is_live = is_live
+            news.is_live, news.has_gap = is_live, True
         self._tell_all()
 
     async def _keep_watching(self, client: Client) -> None:

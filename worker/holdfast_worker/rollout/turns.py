@@ -11,20 +11,25 @@ import math
 from typing import Final
 
 REST_FACTOR: Final = 4
-"""The pause after a turn, as a multiple of its duration."""
+"""The pause after a turn, as a multiple of its duration. There is none while devices may lack defaults."""
 
 
 class Turns:
     """A queue of rollouts. Each is known by the event that wakes it when it has moved to the front."""
 
     def __init__(self) -> None:
-        self._queue: dict[asyncio.Event, None] = {}
+        self._queue: dict[asyncio.Event, bool] = {}
         self._free_at = 0.0
 
-    def join(self, waiter: asyncio.Event) -> float:
-        """Queues a rollout, unless it is queued. Returns the loop's time of its turn, if that is known."""
-        self._queue.setdefault(waiter)
-        return self._free_at if waiter is next(iter(self._queue)) else math.inf
+    def join(self, waiter: asyncio.Event, *, has_gap: bool) -> float:
+        """Queues a rollout, unless it is queued. Returns the loop's time of its turn, if that is known.
+
+        `has_gap` says that devices may have joined or left its group unnoticed.
+        """
+        self._queue[waiter] = has_gap
+        if waiter is not next(iter(self._queue)):
+            return math.inf
+        return 0.0 if any(self._queue.values()) else self._free_at
 
     def leave(self, waiter: asyncio.Event, busy_s: float = 0) -> None:
         """Removes a rollout, if it is queued. If it has had its turn, that took `busy_s`."""
