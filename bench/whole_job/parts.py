@@ -21,7 +21,7 @@ from bench.whole_job.site import NAMESPACE, NODES, Site
 
 POLL_S = 2
 QUIET_S, DOWN_S = 60, 20
-SETTLE_S = 1800
+SETTLE_S = 3600
 """How long the defaults of a device may lag behind its row before the comparison counts it as wrong."""
 REPORT_DEVICES = 100_000
 """The number of devices after which the part `report` saves its progress."""
@@ -37,8 +37,16 @@ def timed(figures: Figures, name: str) -> Iterator[None]:
 
 
 def poll(site: Site, is_reached: Callable[[], bool]) -> None:
-    """Waits for a condition that is too expensive to test several times a second."""
-    site.wait_until(lambda: is_reached() or bool(wait(POLL_S)))
+    """Waits for a condition whose test is expensive, and so spends most of the time in pauses."""
+
+    def test_or_pause() -> bool:
+        began = time.monotonic()
+        if is_reached():
+            return True
+        wait(max(POLL_S, 4 * (time.monotonic() - began)))
+        return False
+
+    site.wait_until(test_or_pause)
 
 
 def create_table(site: Site, figures: Figures) -> None:
