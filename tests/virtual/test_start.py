@@ -9,6 +9,8 @@ from functools import partial
 
 import pytest
 from holdfast import Level
+from holdfast_node.placement.cluster import PlannerRule
+from holdfast_node.process.node_stats import NodeStats
 from holdfast_node.process.readiness import STAGE_WAIT_S, HostStart, Stage
 from holdfast_node.process.systemd import Reporter
 
@@ -133,3 +135,27 @@ async def test_a_removed_node_starts_and_says_so(cluster):
         assert "removed from its cluster" in service.status
         assert not service.times("STOPPING=1")
         await node.stop()
+
+
+@with_cluster(splits=("h", "p"))
+async def test_a_node_that_replays_its_log_gets_no_leadership_and_holds_up_no_write(cluster, monkeypatch):
+    """Its port is still closed, but the planner sees a node that leads too few shards."""
+    cluster.nodes[3].kill()
+    client, replayed = await cluster.client(), asyncio.Event()
+    await client.put_many(dict.fromkeys("aiq", "x"))
+    await cluster.ask("SetPlanning", resume=[PlannerRule.BALANCE])
+
+    async def replay_slowly(*_):
+        while not replayed.is_set():  # noqa: ASYNC110 - the event belongs to another loop
+            await asyncio.sleep(0.1)
+
+    monkeypatch.setattr(NodeStats, "caught_up", replay_slowly)
+    cluster.nodes[3].start()
+    for _ in range(150):
+        await client.put_many(dict.fromkeys("aiq", "x"), timeout_s=0.3)
+        await asyncio.sleep(0.2)
+
+    replayed.set()
+    await cluster.nodes[3].ready()
+    await asyncio.sleep(30)
+    assert 3 in [await cluster.leader(group) for group in (2, 3, 4)]

@@ -383,5 +383,6 @@ class PlacementAgent:
 
     def _transfer(self, order: node_messages.TransferOrder) -> None:
         group = self._driver.groups.get(order.group)
-        if group is not None and group.is_leader:
+        # Writes would wait in vain for a node that declines.
+        if group is not None and group.is_leader and self._driver.peers.may_lead(order.to_node):
             group.transfer(order.to_node, self._clock.monotonic() + PROPOSAL_WITHIN, lambda _: self.changed())

@@ -415,7 +415,9 @@ class NodeParts:
 
     async def caught_up(self, progress: StartProgress) -> None:
         """Waits until the replicas have applied all entries that are known to be committed."""
+        self._driver.is_starting = True  # clients could not reach it as a leader
         await self._node.caught_up(progress)
+        self._driver.is_starting = False
 
     async def report_start(self) -> None:
         """Reports the progress of the start to systemd, until the node is serving."""

@@ -172,6 +172,7 @@ class GroupContext(Protocol):
         files: Runs file work on a separate thread.
         on_leadership: Called with True when a replica starts to serve as leader, and with False when it
             stops.
+        is_starting: Whether the node serves no clients yet, and so accepts no leadership. The owner sets it.
         is_leaving: Whether the node is about to stop, and so accepts no leadership. The owner sets it.
         fits_twice: Returns whether there is memory to build a group's next state beside its current one.
         drop_state: Frees a group's state. Another state is installed in the same turn.
@@ -182,6 +183,7 @@ class GroupContext(Protocol):
     timing: Timing
     rng: random.Random
     committed: CommittedIndexes
+    is_starting: bool
     is_leaving: bool
     post: Post
     store: SnapshotStore

@@ -169,7 +169,8 @@ class MessageHandler:
             if body.granted:
                 self._engine.handle_vote(sender, term)
         elif isinstance(body, TimeoutNow):
-            if sender == group.leader and not (self._node.disk.is_lagging or self._node.is_leaving):
+            node = self._node
+            if sender == group.leader and not (node.disk.is_lagging or node.is_starting or node.is_leaving):
                 self._candidacy.campaign(transfer=True)
         elif isinstance(body, MatchNotice):
             self._handle_match_notice(body.index)

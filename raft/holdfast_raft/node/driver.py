@@ -163,7 +163,7 @@ class Driver:
         self._heartbeats = HeartbeatExchange(
             self.groups, self.clock, self.post, self.is_connected, self.leases, self.peers
         )
-        self.is_leaving = False
+        self.is_starting = self.is_leaving = False
         self.handover = Handover(self, self.groups, self.peers)
         self._next_tick = now
         self._cancel_timer: Callable[[], None] | None = None

@@ -3,6 +3,7 @@
 It also starts a new term where a failed transfer has ended the leader's lease. It transfers when:
 
     its disk is slow or full     to any member whose disk is not
+    it is still starting         to any member that is not
     a link is broken             to a member that has reached more nodes than this one for a second
 
 Invariants:
@@ -61,7 +62,8 @@ class Handover:
 
     def tick(self, now: float, *, is_disk_full: bool) -> None:
         peers = self._peers
-        peers.is_unfit = self._node.disk.is_lagging or is_disk_full or self._node.is_leaving
+        is_closed = self._node.is_starting or self._node.is_leaving
+        peers.is_unfit = self._node.disk.is_lagging or is_disk_full or is_closed
         self._better_since = {
             peer: self._better_since.get(peer, now)
             for peer in peers.reached
@@ -72,6 +74,8 @@ class Handover:
         self.has_broken_link = bool(better)
         if self._node.disk.is_slow or is_disk_full:
             self._offer_all(set(peers.reached), now, "its disk is slow or full")
+        elif self._node.is_starting:
+            self._offer_all(set(peers.reached), now, "it is still loading its data")
         elif better:
             self._offer_all(better, now, "others reach nodes that it does not")
         else:
