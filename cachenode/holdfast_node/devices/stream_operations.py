@@ -97,7 +97,6 @@ class _Reader:
             call.request is not None
             or call.namespace not in self._names
             or len(op.key) > DEVICE_BYTES_MAX
-            or len(value) > LARGE_BYTES
             or not is_from_primary(origin, op.level, self._mirror)
         ):
             return None
@@ -117,6 +116,8 @@ class _Reader:
             data := settings_response(call.device, value, revision, self._home)
         ):
             return data
+        if len(value) > LARGE_BYTES:  # decoding it must wait for a turn
+            return None
         response = views.copied(StoredDocument(call.device, value, revision, self._home), call.view)
         if response is None:
             document = Document(call.device, value, revision, now_ms, self._home)
