@@ -26,6 +26,7 @@ import holdfast
 from holdfast_node.limits import KEPT_SHARE, MIB
 from holdfast_node.quotas.memory import capacity
 
+from bench.quiet import wait
 from bench.whole_fleet.records import device_of
 from tests.integration.process_cluster import ProcessCluster
 
@@ -88,7 +89,7 @@ class Node:
     def settled_bytes(self) -> int:
         size_bytes, since = 0, time.monotonic()
         while not size_bytes or time.monotonic() < since + SETTLED_S:
-            time.sleep(1)
+            wait(1)
             if (now_bytes := self.run("namespace", "show", "data")["memory_bytes"]) != size_bytes:
                 size_bytes, since = now_bytes, time.monotonic()
         return size_bytes

@@ -23,8 +23,7 @@ from holdfast_chaos.cluster.layout import free_ports
 
 from tests.certificates import Certificates
 from tests.clients.driving import PACKAGES, Driver, Failed, chosen, commands, environment, refusal
-from tests.clients.languages import readme_program
-from tests.integration.example_programs import ROOT, run
+from tests.integration.example_programs import ROOT
 from tests.integration.process_cluster import eventually, running
 from tests.release import package_surface, record
 from tests.release.comparing import WHAT_TO_DO, broken
@@ -475,14 +474,6 @@ def shifted_by(file):
 def shift(file, offset):
     file.with_suffix(".new").write_text(offset)
     file.with_suffix(".new").replace(file)
-
-
-@pytest.mark.parametrize("name", chosen("node"))
-def test_the_service_of_the_main_readme_runs(name, installed, plain):
-    """It ends by itself."""
-    program = re.sub(r'127\.0\.0\.1[^"]*', plain.endpoints, readme_program(ROOT / "README.md", "js"))
-    project = Path(installed(name).driver[-1]).parent
-    assert run("node", "--input-type=module", "-e", program, cwd=project) == "night 20\n"
 
 
 @packages

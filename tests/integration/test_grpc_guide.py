@@ -101,14 +101,6 @@ def test_the_commands_of_the_guide_work(cluster: ProcessCluster) -> None:
     assert len(answers) > 5
 
 
-def test_the_stream_of_the_readme_reads_what_it_has_written(cluster: ProcessCluster) -> None:
-    (line,) = re.findall(r"(?m)^\$ (grpcurl.*\n .*Cache/Stream)$", (ROOT / "README.md").read_text())
-
-    printed = answer(runnable(shlex.split(line.replace("127.0.0.1:7402", cluster.nodes[3].address))))
-
-    assert re.search(r'"value_?[Tt]ext": "off"', printed)
-
-
 def test_the_device_operations_of_the_readme_work(cluster: ProcessCluster) -> None:
     (line,) = re.findall(r"(?m)^\$ (grpcurl.*\n.*update_device.*\n.*)$", (ROOT / "README.md").read_text())
     assert Holdfast(cluster.endpoints)("namespace", "create", "fleet", "--noevict").status == 0

@@ -25,7 +25,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from holdfast.v1.backup_pb2 import Restore
 from holdfast_raft.consensus.log import LogLimits
 
 from holdfast_node import limits
@@ -88,7 +87,7 @@ class MemoryKeeper:
         fit_buffers: Callable[[int], None],
         disk: DiskKeeper,
         resident_bytes: Callable[[], int],
-        restore: Callable[[], Restore | None] = lambda: None,
+        restore_share: Callable[[str], float] = lambda _: 0,
     ) -> None:
         """Attaches the keeper to the core and its driver.
 
@@ -101,7 +100,8 @@ class MemoryKeeper:
             fit_buffers: Limits requests, responses and watches, given the free memory.
             disk: Divides the disk space.
             resident_bytes: Returns this process's memory use, more quickly than `measure`.
-            restore: Returns the restore that is under way, if any.
+            restore_share: Returns the share of the memory for keys that a namespace may fill because it is
+                being restored, or 0 if it is not.
         """
         self._core = core
         self._driver = core.driver
@@ -111,7 +111,7 @@ class MemoryKeeper:
         self._fit_buffers = fit_buffers
         self._disk = disk
         self._resident_bytes = resident_bytes
-        self._restore = restore
+        self._restore_share = restore_share
         self._silent: set[int] = set()  # the nodes that counted as down at the last check
         self._ceiling = division.Ceiling()
         self._stored = store.read_by_node(MEMORY_LIMITS, int)
@@ -251,9 +251,8 @@ class MemoryKeeper:
 
     def _report_for(self, shard: Shard, node: int) -> MemoryReport:
         """Returns a node's report as it applies to the shard. For a restore, a node is full later."""
-        report, restore = self._reports[node], self._restore()
-        if report.is_full and restore is not None and shard.entry.namespace in restore.staged:
-            share = 1 if restore.whole_cluster else division.RESTORE_SHARE
+        report = self._reports[node]
+        if report.is_full and (share := self._restore_share(shard.entry.namespace)):
             return report._replace(is_full=report.kept_bytes >= share * report.keys_bytes_max)
         return report
 

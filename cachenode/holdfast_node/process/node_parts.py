@@ -77,6 +77,7 @@ from holdfast_node.process.start_progress import StartProgress
 from holdfast_node.queues.queues import Queues
 from holdfast_node.queues.service import ChangesService
 from holdfast_node.queues.waits import QueueWaits
+from holdfast_node.quotas.memory import RESTORE_SHARE
 from holdfast_node.recovery.service import RecoveryService
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.context import NodeContext
@@ -492,8 +493,14 @@ class NodeParts:
             partial(fit_buffers, self._context, self._server, self._budget),
             DiskKeeper(self._core, self._directory.hints, self._wal.options),
             gauges.resident_bytes,
-            lambda: self._context.authorizer.restore,
+            self._restore_share,
         )
+
+    def _restore_share(self, namespace: str) -> float:
+        restore = self._authorizer.restore
+        if restore is None or namespace not in restore.staged:
+            return 0
+        return 1 if restore.whole_cluster else RESTORE_SHARE
 
     async def _watch_replicas(self) -> None:
         replicas = StoppedReplicas(
