@@ -65,6 +65,7 @@ func (l *link) publish() {
 // retireWithConnection retires the link when its connection takes no more calls. After a proxy's GOAWAY the stream
 // would still work, but no other call would.
 func (l *link) retireWithConnection() {
+	l.awaitState()
 	if !l.conn.WaitForStateChange(l.ctx, connectivity.Ready) {
 		return
 	}
@@ -77,6 +78,10 @@ func (l *link) retireWithConnection() {
 		l.retire(why)
 	}
 }
+
+// awaitState waits until the state of a connection shows the outcome of its first call. gRPC lets that call go ahead
+// before it changes the state.
+func (l *link) awaitState() { l.conn.WaitForStateChange(l.ctx, connectivity.Connecting) }
 
 // retire lets the calls that were sent finish. All others go elsewhere.
 func (l *link) retire(why *Error) {

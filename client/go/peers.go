@@ -140,10 +140,13 @@ func (c *Client) establish(p *peer, l *link) *Error {
 			p.connectTimeout = min(max(4*time.Since(began), minConnectTimeout), maxConnectTimeout)
 			return c.admit(p, opened)
 		}
+		isSilent := failure.Reason == pb.Reason_REASON_DEADLINE
+		if !isSilent {
+			l.awaitState()
+		}
 		c.mu.Lock()
 		p.wasTried = true
 		p.origin = origin{}
-		isSilent := failure.Reason == pb.Reason_REASON_DEADLINE
 		isRefused := !isSilent && c.isEndpoint(p) && l.conn.GetState() == connectivity.Ready
 		if isRefused {
 			p.failure = nil
