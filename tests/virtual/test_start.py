@@ -159,3 +159,17 @@ async def test_a_node_that_replays_its_log_gets_no_leadership_and_holds_up_no_wr
     await cluster.nodes[3].ready()
     await asyncio.sleep(30)
     assert 3 in [await cluster.leader(group) for group in (2, 3, 4)]
+
+
+@pytest.mark.parametrize(("starting", "fit"), [(2, 3), (3, 2)])
+@with_cluster()
+async def test_a_leader_that_may_choose_passes_over_a_node_that_replays(cluster, monkeypatch, starting, fit):
+    await cluster.lead(1)
+    cluster.nodes[starting].kill()
+    monkeypatch.setattr(NodeStats, "caught_up", lambda *_: asyncio.sleep(60))
+    cluster.nodes[starting].start()
+    await asyncio.sleep(5)
+
+    await cluster.ask("TransferLeader", at=1, group=2)
+
+    assert await cluster.leader(2) == fit

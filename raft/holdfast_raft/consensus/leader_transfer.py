@@ -34,14 +34,15 @@ class LeaderTransfer:
     def start(self, to_node: int | None, deadline: float, done: Done) -> None:
         """Starts a transfer, and calls done(node) once another node leads.
 
-        If `to_node` is None, the target is the follower with the longest matching log.
+        If `to_node` is None, the target is the fit follower with the longest matching log.
         """
         group = self._group
         if group.leadership is None or not group.is_leader:
             answer(done, NotLeader(group.leader))
             return
         connected = [node for node in group.others() if self._node.is_connected(node)]
-        target = group.leadership.most_caught_up(connected) if to_node is None else to_node
+        fit = [node for node in connected if self._node.may_lead(node)] or connected
+        target = group.leadership.most_caught_up(fit) if to_node is None else to_node
         if target == self._node.me:
             answer(done, target)
         elif target is None or target not in connected:

@@ -160,6 +160,7 @@ class Driver:
 
     def _begin_ticks(self, now: float) -> None:
         self.peers = Peers(self.timing)
+        self.may_lead = self.peers.may_lead
         self._heartbeats = HeartbeatExchange(
             self.groups, self.clock, self.post, self.is_connected, self.leases, self.peers
         )
