@@ -9,6 +9,7 @@ from holdfast._shared.device_prefixes import DEFLATED
 from holdfast.admin import Limits
 from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.process import repacking
+from holdfast_node.process.repack_trial import Trial
 from holdfast_node.quotas import disk
 
 from tests.virtual.scenarios import with_cluster
@@ -95,12 +96,31 @@ async def test_memory_does_not_depend_on_the_order_of_writes_or_on_deleted_keys(
         await cluster.create(name, replicas=1, uncompressed=True)
         client = await cluster.client(name)
         await client.put_many(dict.fromkeys(keys, b"on"))
+        await asyncio.sleep(10)
         await asyncio.gather(*(client.delete(key) for key in keys if key not in records))
 
     shares = [await real_share(cluster, name) for name in histories]
 
     assert max(shares) < 1.07 * min(shares)
     assert await content(client) == records
+
+
+@with_cluster(1)
+async def test_an_idle_shard_is_not_repacked_again_if_the_saving_does_not_come(cluster, monkeypatch):
+    repacks = []
+
+    async def promise_half(_trial, dictionary):
+        repacks.append(dictionary)
+        return 0.5
+
+    monkeypatch.setattr(Trial, "share_after_repack", promise_half)
+    await (await cluster.client()).put_many(values(1))
+    await asyncio.sleep(10)
+    settled = len(repacks)
+
+    await asyncio.sleep(10)
+
+    assert 0 < settled == len(repacks)
 
 
 @with_cluster(1)

@@ -59,4 +59,5 @@ def _repacked_bytes(page: Page, dictionary: Dictionary | None) -> float:
     """Returns the memory of the page's keys after a repack, when they share pages with neighbours."""
     if page.dictionary is not dictionary:
         page = page_of(cells_for(page, dictionary), dictionary)
-    return page_memory_bytes(page, min(page.key_count, fill_of(page) / REPACKED_FILL))
+    keys_in_a_page = max(1, int(page.key_count * REPACKED_FILL / fill_of(page)))
+    return page_memory_bytes(page, page.key_count / keys_in_a_page)

@@ -51,11 +51,13 @@ class _Examined:
         progress: The value of `_progress` at that time.
         least_bytes: The least memory that the shard has taken since then.
         packed_at: When the shard was last repacked, on the monotonic clock.
+        unpacked_until: Where its unpacking has stopped for lack of memory.
     """
 
-    progress: int = 0
+    progress: tuple[int, int] = (0, 0)
     least_bytes: int = 0
     packed_at: float = float("-inf")
+    unpacked_until: bytes = b""
 
 
 class Repacking:
@@ -65,7 +67,7 @@ class Repacking:
         self._core = core
         self._examined: WeakKeyDictionary[Shard, _Examined] = WeakKeyDictionary()
         self._without_snapshot: WeakSet[Shard] = WeakSet()
-        self._progress = 0  # of all shards, at the last check
+        self._progress: list[tuple[int, int]] = []  # of all shards, at the last check
         self._rests_until = 0.0
 
     async def run(self) -> None:
@@ -76,11 +78,12 @@ class Repacking:
 
     async def _check(self) -> None:
         shards = [shard for shard in self._core.local_replicas.shards.values() if self._may_pack(shard)]
-        progress = sum(map(_progress, shards))
+        progress = list(map(_progress, shards))
         is_quiet, self._progress = progress == self._progress, progress
         for shard in shards:
             if self._must_unpack(shard):
-                await self._pack(shard, None)
+                last = self._examined.setdefault(shard, _Examined())
+                last.unpacked_until = await self._pack(shard, None, last.unpacked_until) or b""
             elif self._has_grown(shard):
                 await self._examine(shard)
         if is_quiet or system.monotonic() >= self._rests_until:
@@ -133,8 +136,8 @@ class Repacking:
         return size_bytes > (1 + growth) * last.least_bytes and self._is_large(shard)
 
     def _written_share(self, shard: Shard) -> float:
-        last = self._examined.get(shard, _Examined())
-        return abs(_progress(shard) - last.progress) / max(1, shard.state.key_count)
+        state, (revision, key_count) = shard.state, self._examined.get(shard, _Examined()).progress
+        return max(abs(state.revision - revision), abs(state.key_count - key_count)) / max(1, state.key_count)
 
     async def _examine_written(self, shards: list[Shard], *, is_quiet: bool) -> None:
         """Examines the shard that has had the most writes per key, or on a quiet node all that are due."""
@@ -156,7 +159,11 @@ class Repacking:
         pages, last = shard.state.pages, self._examined.setdefault(shard, _Examined())
         if not self._serves(shard) or (pages.compressed_count and self._is_uncompressed(shard)):
             return  # it waits for room to be unpacked
-        last.progress, last.least_bytes = _progress(shard), _memory_bytes(shard)
+        last.progress, last.least_bytes, counted_bytes = (
+            _progress(shard),
+            _memory_bytes(shard),
+            pages.byte_count,
+        )
         trial, candidates = Trial(pages), [pages.first_dictionary()]
         if not self._is_uncompressed(shard):
             candidates += filter(None, (self._latest_in(shard.entry.namespace), await trial.train()))
@@ -167,8 +174,11 @@ class Repacking:
                 chosen, best_share = [candidate], share
         for dictionary in chosen:
             await self._pack(shard, dictionary)
-            # Keys that arrived meanwhile still count as growth.
-            last.least_bytes, last.packed_at = int(best_share * last.least_bytes), system.monotonic()
+            examined_share = counted_bytes / max(1, pages.byte_count)  # keys that came meanwhile are growth
+            last.least_bytes, last.packed_at = (
+                round(examined_share * _memory_bytes(shard)),
+                system.monotonic(),
+            )
 
     def _latest_in(self, namespace: str) -> Dictionary | None:
         """Returns the dictionary of the namespace's most recently repacked shard, or None.
@@ -181,10 +191,11 @@ class Repacking:
         shards.sort(key=lambda shard: self._examined.get(shard, _Examined()).packed_at, reverse=True)
         return next(filter(None, (shard.state.pages.first_dictionary() for shard in shards)), None)
 
-    async def _pack(self, shard: Shard, dictionary: Dictionary | None) -> None:
+    async def _pack(self, shard: Shard, dictionary: Dictionary | None, first: bytes = b"") -> bytes | None:
+        """Repacks the pages from `first` on. Returns where it had to stop, or None at the end."""
         unpacks = dictionary is None and shard.state.pages.compressed_count > 0
         slices = Slices(system.monotonic)
-        start: bytes | None = b""
+        start: bytes | None = first
         while start is not None and self._serves(shard) and (not unpacks or self._has_spare_memory()):
             if self._pins_too_much(shard):
                 await asyncio.sleep(CHECK_S / 10)
@@ -192,6 +203,7 @@ class Repacking:
                 (start,) = await slices.collect(map(shard.state.pages.repack, [start], [dictionary]))
         self._without_snapshot.add(shard)
         self._request_snapshots()
+        return start
 
     def _pins_too_much(self, shard: Shard) -> bool:
         """Returns whether memory is short while a snapshot or backup holds on to the replaced pages."""
@@ -214,9 +226,6 @@ def _memory_bytes(shard: Shard) -> int:
     return shard.state.pages.stored_bytes
 
 
-def _progress(shard: Shard) -> int:
-    """Returns a counter that grows with each write.
-
-    It includes the key count, because a restore adds keys without revisions.
-    """
-    return shard.state.revision + shard.state.key_count
+def _progress(shard: Shard) -> tuple[int, int]:
+    """Returns the revision and the number of keys, because a restore adds keys without revisions."""
+    return shard.state.revision, shard.state.key_count

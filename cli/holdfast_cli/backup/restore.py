@@ -138,8 +138,8 @@ async def restore(
     if not dry_run:
         await steps.run(work, show)
     notes += [
-        f"namespace {name} lacks {count_text(count, 'key')} of the backup: a cache evicts what does not fit"
-        " the nodes, and drops what has expired"
+        f"namespace {name} lacks at least {count_text(count, 'key')} of the backup: a cache evicts what does"
+        " not fit the nodes, and drops what has expired"
         for name, count in steps.missing.items()
     ]
     summary = manifest.summary(folder.key)
@@ -287,7 +287,7 @@ class _Steps:
             for namespace in memory.in_order(manifest, restored):
                 await self._fill(work, namespace, show)
             for name in (names[each.name] for each in restored if memory.evicts(each)):
-                if (missing := self._sent[name] - await self._count(name, revision=0)) > 0:
+                if (missing := await self._count_missing(name)) > 0:
                     self.missing[name] = missing
             for each in work.settings:
                 request = access_pb2.SetNamespaceAccessRequest(namespace=each)
@@ -356,6 +356,15 @@ class _Steps:
             keys += held
             if not place:
                 return keys
+
+    async def _count_missing(self, name: str) -> int:
+        """Returns how many keys a cache has lost so far. Its shards may still be evicting."""
+        try:
+            return self._sent[name] - await self._count(name, revision=0)
+        except HoldfastError as exc:
+            if exc.reason is not Reason.OUT_OF_SPACE:
+                raise
+            return 1  # a shard of release 0.6.0 cannot be counted while it evicts
 
     async def _write(
         self, name: str, evicts: bool, records: pb.Records, stamp_ms: int, revision: int

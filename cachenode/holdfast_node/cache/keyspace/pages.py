@@ -170,7 +170,7 @@ class Pages:
             return []
         pages = self._pages[:: len(self._pages) // (4 * count) + 1]
         ends = list(accumulate([page.counted_bytes for page in pages]))
-        return [pages[bisect_right(ends, ends[-1] * at // count)] for at in range(count)]
+        return [pages[bisect_right(ends, ends[-1] * (2 * at + 1) // (2 * count))] for at in range(count)]
 
     def first_dictionary(self) -> Dictionary | None:
         return self._pages[0].dictionary
