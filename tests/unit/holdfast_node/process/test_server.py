@@ -75,7 +75,8 @@ def test_pages_show_health_and_every_metric(tmp_path: Path) -> None:
             names = {name for name in names if not name.startswith("process_")}  # they depend on the system
             assert ready["ready"]
             assert (alive, status) == (200, 200)
-            assert names == {described.name for described in METRICS if "_tls_" not in described.name}
+            # A metric with labels is listed even if it has no samples.
+            assert names == {each.name for each in METRICS if each.labels or "_tls_" not in each.name}
 
     asyncio.run(main())
 
