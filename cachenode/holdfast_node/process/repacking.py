@@ -159,26 +159,22 @@ class Repacking:
         pages, last = shard.state.pages, self._examined.setdefault(shard, _Examined())
         if not self._serves(shard) or (pages.compressed_count and self._is_uncompressed(shard)):
             return  # it waits for room to be unpacked
-        last.progress, last.least_bytes, counted_bytes = (
-            _progress(shard),
-            _memory_bytes(shard),
-            pages.byte_count,
-        )
+        last.progress = _progress(shard)
+        last.least_bytes = _memory_bytes(shard)
+        counted_bytes = pages.byte_count
         trial, candidates = Trial(pages), [pages.first_dictionary()]
         if not self._is_uncompressed(shard):
             candidates += filter(None, (self._latest_in(shard.entry.namespace), await trial.train()))
         kept_share = 1 - self._by_room(shard, SAVING_MIN, SAVING_MAX)
-        chosen, best_share = [], 1.0
+        best, best_share = None, 1.0
         for candidate in dict.fromkeys(candidates):
             if (share := await trial.share_after_repack(candidate)) <= kept_share * best_share:
-                chosen, best_share = [candidate], share
-        for dictionary in chosen:
-            await self._pack(shard, dictionary)
+                best, best_share = candidate, share
+        if best_share < 1:
+            await self._pack(shard, best)
             examined_share = counted_bytes / max(1, pages.byte_count)  # keys that came meanwhile are growth
-            last.least_bytes, last.packed_at = (
-                round(examined_share * _memory_bytes(shard)),
-                system.monotonic(),
-            )
+            last.least_bytes = round(examined_share * _memory_bytes(shard))
+            last.packed_at = system.monotonic()
 
     def _latest_in(self, namespace: str) -> Dictionary | None:
         """Returns the dictionary of the namespace's most recently repacked shard, or None.
