@@ -15,7 +15,8 @@ def install(_: Path) -> Installed:
 def plant(installed: Installed, home: Path) -> list[str]:
     source = mutated(Path(entries.__file__), "max(entry.read_ms, part.proven_ms)", "now")
     lines = (
-        "import runpy",
+        "import runpy, sys",
+        f"sys.path.insert(0, {str(DRIVERS)!r})",  # unlike a script, run_path does not add its folder
         "from holdfast._near.entries import Entries",
         f"exec({source!r}, planted := {{}})",
         "Entries.hit = planted['Entries'].hit",
