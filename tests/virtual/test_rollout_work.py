@@ -190,3 +190,19 @@ async def test_groups_share_a_watch_that_outlives_its_first_job_and_a_leader(clu
         cluster.nodes[3].kill()
         await fleet.move("new-2", "lamp-02")
         await fleet.gets("new-2", 2, within_s=10)
+
+
+@with_cluster()
+async def test_shards_judge_a_group_alone_unless_an_older_one_can_have_its_devices(cluster, work):
+    async with Fleet(cluster) as fleet:
+        await fleet.start("first", {"tone": 1}, labels={"site": "lamp-00"}, **GROUP)
+        await fleet.start("by-model", {"hue": 1}, labels={"model": "none"}, **GROUP)
+        await fleet.gets(NAMES[0], 1)
+
+        async def reads_of_a_member(desired):
+            work.clear()
+            await fleet.rollouts.start("next", desired, labels={"site": "lamp-01"}, dry_run=True, **GROUP)
+            return work[NAMES[10]]
+
+        assert await reads_of_a_member({"tone": 2}) == 1
+        assert await reads_of_a_member({"hue": 2}) == 2

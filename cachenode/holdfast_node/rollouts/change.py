@@ -99,6 +99,11 @@ class Change:
         is_named = not self._names or document.device in self._names
         return is_named and self._selection.matches(document) and not rows.is_deleted(document.record)
 
+    def may_collide(self, other: Change) -> bool:
+        """Returns whether the two set a common field, and some device could be selected by both."""
+        shares_devices = not self._selection.excludes(other._selection)
+        return shares_devices and self.shared_path(other.values) is not None
+
     def shared_path(self, paths: Iterable[Path]) -> Path | None:
         """Returns a path of this change that overlaps one of `paths`, or None."""
         return next((own for path in paths for own in self.values if marks.overlap(own, path)), None)

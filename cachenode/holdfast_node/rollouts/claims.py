@@ -50,7 +50,7 @@ class Claims:
         return not is_between_groups or other.selects(document)
 
     def _older_group(self, document: Document, paths: Sequence[Path]) -> Change | None:
-        older = (each.change for each in self._around.groups_of(document, self._change))
+        older = self._around.older_rivals_of(document, self._change)
         return next((each for each in older if each.shared_path(paths)), None)
 
 

@@ -29,7 +29,7 @@ async def forecast(
 ) -> tuple[Counter[str], Counter[int]]:
     """Counts the devices by outcome, and the waiting ones by rank.
 
-    `rivals` are the active rollouts that share a field with this one. Raises INVALID if the rollout cannot
+    `rivals` are the active rollouts that may collide with this one. Raises INVALID if the rollout cannot
     start.
     """
     plan = record.plan

@@ -84,7 +84,7 @@ class Methods:
                 for each in others
                 if each.job.name != request.name
             ]
-            rivals = [each for each in rivals if change.shared_path(each.values)]
+            rivals = [each for each in rivals if change.may_collide(each)]
             if rivals or not is_examined:
                 record.set_devices(*await forecast(record, around, rivals))
             is_examined = True

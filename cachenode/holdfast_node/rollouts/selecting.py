@@ -82,7 +82,10 @@ class Selector:
         self.survey.count(document, await self._around.inputs.supply(partial(self.survey.judgment, document)))
 
     async def _walk(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
-        store, query = self._store, self._query
+        store, query, around = self._store, self._query, self._around
+        if self._plan.standing and not query.only_marked:
+            rivals = await around.inputs.supply(partial(around.older_rivals, self.survey.fleet.change))
+            self._search.has_no_older_rivals = not rivals
         self._tell_shards()
         with Walk(store, query, ShardSurvey(query), places, SURVEY_KEYS) as walk:
             while True:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from itertools import takewhile
 from typing import NamedTuple, NoReturn, Protocol
 
 from holdfast._shared.documents import marks, schema
@@ -45,8 +46,11 @@ class Surroundings(Protocol):
     def active(self, mark: Mark) -> Change | None:
         """Returns the rollout that made a mark, if it is still active."""
 
-    def groups_of(self, document: Document, before: Change | None = None, /) -> Iterator[Neighbour]:
-        """Yields the active standing rollouts that select a device, oldest first, and up to `before`."""
+    def groups_of(self, document: Document, /) -> Iterator[Neighbour]:
+        """Yields the active standing rollouts that select a device, oldest first."""
+
+    def older_rivals_of(self, document: Document, group: Change, /) -> Iterator[Change]:
+        """Yields those of them that are older than one of the device's groups, and share a field with it."""
 
     def replaced(self, document: Document, group: Change, /) -> Leaving:
         """Returns the ended standing rollouts to take back when a device leaves this group."""
@@ -64,6 +68,7 @@ class LookedUp:
         self.inputs, self._records, self._own, self._rules = inputs, records, own, rules
         self.has_schema, self.ended = bool(rules), set[int]()
         self.run: int | None = None
+        self._older_rivals: dict[int, list[Change]] = {}
 
     def change_of(self, record: Record) -> Change:
         store, has_bridge = self.inputs.store, self.inputs.rules.keeps_versions
@@ -93,17 +98,31 @@ class LookedUp:
         self.ended.add(mark.id)
         return None
 
-    def groups_of(self, document: Document, before: Change | None = None) -> Iterator[Neighbour]:
-        for _, other in self.inputs.fetched(self, self._records.groups):
-            if before is not None and other.id == before.id:
-                return
+    def _groups(self) -> list[Change]:
+        return [each.change for each in self.inputs.fetched(self, self._records.groups)]
+
+    def _selecting(self, document: Document, groups: list[Change]) -> Iterator[Neighbour]:
+        for other in groups:
             if other.selects(document) and (neighbour := self._find(other)) and neighbour.phase in ACTIVE:
                 yield neighbour
 
+    def groups_of(self, document: Document) -> Iterator[Neighbour]:
+        return self._selecting(document, self._groups())
+
+    def older_rivals(self, group: Change) -> list[Change]:
+        """Returns the older groups that may collide with one. Groups by site or model usually have none."""
+        if group.id not in self._older_rivals:
+            older = takewhile(lambda other: other.id != group.id, self._groups())
+            self._older_rivals[group.id] = [*filter(group.may_collide, older)]
+        return self._older_rivals[group.id]
+
+    def older_rivals_of(self, document: Document, group: Change) -> Iterator[Change]:
+        return (each.change for each in self._selecting(document, self.older_rivals(group)))
+
     async def marks_of_group(self) -> list[int]:
         """Returns the marks of the standing rollouts with this selection, which it may have replaced."""
-        groups = await self.inputs.supply(partial(self.inputs.fetched, self, self._records.groups))
-        return [it.change.id for it in groups if it.change.plan.selection == self._own.plan.selection]
+        groups = await self.inputs.supply(self._groups)
+        return [each.id for each in groups if each.plan.selection == self._own.plan.selection]
 
     def replaced(self, document: Document, group: Change) -> Leaving:
         ended: Leaving = []
@@ -138,8 +157,11 @@ class Told:
     def active(self, mark: Mark) -> Change | None:
         return None if mark.id in self._ended else leave_to_caller()
 
-    def groups_of(self, _document: Document, _before: Change | None = None, /) -> NoReturn:
+    def groups_of(self, _document: Document, /) -> NoReturn:
         leave_to_caller()
+
+    def older_rivals_of(self, _document: Document, _group: Change, /) -> Iterator[Change]:
+        return iter(()) if self._search.has_no_older_rivals else leave_to_caller()
 
     def replaced(self, _document: Document, _group: Change, /) -> NoReturn:
         leave_to_caller()

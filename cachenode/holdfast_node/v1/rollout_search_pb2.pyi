@@ -69,6 +69,7 @@ class RolloutSearch(_message.Message):
     RANK_MAX_FIELD_NUMBER: _builtins.int
     IS_FORECAST_FIELD_NUMBER: _builtins.int
     HAS_RIVALS_FIELD_NUMBER: _builtins.int
+    HAS_NO_OLDER_RIVALS_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
@@ -82,6 +83,8 @@ class RolloutSearch(_message.Message):
     """The rollout has not started. Its selected devices are counted by what it would do to them."""
     has_rivals: _builtins.bool
     """With `is_forecast`: the caller must compare each device with other rollouts."""
+    has_no_older_rivals: _builtins.bool
+    """It is standing, and no older group can give one of its fields to one of its devices."""
     run: _builtins.int
     """What the caller has found out so far: the run of the MQTT bridge, and the marks of rollouts that have ended."""
     @_builtins.property
@@ -109,12 +112,13 @@ class RolloutSearch(_message.Message):
         rank_max: _builtins.int | None = ...,
         is_forecast: _builtins.bool = ...,
         has_rivals: _builtins.bool = ...,
+        has_no_older_rivals: _builtins.bool = ...,
         run: _builtins.int | None = ...,
         ended: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_run", b"_run", "home", b"home", "plan", b"plan", "rank_max", b"rank_max", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_run", b"_run", "created_ms", b"created_ms", "ended", b"ended", "has_rivals", b"has_rivals", "has_schema", b"has_schema", "home", b"home", "is_forecast", b"is_forecast", "job_id", b"job_id", "outcomes", b"outcomes", "plan", b"plan", "rank_max", b"rank_max", "run", b"run", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_run", b"_run", "created_ms", b"created_ms", "ended", b"ended", "has_no_older_rivals", b"has_no_older_rivals", "has_rivals", b"has_rivals", "has_schema", b"has_schema", "home", b"home", "is_forecast", b"is_forecast", "job_id", b"job_id", "outcomes", b"outcomes", "plan", b"plan", "rank_max", b"rank_max", "run", b"run", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rank_max: _TypeAlias = _typing.Literal["rank_max"]  # noqa: Y015
     _WhichOneofArgType__rank_max: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max"]  # noqa: Y015

@@ -35,7 +35,10 @@ class Turns:
         """Removes a rollout, if it is queued. If it has had its turn, that took `busy_s`."""
         if waiter not in self._queue:
             return
+        was_first = waiter is next(iter(self._queue))
         del self._queue[waiter]
+        if was_first:  # or each gap would make all that wait before it count without a pause
+            self._queue = dict(sorted(self._queue.items(), key=lambda each: not each[1]))
         self._free_at = max(self._free_at, asyncio.get_running_loop().time() + REST_FACTOR * busy_s)
         if self._queue:
             next(iter(self._queue)).set()

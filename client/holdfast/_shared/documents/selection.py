@@ -122,6 +122,12 @@ class Selection:
         except DAMAGE:
             return False
 
+    def excludes(self, other: Selection) -> bool:
+        """Returns whether their prefixes or labels alone prove that no device matches both."""
+        if not (self._prefix.startswith(other._prefix) or other._prefix.startswith(self._prefix)):
+            return True
+        return any(other.labels.get(name, value) != value for name, value in self.labels.items())
+
     def judge(self, record: DeviceRecord, now_ms: int) -> tuple[bool, Doubts]:
         """Returns whether a device's record matches, and the uncertain comparisons that may have decided it.
 
