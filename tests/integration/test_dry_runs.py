@@ -18,6 +18,9 @@ pytestmark = pytest.mark.slow
 OK, USAGE, REFUSED = 0, 2, 3
 JOBS = "holdfast.jobs"
 JOB = {"namespace": "shop", "name": "bridge", "kind": "mqtt", "id": "1", "created_ms": 1}
+NO_APPLE = {"key": "apple", "exists": False}
+NEW_BEE = {"put": {"key": "bee", "value": "1", "if_absent": True}}
+AT_MOST_ONE = {"increment": {"key": "apple", "maximum": 1}}
 
 
 @pytest.fixture(scope="module")
@@ -60,6 +63,10 @@ def txn(*keys, **more):
     return json.dumps({"then": [{"put": {"key": key, "value": "1"}} for key in keys], **more})
 
 
+def steps(branch, *each, **more):
+    return json.dumps({branch: each, **more})
+
+
 def rows(*keys):
     return "key,value\n" + "".join(f"{key},1\n" for key in keys)
 
@@ -80,6 +87,10 @@ CASES = [
     Case("txn - -n shop", OK, txn("ant"), "writer"),
     Case("txn - -n shop", OK, txn("asp", compares=[{"key": "apple", "exists": True}])),
     Case("txn - -n shop", OK, txn("auk", compares=[{"key": "auk", "revision": 0}])),
+    Case("txn - -n shop", REFUSED, steps("then", NEW_BEE, NEW_BEE)),
+    Case("txn - -n shop", REFUSED, steps("otherwise", NEW_BEE, AT_MOST_ONE, compares=[NO_APPLE])),
+    Case("txn - -n shop", OK, steps("otherwise", AT_MOST_ONE, compares=[{"key": "apple", "exists": True}])),
+    Case("txn - -n shop", OK, steps("then", NEW_BEE, *[{"increment": {"key": "bee"}}] * 127)),
     Case("load - -n missing", REFUSED, rows("cat")),
     Case("load - -n shop", REFUSED, rows("cat"), "reader"),
     Case("load - -n small", REFUSED, rows("cat", "dog", "eel")),

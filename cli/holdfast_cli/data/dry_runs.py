@@ -1,7 +1,7 @@
-"""Has a node check the writes of a dry run, by sending them in the branch of a transaction that never runs.
+"""Has a node check the writes of a dry run, by sending them in transactions that cannot take effect.
 
-The node validates both branches as it does real writes: the namespace, permissions, sizes, shards and whether
-it accepts writes at all. It cannot check the conditions of steps that do not run.
+The node validates a branch that never runs as it does real writes: the namespace, permissions, sizes, shards
+and whether it accepts writes at all. It checks the conditions of steps in a branch whose last step must fail.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 from holdfast import Compare, Step
 from holdfast._admin.clients import is_fake, map_of
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE
-from holdfast._shared.protocol.arguments import key_range
+from holdfast._shared.protocol.arguments import TXN_OPERATIONS_MAX, key_range
 from holdfast._shared.retry import is_transient
-from holdfast.errors import Reason, error
+from holdfast.errors import ConditionFailedError, Reason, error
 from holdfast.keys import KeyRange
 
 from holdfast_cli.calls import open_admin
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 KEY_OVERHEAD_BYTES = 64
 """What a key counts against a quota besides its name and value."""
+UNREACHED_REVISION = 2**63 - 1
 
 
 async def try_each(client: Client, steps: Iterable[Step]) -> None:
@@ -76,10 +77,25 @@ async def try_transaction(client: Client, transaction: Transaction) -> None:
     compares, then, otherwise = transaction
     if not compares:
         await client.txn(otherwise=[*then, *otherwise])
+        await _try_conditions(client, compares, "then", then)
         return
-    await client.txn(compares)  # their keys are in one shard, so any of them can stand for all
+    holds = (await client.txn(compares)).succeeded  # their keys are in one shard, so any can stand for all
     never = [Compare.exists(compares[0].key), Compare.absent(compares[0].key)]
     await client.txn(never, then=[*then, *otherwise])
+    await _try_conditions(client, compares, *(("then", then) if holds else ("otherwise", otherwise)))
+
+
+async def _try_conditions(client: Client, compares: list[Compare], branch: str, steps: list[Step]) -> None:
+    """Runs the steps and one more that fails, so that none takes effect. Raises an earlier failure."""
+    steps = steps[: TXN_OPERATIONS_MAX - 1]
+    if not (written := [step.key for step in steps if step.kind != "get"]):
+        return
+    steps = [*steps, Step.delete(written[0], if_revision=UNREACHED_REVISION)]
+    try:
+        await client.txn(compares, *((steps, []) if branch == "then" else ([], steps)))
+    except ConditionFailedError as failure:
+        if failure.field != f"txn.{branch}[{len(steps) - 1}]":
+            raise
 
 
 class Extent:
