@@ -1,6 +1,6 @@
 package main
 
-// The fleet of bench/whole_job: its steady load, the first reports, and the comparison of its documents.
+// The fleet of bench/whole_job: its steady load, and the first reports.
 
 import (
 	"bytes"
@@ -14,9 +14,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/signal"
-	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -185,52 +183,4 @@ func reportAll() {
 		}
 		return sendReport(ctx, cache, name, desired.Point, desired.JSON)
 	})
-}
-
-// compare reads lines with a name, settings and labels, separated by tabs, and counts the documents that differ.
-func compare() {
-	cache, lines := connectPackage(), make(chan string, atOnce)
-	var lock sync.Mutex
-	var all sync.WaitGroup
-	compared, withReport, wrong, examples := 0, 0, 0, []string{}
-	for range atOnce {
-		all.Go(func() {
-			for line := range lines {
-				expected := strings.Split(line, "\t")
-				ctx, cancel := withDeadline()
-				device, err := cache.GetDevice(ctx, expected[0])
-				cancel()
-				check("reading "+expected[0], err)
-				if device == nil {
-					device = &holdfast.Device{}
-				}
-				isRight := isSameJSON(device.Desired.JSON, expected[1]) && isSameJSON(device.Labels.JSON, expected[2])
-				hasReport := checkOwner(expected[0], device.Reported.JSON) == nil
-				lock.Lock()
-				compared++
-				if hasReport {
-					withReport++
-				}
-				if !isRight {
-					if wrong++; wrong <= 3 {
-						examples = append(examples, fmt.Sprintf("%s but is %s %s", line, device.Desired.JSON, device.Labels.JSON))
-					}
-				}
-				lock.Unlock()
-			}
-		})
-	}
-	for line, err := stdin.ReadString('\n'); err != io.EOF; line, err = stdin.ReadString('\n') {
-		check("reading the expected documents", err)
-		lines <- line
-	}
-	close(lines)
-	all.Wait()
-	say(map[string]any{"compared": compared, "with_report": withReport, "wrong": wrong, "examples": examples})
-}
-
-func isSameJSON(actual []byte, expected string) bool {
-	var left, right any
-	check("parsing an expected document", json.Unmarshal([]byte(expected), &right))
-	return json.Unmarshal(actual, &left) == nil && reflect.DeepEqual(left, right)
 }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -13,9 +12,8 @@ from typing import NamedTuple
 import holdfast
 from holdfast.rollouts import Rollout
 
-from bench import postgres_side
 from bench.quiet import wait
-from bench.whole_job import database
+from bench.whole_job import comparing, database
 from bench.whole_job.meters import Figures, disk_bytes
 from bench.whole_job.site import NAMESPACE, NODES, Site
 
@@ -152,38 +150,21 @@ def undo_bad_rollout(site: Site, figures: Figures) -> None:
             assert (state := rollouts.wait(name).state) == "undone", f"the rollout is {state}"
 
 
-def compared(site: Site, query: str) -> Figures:
-    """Has goload read the document of each row of the query, and compare the two."""
-    copy = [
-        postgres_side.program("psql"),
-        "--no-psqlrc",
-        "-c",
-        f"COPY ({query}) TO STDOUT",
-        site.postgres.url(),
-    ]
-    with subprocess.Popen(copy, stdout=subprocess.PIPE) as rows:
-        result = subprocess.check_output(site.goload("compare", deadline=600), stdin=rows.stdout)
-    assert not rows.returncode, "the query has failed"
-    return json.loads(result)
-
-
 def compare(site: Site, figures: Figures) -> None:
     """Waits until the rows that have changed have arrived, and then compares every document once."""
     site.command("follow wait lamps --wait 24h")
     with timed(figures, "settled_s"):
         end = time.monotonic() + SETTLE_S
-        poll(site, lambda: not compared(site, database.TOUCHED_DOCUMENTS)["wrong"] or time.monotonic() > end)
+        poll(site, lambda: comparing.changed_rows_have_arrived(site) or time.monotonic() > end)
     compare_all(site, figures)
     with site.client() as client:
         poll(site, lambda: groups_stand(site, client))
 
 
 def compare_all(site: Site, figures: Figures) -> None:
-    figures |= compared(site, database.ALL_DOCUMENTS)
+    figures |= comparing.compare_all(site)
     assert not figures["wrong"], "documents are wrong"
     assert figures["with_report"] >= site.state.reported, "reports are missing"
-    keys = site.command(f"namespace show {NAMESPACE} --timeout 1m")["keys"]
-    assert keys == figures["compared"] + 1, f"the namespace has {keys} keys, including the job's marker"
 
 
 def back_up(site: Site, figures: Figures) -> None:

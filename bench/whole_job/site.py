@@ -134,6 +134,16 @@ class Site:
         assert may_fail or not done.returncode, f"`{line}` has exited with {done.returncode}; see {log.name}"
         return json.loads(done.stdout or "null")
 
+    def lines_of(self, line: str) -> Iterator[bytes]:
+        """Runs a command, and yields its output as it arrives."""
+        words = [sys.executable, "-m", "holdfast_cli", *line.split()]
+        with (
+            (self.folder / "commands.log").open("a") as log,
+            subprocess.Popen(words, env=self.environment, stdout=subprocess.PIPE, stderr=log) as process,
+        ):
+            yield from process.stdout or ()
+        assert not process.returncode, f"`{line}` has exited with {process.returncode}; see {log.name}"
+
     def client(self) -> holdfast.BlockingClient:
         return holdfast.connect_blocking(",".join(self.addresses), namespace=NAMESPACE, timeout_s=CALL_S)
 
