@@ -22,12 +22,12 @@ from bench import go_driver, machine, postgres_side
 from bench.bench import exit_on_sigterm
 from bench.whole_job import meters
 from bench.whole_job.meters import Figures, Rates
-from bench.whole_job.parts import PARTS, Part
+from bench.whole_job.parts import PARTS, Part, start
 from bench.whole_job.site import NAMESPACE, Site, State, opened
 
 MEMBERS_MIN = 30
 COMMIT = machine.commit()
-START = Part("start the nodes and the worker", lambda site, _: site.start(), ())
+START = Part("start the nodes and the worker", start, ())
 
 
 def options_of(arguments: Sequence[str]) -> argparse.Namespace:

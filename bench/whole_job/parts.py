@@ -47,6 +47,19 @@ def poll(site: Site, is_reached: Callable[[], bool]) -> None:
     site.wait_until(test_or_pause)
 
 
+def start(site: Site, figures: Figures) -> None:
+    """Waits for the indexes too, so that a resumed run continues as an uninterrupted one would."""
+
+    def is_indexed() -> bool:
+        index = site.command(f"namespace show {NAMESPACE} --timeout 1m")["index"]
+        return not index["building"]
+
+    with timed(figures, "ready_s"):
+        site.start()
+    if "fill" in site.state.done:
+        poll(site, is_indexed)
+
+
 def create_table(site: Site, figures: Figures) -> None:
     state = site.state
     with site.database() as connection:
