@@ -141,7 +141,7 @@ func (s *steadyLoad) read(name string, due time.Time) {
 }
 
 // boot makes the two syncs of a lamp that starts: one fetches all its settings, and the next reports them. A lamp
-// begins again after a failure, because a rollout would take its silence for a crash.
+// begins again after a failure, or if the second brings new settings: a rollout would take its silence for a crash.
 func (s *steadyLoad) boot(name string, due time.Time) {
 	for attempt := range 6 {
 		var change holdfast.DeviceChange
@@ -151,12 +151,14 @@ func (s *steadyLoad) boot(name string, due time.Time) {
 			}
 			return checkOwner(name, change.Patch)
 		})
+		latest := change
 		if err == nil && !bytes.Contains(change.Patch, []byte(poison)) {
-			err = s.syncs.make(time.Now(), func(ctx context.Context) error {
-				return sendReport(ctx, s.cache, name, change.Point, change.Patch)
+			err = s.syncs.make(time.Now(), func(ctx context.Context) (err error) {
+				latest, err = sendReport(ctx, s.cache, name, change.Point, change.Patch)
+				return err
 			})
 		}
-		if err == nil {
+		if err == nil && latest.Point == change.Point {
 			return
 		}
 		time.Sleep(time.Second << attempt)
@@ -164,9 +166,8 @@ func (s *steadyLoad) boot(name string, due time.Time) {
 	}
 }
 
-func sendReport(ctx context.Context, cache *holdfast.Client, name, point string, settings []byte) error {
-	_, err := cache.SyncDevice(ctx, name, holdfast.DeviceSync{Since: point, Reported: reportOf(settings), Replace: true})
-	return err
+func sendReport(ctx context.Context, cache *holdfast.Client, name, point string, settings []byte) (holdfast.DeviceChange, error) {
+	return cache.SyncDevice(ctx, name, holdfast.DeviceSync{Since: point, Reported: reportOf(settings), Replace: true})
 }
 
 // reportAll lets each lamp report its settings. It gets them by a read, which halves the writes.
@@ -181,6 +182,7 @@ func reportAll() {
 		if desired == nil {
 			return checkOwner(name, nil)
 		}
-		return sendReport(ctx, cache, name, desired.Point, desired.JSON)
+		_, err = sendReport(ctx, cache, name, desired.Point, desired.JSON)
+		return err
 	})
 }
