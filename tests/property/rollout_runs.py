@@ -15,6 +15,7 @@ import random
 import sys
 from collections import Counter, defaultdict
 from contextlib import asynccontextmanager, suppress
+from weakref import WeakValueDictionary
 
 import msgspec
 from holdfast._admin.methods import Admin
@@ -137,7 +138,7 @@ class World:
     """
 
     def __init__(self):
-        self.feed = Feed()
+        self.feed, self.shared = Feed(), WeakValueDictionary()
         self.feed.set_live(is_live=True)
         self.keys, self.jobs = Keys(self._written, feed=self.feed), Keys()
         self.known_groups = KnownGroups()
@@ -232,7 +233,9 @@ class World:
         state = json.loads((await self.jobs.read(state_key))[0] or "{}")
         await self.jobs.ask(cache_pb2.Operation(key=lease_key, put={"value": b"{}"}))
         with suppress(TimeoutError):
-            rollout = Rollout(Run(job, None, None, state, save), Cluster(Nodes(), self.feed))
+            rollout = Rollout(
+                Run(job, None, None, state, save, shared=self.shared), Cluster(Nodes(), self.feed)
+            )
             await asyncio.wait_for(rollout.work(), for_s)
         return await self.get(name)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from collections import Counter
 
 import pytest
 
@@ -138,3 +139,29 @@ async def test_groups_do_not_pause_between_their_counts_after_the_watch_has_miss
     assert world.desired()["new"] == {"tone": 5}
     for task in working:
         task.cancel()
+
+
+@in_world
+async def test_many_rollouts_work_two_at_a_time_and_a_canary_passes_their_stages(world):
+    serve, busy, most, written = world._serve, Counter(), Counter(), []
+
+    async def slowly(method, request):
+        kind = "Search" if method == "Survey" and request.HasField("rank_max") else method
+        busy[kind] += 1
+        most[kind] = max(most[kind], busy[kind])
+        written.extend([request.name] * (method == "Step"))
+        await asyncio.sleep(1 if method == "Step" else 0.1)
+        busy[kind] -= 1
+        return await serve(method, request)
+
+    for number in range(8):
+        for member in range(3):
+            await world.update(f"d{number}-{member}", labels={"site": f"s{number}"})
+        stage = {"canary_devices": 1} if number == 7 else {"canary_percent": 100}
+        await world.start(f"r{number}", {"tone": 1}, selection={"labels": {"site": f"s{number}"}}, **stage)
+    world._serve = slowly
+    await asyncio.gather(*(world.work(f"r{number}", 30) for number in range(8)))
+
+    assert (most["Step"], most["Survey"]) == (2, 2)
+    assert len(written) == 8
+    assert "r7" in written[2:4], "it comes last, but belongs to the second pair"

@@ -122,9 +122,10 @@ class Judge:
         return _without_fields(mark) if not held or (needs_all and _lost_fields(mark)) else judgment
 
     def _of_change(self, held: list[Path]) -> Judgment:
-        mark, confirmations, unsent = self._mark, self._confirmations, marks.unsent_paths(self._mark)
+        mark = self._mark
         if marks.is_new(mark) and marks.awaited_paths(self._record, mark):
             return _UNFETCHED
+        confirmations, unsent = self._confirmations, marks.unsent_paths(mark)
         sent = [path for path in held if path not in unsent]
         objections = {path: confirmations.objection(path, self._values[path]) for path in sent}
         of_value = next((it for path, it in objections.items() if it and self._values[path] is not None), "")

@@ -34,12 +34,15 @@ from holdfast_worker.rollout.cluster import Cluster, ConnectedCluster
 from holdfast_worker.rollout.news import News
 from holdfast_worker.rollout.pace import CHECK_S, IDLE_REST_FACTOR, REST_FACTOR, WRITING_REST_FACTOR, Pace
 from holdfast_worker.rollout.search import Search, Totals, devices_in
+from holdfast_worker.rollout.slots import Slots
 from holdfast_worker.rollout.stages import Settings, State, Tally, decide, next_due_ms
 from holdfast_worker.run import Run, StoppedError
 
 CALL_S: Final = 30.0
 BATCH_S: Final = 0.25
 """A step covers as many devices as the rate allows in this time."""
+COUNTED_PER_S: Final = 1000
+"""Sets when a count is due. The earliest goes first, so a short one passes long ones, but not for ever."""
 
 Actions = Mapping[Any, Action]
 """What to do with the devices that have each `Outcome` or `Vacancy`."""
@@ -79,6 +82,8 @@ class Rollout:
         self._clock = asyncio.get_running_loop().time
         self._pace, self._give_at = Pace(self._plan, self._clock), 0.0
         self._must_count_refusals, self._refusals_stage = False, 0  # the last stage that has counted them
+        self._counting: Slots = run.shared.setdefault((Slots, "counting", run.job.namespace), Slots())
+        self._giving: Slots = run.shared.setdefault((Slots, "giving", run.job.namespace), Slots())
         self._news: News | None = None
         self._search: Search | None = None
         self._searched = 0, 0, b""  # the stage, search and page at which `_search` stands
@@ -117,7 +122,10 @@ class Rollout:
                 rest_factor = WRITING_REST_FACTOR if state.capacity else REST_FACTOR
                 await self._judge_stage(IDLE_REST_FACTOR if state.problem else rest_factor)
             elif state.capacity and self._clock() >= self._give_at:
-                await self._give()
+                # The shortest stage goes first, so that few are half written and need long counts meanwhile.
+                async with self._giving.one(state.capacity, self._pace.queued_s_max) as has_slot:
+                    if has_slot:
+                        await self._give()
             else:
                 due_at = min(self._give_at, self._pace.count_at) if state.capacity else self._pace.count_at
                 await asyncio.sleep(due_at - self._clock())
@@ -132,7 +140,8 @@ class Rollout:
         decide(tried := copy.copy(state), self._plan, self._settings, tally)
         # Perhaps nobody is waiting any more.
         is_stuck = tried.problem and self._clock() >= self._pace.check_at
-        if tried.ended or is_stuck or self._must_count_refusals:
+        is_open_to_all = self._plan.standing and state.limit >= self._settings.total  # `_stand` counts them
+        if (tried.ended and not is_open_to_all) or is_stuck or self._must_count_refusals:
             tally = await self._count(rest_factor, actions)
             self._must_count_refusals = False
         decide(state, self._plan, self._settings, tally)
@@ -237,18 +246,20 @@ class Rollout:
         survey = partial(self._survey, actions, only_marked=only_marked)
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
         search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
+        due_at = self._clock() + self._state.given / COUNTED_PER_S
         while not search.is_over:
             began = self._clock()
-            pages = await search.next_pages(limit, survey)
-            busy_s = self._clock() - began
-            if not totals.began_ms and not search.is_over:
-                search = Search(await self._ranges(), search.page)
-            totals.add(pages, busy_s)
-            self._state.step = max(self._state.step, *(page.step for page in pages))  # after a restore
-            if listed := devices_in(pages):
-                if self._news:  # at a low rate, the steps could keep the other groups waiting for hours
-                    self._news.end_turn(totals.busy_s)
-                totals.replace(listed, await self._act(actions, listed))
+            async with self._counting.one(due_at):
+                pages = await search.next_pages(limit, survey)
+                busy_s = self._clock() - began
+                if not totals.began_ms and not search.is_over:
+                    search = Search(await self._ranges(), search.page)
+                totals.add(pages, busy_s)
+                self._state.step = max(self._state.step, *(page.step for page in pages))  # after a restore
+                if listed := devices_in(pages):
+                    if self._news:  # at a low rate, the steps could keep the other groups waiting for hours
+                        self._news.end_turn(totals.busy_s)
+                    totals.replace(listed, await self._act(actions, listed))
             self._report()
             if self._news and self._news.movers:
                 await self._serve_movers(self._news)
