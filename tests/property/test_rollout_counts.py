@@ -165,3 +165,22 @@ async def test_many_rollouts_work_two_at_a_time_and_a_canary_passes_their_stages
     assert (most["Step"], most["Survey"]) == (2, 2)
     assert len(written) == 8
     assert "r7" in written[2:4], "it comes last, but belongs to the second pair"
+
+
+@in_world
+async def test_a_count_that_has_waited_for_others_does_not_delay_the_next(world):
+    counts = slow_counts(world, seconds := [4])
+    for number in range(10):
+        await world.update(f"d{number}", labels={"site": f"s{number}"})
+        await world.start(f"r{number}", {"tone": 1}, selection={"labels": {"site": f"s{number}"}})
+    working = [asyncio.create_task(world.work(f"r{number}", 1000)) for number in range(10)]
+    await asyncio.sleep(19)  # the last two have waited for 16 s, and are counting
+    seconds[0] = 0
+    await asyncio.sleep(10)
+
+    counts.clear()
+    await asyncio.sleep(20)
+
+    assert "r9" in {name for _, name in counts}
+    for task in working:
+        task.cancel()

@@ -248,8 +248,8 @@ class Rollout:
         search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
         due_at = self._clock() + self._state.given / COUNTED_PER_S
         while not search.is_over:
-            began = self._clock()
             async with self._counting.one(due_at):
+                began = self._clock()  # the wait for a slot must not prolong the pause after the count
                 pages = await search.next_pages(limit, survey)
                 busy_s = self._clock() - began
                 if not totals.began_ms and not search.is_over:
