@@ -58,13 +58,13 @@ async def test_a_group_does_not_wait_for_devices_that_have_left_before_their_tur
     assert (await world.work("it", 60)).state == "standing"
 
 
-async def stand_groups(world, count):
+async def stand_groups(world, count, **plan):
     """Returns the tasks of standing rollouts, each with one member and a default of its own."""
     for number in range(count):
         await world.update(f"d{number}", labels={"site": f"s{number}"})
         selection = {"labels": {"site": f"s{number}"}}
         await world.start(
-            f"g{number}", {"tone": number}, standing=True, selection=selection, canary_percent=100
+            f"g{number}", {"tone": number}, standing=True, selection=selection, canary_percent=100, **plan
         )
     working = [asyncio.create_task(world.work(f"g{number}", 1000)) for number in range(count)]
     await asyncio.sleep(5)
@@ -182,5 +182,26 @@ async def test_a_count_that_has_waited_for_others_does_not_delay_the_next(world)
     await asyncio.sleep(20)
 
     assert "r9" in {name for _, name in counts}
+    for task in working:
+        task.cancel()
+
+
+@in_world
+async def test_groups_that_write_slowly_do_not_keep_a_bad_rollout_from_being_judged(world, monkeypatch):
+    monkeypatch.setattr("holdfast_worker.rollout.news.MOVERS_MAX", 0)
+    working = await stand_groups(world, 4, rate=0.5)
+    for number in range(400):
+        await world.update(f"new{number}", labels={"site": f"s{number % 4}"})
+    await asyncio.sleep(10)
+    await world.update("bad", labels={"site": "other"})
+    await world.start("bad", {"hue": 9}, selection={"labels": {"site": "other"}}, deadline_ms=1000)
+    working.append(asyncio.create_task(world.work("bad", 1000)))
+
+    await asyncio.sleep(1)
+    assert world.desired()["bad"] == {"hue": 9}
+    await world.sync("bad")
+    await asyncio.sleep(3)
+
+    assert (await world.get("bad")).state == "aborted"
     for task in working:
         task.cancel()

@@ -42,7 +42,7 @@ CALL_S: Final = 30.0
 BATCH_S: Final = 0.25
 """A step covers as many devices as the rate allows in this time."""
 COUNTED_PER_S: Final = 1000
-"""Sets when a count is due. The earliest goes first, so a short one passes long ones, but not for ever."""
+"""A pessimistic number of devices, which only orders the counts that wait for a slot."""
 
 Actions = Mapping[Any, Action]
 """What to do with the devices that have each `Outcome` or `Vacancy`."""
@@ -246,8 +246,11 @@ class Rollout:
         survey = partial(self._survey, actions, only_marked=only_marked)
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
         search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
-        due_at = self._clock() + self._state.given / COUNTED_PER_S
+        due_at, listed = self._count_due_at(), list[RolloutDevice]()
         while not search.is_over:
+            if listed:  # steps may go on for hours, so they queue anew, and keep their rate without a slot
+                await asyncio.sleep(self._give_at - self._clock())
+                due_at = self._count_due_at()
             async with self._counting.one(due_at):
                 began = self._clock()  # the wait for a slot must not prolong the pause after the count
                 pages = await search.next_pages(limit, survey)
@@ -265,6 +268,10 @@ class Rollout:
                 await self._serve_movers(self._news)
                 self._news.must_count = True  # this count may have passed them already
         return totals
+
+    def _count_due_at(self) -> float:
+        """The earliest count gets the next slot, so a short one passes long ones, but not for ever."""
+        return self._clock() + self._state.given / COUNTED_PER_S
 
     async def _act(self, actions: Actions, devices: Iterable[RolloutDevice]) -> Counter[str]:
         """Applies to each device the action for its outcome, and returns the counts of their new outcomes."""
