@@ -16,6 +16,6 @@ def test_a_group_with_a_gap_counts_next_and_the_others_keep_their_pause():
         assert turns.join(with_gap, has_gap=True) == 0
 
         turns.leave(with_gap)
-        assert asyncio.get_running_loop().time() < turns.join(waiting, has_gap=False) < math.inf
+        assert 4000 <= turns.join(waiting, has_gap=False) < math.inf
 
     asyncio.run(scenario())
