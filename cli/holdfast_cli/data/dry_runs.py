@@ -82,17 +82,23 @@ async def try_transaction(client: Client, transaction: Transaction) -> None:
     holds = (await client.txn(compares)).succeeded  # their keys are in one shard, so any can stand for all
     never = [Compare.exists(compares[0].key), Compare.absent(compares[0].key)]
     await client.txn(never, then=[*then, *otherwise])
-    await _try_conditions(client, compares, *(("then", then) if holds else ("otherwise", otherwise)))
+    if holds:
+        await _try_conditions(client, compares, "then", then)
+    else:
+        await _try_conditions(client, compares, "otherwise", otherwise)
 
 
 async def _try_conditions(client: Client, compares: list[Compare], branch: str, steps: list[Step]) -> None:
     """Runs the steps and one more that fails, so that none takes effect. Raises an earlier failure."""
-    steps = steps[: TXN_OPERATIONS_MAX - 1]
+    steps = steps[: TXN_OPERATIONS_MAX - 1]  # in a full transaction, the last has to make room
     if not (written := [step.key for step in steps if step.kind != "get"]):
         return
     steps = [*steps, Step.delete(written[0], if_revision=UNREACHED_REVISION)]
     try:
-        await client.txn(compares, *((steps, []) if branch == "then" else ([], steps)))
+        if branch == "then":
+            await client.txn(compares, then=steps)
+        else:
+            await client.txn(compares, otherwise=steps)
     except ConditionFailedError as failure:
         if failure.field != f"txn.{branch}[{len(steps) - 1}]":
             raise

@@ -140,8 +140,9 @@ class Rollout:
         decide(tried := copy.copy(state), self._plan, self._settings, tally)
         # Perhaps nobody is waiting any more.
         is_stuck = tried.problem and self._clock() >= self._pace.check_at
-        is_open_to_all = self._plan.standing and state.limit >= self._settings.total  # `_stand` counts them
-        if (tried.ended and not is_open_to_all) or is_stuck or self._must_count_refusals:
+        # A group whose stage has room for all stands in any case, and `_stand` begins with a whole count.
+        will_stand = self._plan.standing and state.limit >= self._settings.total
+        if (tried.ended and not will_stand) or is_stuck or self._must_count_refusals:
             tally = await self._count(rest_factor, actions)
             self._must_count_refusals = False
         decide(state, self._plan, self._settings, tally)

@@ -38,7 +38,8 @@ class Turns:
         was_first = waiter is next(iter(self._queue))
         del self._queue[waiter]
         if was_first:  # or each gap would make all that wait before it count without a pause
-            self._queue = dict(sorted(self._queue.items(), key=lambda each: not each[1]))
+            with_gap = {each: has_gap for each, has_gap in self._queue.items() if has_gap}
+            self._queue = with_gap | self._queue
         self._free_at = max(self._free_at, asyncio.get_running_loop().time() + REST_FACTOR * busy_s)
         if self._queue:
             next(iter(self._queue)).set()
