@@ -28,6 +28,10 @@ def _digest(desired: object, labels: object) -> bytes:
     return hashlib.blake2s(msgspec.json.encode([desired, labels], order="sorted"), digest_size=16).digest()
 
 
+_EMPTY = _digest({}, {})
+"""What a deleted row leaves. There is no document if it was deleted before the job had read it."""
+
+
 def _expected(site: Site, query: str) -> dict[str, bytes]:
     with site.database() as connection, connection.cursor().copy(f"COPY ({query}) TO STDOUT") as rows:
         return {name: _digest(*map(msgspec.json.decode, sections)) for name, *sections in rows.rows()}
@@ -38,7 +42,7 @@ def changed_rows_have_arrived(site: Site) -> bool:
     expected = _expected(site, database.TOUCHED_DOCUMENTS)
     with site.client() as client, ThreadPoolExecutor(16) as pool:
         devices = pool.map(client.devices.get, expected)
-        found = [each and _digest(dict(each.desired), dict(each.labels)) for each in devices]
+        found = [_digest(dict(each.desired), dict(each.labels)) if each else _EMPTY for each in devices]
     return found == [*expected.values()]
 
 
@@ -55,10 +59,11 @@ def compare_all(site: Site) -> Figures:
         )
         if expected.pop(found.device, None) != _digest(found.desired, found.labels):
             wrong, examples = wrong + 1, [*examples, repr(found)][:EXAMPLES]
-    examples += [f"{name} is missing" for name in [*expected][:EXAMPLES]]
+    missing = [name for name, digest in expected.items() if digest != _EMPTY]
+    examples += [f"{name} is missing" for name in missing[:EXAMPLES]]
     return {
         "compared": rows,
         "with_report": with_report,
-        "wrong": wrong + len(expected),
+        "wrong": wrong + len(missing),
         "examples": examples,
     }
