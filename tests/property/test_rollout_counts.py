@@ -36,6 +36,28 @@ async def test_a_bad_default_aborts_although_devices_keep_joining(world):
 
 
 @in_world
+async def test_a_bad_default_aborts_before_a_backlog_of_new_members_has_it(world):
+    async def hang():
+        while True:
+            await asyncio.sleep(0.5)
+            for name in {name for name, settings in world.desired().items() if settings} - hung:
+                hung.add(name)
+                await world.sync(name)
+
+    hung = set()
+    await world.start("it", {"tone": 9}, rate=1, deadline_ms=3000, soak_ms=0, **OSLO)
+    await world.work("it", 1)
+    for number in range(30):
+        await world.update(f"d{number:02}", labels={"site": "oslo"})
+    hanging = asyncio.create_task(hang())
+    found = await world.work("it", 60)
+    hanging.cancel()
+
+    assert found.state == "aborted"
+    assert len(hung) < 10
+
+
+@in_world
 async def test_devices_that_would_be_refused_abort_a_rollout_before_it_writes_the_others(world):
     await fleet(world, 40)
     await world.start("it", {"tone": 9}, canary_percent=25)

@@ -115,3 +115,23 @@ async def test_a_device_that_joins_two_groups_gets_the_older_default(world, orde
 
     assert world.desired() == {"d": {"tz": "oslo"}, "own": {"tz": "own", "dim": 1}}
     assert "rollout oslo" in (await world.outcomes("lamps", "refused"))["d"]
+
+
+@in_world
+async def test_a_group_stands_only_when_its_first_members_have_their_defaults(world):
+    """Devices that join meanwhile must not take their places, because `--wait` returns when it stands."""
+    members = [f"member{number}" for number in range(6)]
+    for name in members:
+        await world.update(name, labels={"site": "oslo"})
+    await world.start("oslo", {"tz": "oslo"}, rate=1, **OSLO)
+    for number in range(6):
+        await world.update(f"joiner{number}", labels={"site": "oslo"})
+
+    working = asyncio.create_task(world.work("oslo", 60))
+    while (await world.get("oslo")).state != "standing":
+        assert not working.done()
+        await asyncio.sleep(0.1)
+    served = [name for name in members if world.desired()[name] == {"tz": "oslo"}]
+    await working
+
+    assert served == members

@@ -118,16 +118,17 @@ class Rollout:
         """
         state = self._state
         while not state.ended and not state.reason:
+            capacity = state.capacity(self._plan, self._settings)
             if self._clock() >= self._pace.count_at:
-                rest_factor = WRITING_REST_FACTOR if state.capacity else REST_FACTOR
+                rest_factor = WRITING_REST_FACTOR if capacity else REST_FACTOR
                 await self._judge_stage(IDLE_REST_FACTOR if state.problem else rest_factor)
-            elif state.capacity and self._clock() >= self._give_at:
+            elif capacity and self._clock() >= self._give_at:
                 # The shortest stage goes first, so that few are half written and need long counts meanwhile.
-                async with self._giving.one(state.capacity, self._pace.queued_s_max) as has_slot:
+                async with self._giving.one(capacity, self._pace.unjudged_s_max) as has_slot:
                     if has_slot:
-                        await self._give()
+                        await self._give(capacity)
             else:
-                due_at = min(self._give_at, self._pace.count_at) if state.capacity else self._pace.count_at
+                due_at = min(self._give_at, self._pace.count_at) if capacity else self._pace.count_at
                 await asyncio.sleep(due_at - self._clock())
 
     async def _judge_stage(self, rest_factor: int) -> None:
@@ -141,7 +142,7 @@ class Rollout:
         # Perhaps nobody is waiting any more.
         is_stuck = tried.problem and self._clock() >= self._pace.check_at
         # A group whose stage has room for all stands in any case, and `_stand` begins with a whole count.
-        will_stand = self._plan.standing and state.limit >= self._settings.total
+        will_stand = state.will_stand(self._plan, self._settings)
         if (tried.ended and not will_stand) or is_stuck or self._must_count_refusals:
             tally = await self._count(rest_factor, actions)
             self._must_count_refusals = False
@@ -184,9 +185,9 @@ class Rollout:
             outcomes = await self._act(_FOLLOW_GROUP, page.devices)
         news.must_count |= outcomes[Outcome.PENDING] != len(names)
 
-    async def _give(self) -> None:
+    async def _give(self, capacity: int) -> None:
         state = self._state
-        size, rank_max = min(state.capacity, self._batch_size), state.next_search(self._settings)
+        size, rank_max = min(capacity, self._batch_size), state.next_search(self._settings)
         if self._search is None or self._searched != (state.stage, state.search, state.page):
             self._search = Search(await self._ranges(), state.page)
         search, survey = self._search, partial(self._survey, [Outcome.WAITING], rank_max=rank_max)
@@ -202,7 +203,7 @@ class Rollout:
         self._searched = state.stage, state.search, state.page
         if devices := [each.device for each in devices_in(pages)]:
             state.news_ms = state.enough_ms = 0
-            is_fast = size == BATCH_MAX and state.capacity >= 2 * size  # so the next step follows at once
+            is_fast = size == BATCH_MAX and capacity >= 2 * size  # so the next step follows at once
             async with search.looking_ahead(size, survey) if is_fast else nullcontext():
                 await self._step(Action.GIVE, devices)
 
@@ -244,14 +245,18 @@ class Rollout:
 
     async def _visit(self, actions: Actions, *, only_marked: bool) -> Totals:
         """Makes the pass of a count, and serves the movers of a group between its pages."""
-        survey = partial(self._survey, actions, only_marked=only_marked)
-        limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
         search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
         due_at, listed = self._count_due_at(), list[RolloutDevice]()
+        judge_at = self._clock() + self._pace.unjudged_s_max
         while not search.is_over:
             if listed:  # steps may go on for hours, so they queue anew, and keep their rate without a slot
                 await asyncio.sleep(self._give_at - self._clock())
+                if self._news and self._clock() >= judge_at:
+                    actions = {} if await self._has_failed_meanwhile() else actions
+                    judge_at = max(self._pace.count_at, self._clock() + self._pace.unjudged_s_max)
                 due_at = self._count_due_at()
+            survey = partial(self._survey, actions, only_marked=only_marked)
+            limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
             async with self._counting.one(due_at):
                 began = self._clock()  # the wait for a slot must not prolong the pause after the count
                 pages = await search.next_pages(limit, survey)
@@ -269,6 +274,15 @@ class Rollout:
                 await self._serve_movers(self._news)
                 self._news.must_count = True  # this count may have passed them already
         return totals
+
+    async def _has_failed_meanwhile(self) -> bool:
+        """Judges a group in the middle of a long pass, so that a bad default does not reach all who wait."""
+        tally = await self._count(WRITING_REST_FACTOR, {}, only_marked=True)
+        decide(self._state, self._plan, self._settings, tally)
+        await self._save()
+        if self._state.reason:
+            self._news = None  # nobody is served any more
+        return bool(self._state.reason)
 
     def _count_due_at(self) -> float:
         """The earliest count gets the next slot, so a short one passes long ones, but not for ever."""

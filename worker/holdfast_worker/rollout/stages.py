@@ -1,8 +1,8 @@
 """The saved state of a rollout, and the decision after each count of its devices.
 
 Invariants:
-- `places` never exceeds `limit`. A device that has fetched the change keeps its place, unless it has
-  shown that a group's defaults do it no harm.
+- `places` never exceeds `limit`, until a group's stage has room for all. A device that has fetched the change
+  keeps its place, unless it has shown that a group's defaults do it no harm.
 - `limit` is the canary's size, or at most 2 * growth * the number of devices that have answered.
 - No stage grows, and the last does not end, while a device that has fetched the change is not judged.
 - Only a device that has kept the change counts as an answer in its favour.
@@ -14,7 +14,7 @@ import math
 from collections import Counter
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.rollouts import DELETED, RANK_MAX, Goal, Outcome
+from holdfast._shared.rollouts import BATCH_MAX, DELETED, RANK_MAX, Goal, Outcome
 from holdfast._shared.text import count_text
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from msgspec import Struct
@@ -99,10 +99,15 @@ class State(Struct, kw_only=True):
     def places(self) -> int:
         return self.given - self.freed
 
-    @property
-    def capacity(self) -> int:
-        """How many more devices may receive the change in the rollout's current stage."""
-        return max(0, self.limit - self.places) if self.search < SEARCHES else 0
+    def will_stand(self, plan: RolloutPlan, settings: Settings) -> bool:
+        """Returns whether this is a group's stage with room for all, which ends when its search does."""
+        return plan.standing and self.limit >= settings.total
+
+    def capacity(self, plan: RolloutPlan, settings: Settings) -> int:
+        """Returns how many more devices may receive the change now, in the rollout's current stage."""
+        # Or the devices that have joined a group would take the places of its first members.
+        least = BATCH_MAX if self.will_stand(plan, settings) else 0
+        return max(least, self.limit - self.places) if self.search < SEARCHES else 0
 
     def next_search(self, settings: Settings) -> int:
         """Returns the highest device rank to select in the stage's next search for devices.
@@ -191,7 +196,7 @@ def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) ->
         return
     if state.ended:  # it is standing
         _has_passed(state, plan, tally, is_last=True)
-    elif not state.capacity:
+    elif not state.capacity(plan, settings):
         _judge_stage(state, plan, settings, tally)
 
 
@@ -214,7 +219,7 @@ def _judge_stage(state: State, plan: RolloutPlan, settings: Settings, tally: Tal
     overridden = settings.counts.get(Outcome.OVERRIDDEN, 0)
     # Devices that have own values, or have left, may soon want the defaults after all.
     is_complete = is_last and tally.have_it >= settings.total
-    if plan.standing and (is_complete or state.limit >= settings.total):
+    if state.will_stand(plan, settings) or (plan.standing and is_complete):
         state.ended = "standing"
     elif has_places and not is_last:
         state.search, state.has_searched_again = 0, True
