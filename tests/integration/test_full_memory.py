@@ -1,4 +1,4 @@
-"""A node with little memory. `python -m bench.full_nodes` shows the same at full size."""
+"""A node with little memory."""
 
 from __future__ import annotations
 
