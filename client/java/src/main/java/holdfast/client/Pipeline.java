@@ -9,6 +9,7 @@ import holdfast.v1.CacheOuterClass.Answers;
 import holdfast.v1.CacheOuterClass.StreamResponse;
 import holdfast.v1.CacheOuterClass.Welcome;
 import holdfast.v1.Types;
+import io.grpc.ConnectivityState;
 import io.grpc.Context;
 import io.grpc.Deadline;
 import java.util.HashMap;
@@ -141,6 +142,14 @@ final class Pipeline implements Nodes.Events {
      */
     Connection awaitConnection(Deadline deadline) {
         int intended = nodes.generation;
+        var connection = awaitConnectionTo(intended, deadline);
+        if (connection.channel.getState(false) == ConnectivityState.READY) return connection;
+        guard.run(() -> nodes.saidGoodbye(connection)); // gRPC has seen a GOAWAY, but its callback has yet to run
+        return awaitConnectionTo(intended, deadline);
+    }
+
+    /** @param intended the generation of the cluster that the caller means, or 0 for any */
+    private Connection awaitConnectionTo(int intended, Deadline deadline) {
         var call = new ConnectionCall();
         if (deadline != null) call.timeoutMs = Math.max(1, deadline.timeRemaining(MILLISECONDS));
         var connection = call(call);
