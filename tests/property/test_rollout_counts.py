@@ -3,8 +3,10 @@
 import asyncio
 import itertools
 from collections import Counter
+from contextlib import suppress
 
 import pytest
+from holdfast.errors import HoldfastError, Reason, error
 
 from tests.property.rollout_runs import World
 from tests.property.rollout_steps import OSLO, fleet, in_world, set_schema
@@ -13,6 +15,15 @@ from tests.property.rollout_steps import OSLO, fleet, in_world, set_schema
 @pytest.fixture
 def world():
     return World()
+
+
+async def hang(world, hung):
+    """Devices fetch a `tone`, and fall silent."""
+    while True:
+        await asyncio.sleep(0.5)
+        for name in {name for name, settings in world.desired().items() if "tone" in settings} - hung:
+            hung.add(name)
+            await world.sync(name)
 
 
 @in_world
@@ -37,24 +48,55 @@ async def test_a_bad_default_aborts_although_devices_keep_joining(world):
 
 @in_world
 async def test_a_bad_default_aborts_before_a_backlog_of_new_members_has_it(world):
-    async def hang():
-        while True:
-            await asyncio.sleep(0.5)
-            for name in {name for name, settings in world.desired().items() if settings} - hung:
-                hung.add(name)
-                await world.sync(name)
-
-    hung = set()
     await world.start("it", {"tone": 9}, rate=1, deadline_ms=3000, soak_ms=0, **OSLO)
     await world.work("it", 1)
     for number in range(30):
         await world.update(f"d{number:02}", labels={"site": "oslo"})
-    hanging = asyncio.create_task(hang())
+    hanging = asyncio.create_task(hang(world, hung := set()))
     found = await world.work("it", 60)
     hanging.cancel()
 
     assert found.state == "aborted"
     assert len(hung) < 10
+
+
+@in_world
+async def test_a_default_that_has_failed_during_a_pause_is_given_to_nobody_else(world):
+    for number in range(10):
+        await world.update(f"a{number}", labels={"site": "oslo"})
+    await world.start("it", {"tone": 9}, soak_ms=0, deadline_ms=60_000, **OSLO)
+    assert (await world.work("it", 5)).state == "standing"
+    await world.change("it", "pause")
+    for name in list(world.history):
+        await world.sync(name)
+    await asyncio.sleep(70)
+    for number in range(20):
+        await world.update(f"b{number:02}", labels={"site": "oslo"})
+
+    await world.change("it", "resume")
+
+    assert (await world.work("it", 60)).state == "aborted"
+    assert len(world.ever(tone=9)) == 10
+
+
+@in_world
+async def test_members_that_were_served_during_a_count_answer_for_their_default(world):
+    for number in range(5):
+        await world.update(f"z{number}", labels={"site": "oslo"})
+    await world.start("it", {"tone": 9}, rate=4, soak_ms=0, deadline_ms=4000, **OSLO)
+    assert (await world.work("it", 5)).state == "standing"
+    for number in range(60):
+        await world.update(f"a{number:02}", labels={"site": "oslo"})
+    living = [asyncio.create_task(world.live(name, every_s=3)) for name in world.history.keys() - {"z4"}]
+    working = asyncio.create_task(world.work("it", 25))
+    await asyncio.sleep(5)
+
+    await world.sync("z4")  # the only one that fails
+    found = await working
+    for task in living:
+        task.cancel()
+
+    assert (found.state, dict(found.counts)) == ("standing", {"succeeded": 64, "failed": 1})
 
 
 @in_world
@@ -159,6 +201,82 @@ async def test_groups_do_not_pause_between_their_counts_after_the_watch_has_miss
     await asyncio.sleep(14)
 
     assert world.desired()["new"] == {"tone": 5}
+    for task in working:
+        task.cancel()
+
+
+async def stand_beside_failing_groups(world, **plan):
+    """Starts the group `oslo`, and two whose counts wait for a shard and fail. Returns all their tasks."""
+
+    async def without_shard(method, request):
+        if method == "Survey" and request.name != "oslo":
+            await asyncio.sleep(30)
+            raise error(Reason.NO_QUORUM, "the shard has no leader")
+        return await serve(method, request)
+
+    async def keep_trying(name):
+        while True:
+            with suppress(HoldfastError):
+                await world.work(name, 1000)
+            await asyncio.sleep(5)
+
+    for name in ("a", "b"):
+        await world.start(name, {"hue": 9}, **OSLO | {"selection": {"labels": {"site": name}}})
+        await world.work(name, 2)
+    await world.start("oslo", {"tone": 9}, **OSLO, **plan)
+    working = asyncio.create_task(world.work("oslo", 1000))
+    await asyncio.sleep(2)
+    serve, world._serve = world._serve, without_shard
+    trying = [asyncio.create_task(keep_trying(name)) for name in ("a", "b")]
+    await asyncio.sleep(1)
+    return working, *trying
+
+
+@in_world
+async def test_groups_whose_counts_keep_failing_let_another_have_its_turn(world):
+    await world.update("d", labels={"site": "oslo"})
+    tasks = await stand_beside_failing_groups(world, deadline_ms=3000)
+
+    await world.sync("d")
+    await asyncio.sleep(100)
+
+    assert (await world.get("oslo")).state == "aborted"
+    for task in tasks:
+        task.cancel()
+
+
+@in_world
+async def test_a_group_that_grows_is_judged_before_its_turn(world):
+    tasks = await stand_beside_failing_groups(world, deadline_ms=3000)
+    hanging = asyncio.create_task(hang(world, hung := set()))
+
+    for number in range(20):
+        await world.update(f"d{number:02}", labels={"site": "oslo"})
+        await asyncio.sleep(1)
+
+    assert (await world.get("oslo")).state == "aborted"
+    assert len(hung) < 10
+    for task in (*tasks, hanging):
+        task.cancel()
+
+
+@in_world
+async def test_an_abort_passes_the_counts_of_other_rollouts(world, monkeypatch):
+    monkeypatch.setattr("holdfast_worker.rollout.job.COUNTED_PER_S", 0.1)  # so that ten devices are many
+    await fleet(world, 10, online=[])
+    await world.start("large", {"tone": 9}, canary_percent=100)
+    await world.work("large", 2)
+    for number in range(9):
+        await world.start(f"r{number}", {f"hue{number}": 1}, devices=[f"d{number:02}"])
+    counts = slow_counts(world, [1])
+    working = [asyncio.create_task(world.work(f"r{number}", 1000)) for number in range(9)]
+    await asyncio.sleep(20)
+
+    counts.clear()
+    await world.change("large", "abort")
+    assert (await world.work("large", 200)).state == "aborted"
+
+    assert len(counts) < 25, "each of its two calls has waited for at most one count of each other rollout"
     for task in working:
         task.cancel()
 

@@ -135,3 +135,17 @@ async def test_a_group_stands_only_when_its_first_members_have_their_defaults(wo
     await working
 
     assert served == members
+
+
+@in_world
+async def test_a_device_that_leaves_during_the_last_stage_loses_its_defaults(world):
+    for number in range(20):
+        await world.update(f"d{number:02}", labels={"site": "oslo"})
+    await world.start("oslo", {"psk": "secret"}, rate=1, **OSLO)
+    working = asyncio.create_task(world.work("oslo", 10))
+    await asyncio.sleep(3)
+    assert world.desired()["d00"] == {"psk": "secret"}
+
+    await world.update("d00", labels={"site": "bergen"})
+
+    assert ((await working).state, world.desired()["d00"]) == ("running", {})

@@ -12,7 +12,7 @@ import copy
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -52,8 +52,13 @@ _HAVE_IT: Final = (
 )  # fmt: skip
 _WITHDRAW: Final = dict.fromkeys((Outcome.PENDING, Outcome.TRYING, Outcome.OVERRIDDEN), Action.WITHDRAW)
 _UNDO: Final = dict.fromkeys((*_HAVE_IT, Outcome.KEPT), Action.UNDO)
-_FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
-_KEEP_STAGE: Final = {Vacancy.VACANT: Action.REFILL, Outcome.LEFT: Action.UNDO}
+_RELEASE_LEAVERS: Final[Actions] = {Outcome.LEFT: Action.UNDO}
+_FOLLOW_GROUP: Final[Actions] = {Outcome.WAITING: Action.GIVE, **_RELEASE_LEAVERS}
+_KEEP_STAGE: Final[Actions] = {Vacancy.VACANT: Action.REFILL, **_RELEASE_LEAVERS}
+
+
+class _BadDefaultError(Exception):
+    """Too many members of a group that stands have failed, so whatever is serving others must stop."""
 
 
 async def work(run: Run) -> None:
@@ -100,7 +105,9 @@ class Rollout:
             await self._spread()
         if is_running and state.ended == "standing" and not state.reason:
             async with self._cluster.following(news := News(self._plan, self._run.job.id)):
-                await self._stand(news)
+                with suppress(_BadDefaultError):
+                    await self._stand(news)
+                self._news = None
         if goal is Goal.UNDO:
             await self._end("undone", _UNDO)
         elif goal is Goal.ABORT or state.reason:
@@ -133,16 +140,17 @@ class Rollout:
 
     async def _judge_stage(self, rest_factor: int) -> None:
         """Counts the devices that were written, and all others only if the decision depends on them."""
-        state, actions = self._state, dict[Any, Action]()
+        state = self._state
+        will_stand = state.will_stand(self._plan, self._settings)
+        actions = _RELEASE_LEAVERS if will_stand else {}
         if state.limit < self._settings.total and await self._cluster.has_current_nodes():
             # A group must get its defaults in the end, but others try them only once this stage is judged.
-            actions = _KEEP_STAGE | ({Vacancy.SPENT: Action.REFILL} if state.problem else {})
+            actions = {**_KEEP_STAGE, **({Vacancy.SPENT: Action.REFILL} if state.problem else {})}
         tally = await self._count(rest_factor, actions, only_marked=True)
         decide(tried := copy.copy(state), self._plan, self._settings, tally)
         # Perhaps nobody is waiting any more.
         is_stuck = tried.problem and self._clock() >= self._pace.check_at
         # A group whose stage has room for all stands in any case, and `_stand` begins with a whole count.
-        will_stand = state.will_stand(self._plan, self._settings)
         if (tried.ended and not will_stand) or is_stuck or self._must_count_refusals:
             tally = await self._count(rest_factor, actions)
             self._must_count_refusals = False
@@ -152,25 +160,39 @@ class Rollout:
     async def _stand(self, news: News) -> None:
         """Follows the group until too many devices have failed. It counts only when there is a reason."""
         self._news, state, due_at = news, self._state, 0.0
-        while not state.reason:
+        while True:
             count_at = max(self._pace.count_at, due_at if news.is_live and not news.must_count else 0)
             if self._clock() >= count_at:
                 count_at = news.turn_at()
-            if (began := self._clock()) >= count_at:  # it goes first, however fast devices join
+            if self._clock() >= count_at:  # it goes first, however fast devices join
                 news.must_count = news.has_lost_movers = news.has_gap = False
+                given_when_judged = state.given_when_judged
                 tally = await self._count(IDLE_REST_FACTOR, _FOLLOW_GROUP)
-                news.end_turn(self._clock() - began)
-                decide(state, self._plan, self._settings, tally)
-                await self._save()
+                if state.given_when_judged != given_when_judged:  # the tally is older than the last verdict
+                    tally = await self._count(IDLE_REST_FACTOR, {}, only_marked=True)
+                await self._judge_group(tally)
                 due_ms = next_due_ms(state, self._plan, tally)
                 due_s = (due_ms - tally.ended_ms) / 1000 if due_ms else math.inf
                 due_at = min(self._clock() + due_s, self._pace.check_at)
-            elif news.movers:
+            elif news.movers and self._clock() >= self._give_at:
                 await self._serve_movers(news)
                 await self._save()
             else:
-                await news.wait(min(count_at - self._clock(), CHECK_S))
-        self._news = None
+                wake_at = min(count_at, self._give_at) if news.movers else count_at
+                await news.wait(min(wake_at - self._clock(), CHECK_S))
+
+    async def _judge_group(self, tally: Tally) -> None:
+        decide(self._state, self._plan, self._settings, tally)
+        self._pace.note_verdict()
+        await self._save()
+        if self._state.reason:
+            raise _BadDefaultError
+
+    async def _judge_before_serving(self, devices: Iterable[RolloutDevice]) -> None:
+        """Judges a group out of turn, if it would otherwise grow much on an old verdict."""
+        waiting = sum(each.outcome == Outcome.WAITING for each in devices)
+        if waiting and self._state.outgrows_verdict(waiting) and self._clock() >= self._pace.verdict_old_at:
+            await self._judge_group(await self._count(WRITING_REST_FACTOR, {}, only_marked=True))
 
     async def _serve_movers(self, news: News) -> None:
         """Serves the devices that have joined or left the group, which need not wait for a count.
@@ -182,6 +204,7 @@ class Rollout:
             del news.movers[name]
         if await self._cluster.has_current_nodes():
             page = await self._survey(_FOLLOW_GROUP, len(names), EVERYWHERE, devices=names)
+            await self._judge_before_serving(page.devices)
             outcomes = await self._act(_FOLLOW_GROUP, page.devices)
         news.must_count |= outcomes[Outcome.PENDING] != len(names)
 
@@ -246,47 +269,40 @@ class Rollout:
     async def _visit(self, actions: Actions, *, only_marked: bool) -> Totals:
         """Makes the pass of a count, and serves the movers of a group between its pages."""
         search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
-        due_at, listed = self._count_due_at(), list[RolloutDevice]()
-        judge_at = self._clock() + self._pace.unjudged_s_max
+        survey = partial(self._survey, actions, only_marked=only_marked)
+        news = self._news if actions is _FOLLOW_GROUP else None
+        due_at, limit = self._count_due_at(actions), self._batch_size if news else BATCH_MAX
         while not search.is_over:
-            if listed:  # steps may go on for hours, so they queue anew, and keep their rate without a slot
-                await asyncio.sleep(self._give_at - self._clock())
-                if self._news and self._clock() >= judge_at:
-                    actions = {} if await self._has_failed_meanwhile() else actions
-                    judge_at = max(self._pace.count_at, self._clock() + self._pace.unjudged_s_max)
-                due_at = self._count_due_at()
-            survey = partial(self._survey, actions, only_marked=only_marked)
-            limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
             async with self._counting.one(due_at):
                 began = self._clock()  # the wait for a slot must not prolong the pause after the count
                 pages = await search.next_pages(limit, survey)
                 busy_s = self._clock() - began
-                if not totals.began_ms and not search.is_over:
-                    search = Search(await self._ranges(), search.page)
-                totals.add(pages, busy_s)
-                self._state.step = max(self._state.step, *(page.step for page in pages))  # after a restore
-                if listed := devices_in(pages):
-                    if self._news:  # at a low rate, the steps could keep the other groups waiting for hours
-                        self._news.end_turn(totals.busy_s)
+            if not totals.began_ms and not search.is_over:
+                search = Search(await self._ranges(), search.page)
+            totals.add(pages, busy_s)
+            self._state.step = max(self._state.step, *(page.step for page in pages))  # after a restore
+            listed = devices_in(pages)
+            if news and (listed or search.is_over):
+                news.end_turn(totals.busy_s)  # at a low rate, the steps could take hours
+            if news and listed:
+                await asyncio.sleep(self._give_at - self._clock())  # without a slot
+                await self._judge_before_serving(listed)
+            if listed:
+                async with self._counting.one(due_at := self._count_due_at(actions)):
                     totals.replace(listed, await self._act(actions, listed))
             self._report()
-            if self._news and self._news.movers:
-                await self._serve_movers(self._news)
-                self._news.must_count = True  # this count may have passed them already
+            if news and news.movers and (listed or self._clock() >= self._give_at):
+                await self._serve_movers(news)
+                news.must_count = True  # this count may have passed them already
         return totals
 
-    async def _has_failed_meanwhile(self) -> bool:
-        """Judges a group in the middle of a long pass, so that a bad default does not reach all who wait."""
-        tally = await self._count(WRITING_REST_FACTOR, {}, only_marked=True)
-        decide(self._state, self._plan, self._settings, tally)
-        await self._save()
-        if self._state.reason:
-            self._news = None  # nobody is served any more
-        return bool(self._state.reason)
+    def _count_due_at(self, actions: Actions) -> float:
+        """The earliest count gets the next slot, so a short one passes long ones, but not for ever.
 
-    def _count_due_at(self) -> float:
-        """The earliest count gets the next slot, so a short one passes long ones, but not for ever."""
-        return self._clock() + self._state.given / COUNTED_PER_S
+        A pass that takes the change back lets none go first.
+        """
+        is_taking_back = actions and (self._settings.goal is not Goal.RUN or self._state.reason)
+        return self._clock() + (0 if is_taking_back else self._state.given / COUNTED_PER_S)
 
     async def _act(self, actions: Actions, devices: Iterable[RolloutDevice]) -> Counter[str]:
         """Applies to each device the action for its outcome, and returns the counts of their new outcomes."""

@@ -78,7 +78,7 @@ class News:
         """Asks for a turn to count, and returns its time. A group with unserved movers need not wait."""
         return 0.0 if self.has_lost_movers else self.turns.join(self._changed, has_gap=self.has_gap)
 
-    def end_turn(self, busy_s: float = 0) -> None:
+    def end_turn(self, busy_s: float | None = None) -> None:
         self.turns.leave(self._changed, busy_s)
 
     def tell(self) -> None:

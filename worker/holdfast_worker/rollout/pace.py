@@ -27,10 +27,11 @@ class Pace:
         count_at: The earliest time for any count.
         check_at: When all devices are counted again, even if nothing seems to have changed.
         unjudged_s_max: How long it may wait for a slot, or serve new members, before it counts instead.
+        verdict_old_at: When that time has passed since a group that stands was last judged.
     """
 
     def __init__(self, plan: RolloutPlan, clock: Callable[[], float]) -> None:
-        self.count_at = self.check_at = 0.0
+        self.count_at = self.check_at = self.verdict_old_at = 0.0
         self._clock, self.unjudged_s_max = clock, max(REST_S_MAX, plan.deadline_ms / 4000)
         self._spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
 
@@ -40,3 +41,6 @@ class Pace:
         self.count_at = now + max(REST_S_MIN, rest_s, rest_factor * busy_s)
         if is_whole:
             self.check_at = now + max(CHECK_S, CHECK_REST_FACTOR * busy_s)
+
+    def note_verdict(self) -> None:
+        self.verdict_old_at = max(self.count_at, self._clock() + self.unjudged_s_max)

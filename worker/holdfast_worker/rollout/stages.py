@@ -26,6 +26,8 @@ SEARCHES: Final = 3
 
 They select the lowest ranks, then all devices that can prove something, and then the rest.
 """
+UNJUDGED_SHARE: Final = 0.1
+"""How much a group may grow on an old verdict. A count thus reads about ten members for each new one."""
 
 
 class Settings(Struct):
@@ -58,6 +60,7 @@ class State(Struct, kw_only=True):
         problem: Why the rollout can neither grow nor end.
         kept_bad: The total of `RolloutsSurveyResponse.kept_bad` in the last count.
         given: How many devices have ever been given the change, not counting `batch`.
+        given_when_judged: How many of them had been given it at the last decision.
         freed: How many of them have lost it, and have given up their place.
         deleted_before: How many of them had been deleted at the start of the stage.
         search: How many searches of this stage are finished.
@@ -83,6 +86,7 @@ class State(Struct, kw_only=True):
     counts: dict[str, int]
     kept_bad: int = 0
     given: int = 0
+    given_when_judged: int = 0
     freed: int = 0
     deleted_before: int = 0
     search: int = 0
@@ -108,6 +112,11 @@ class State(Struct, kw_only=True):
         # Or the devices that have joined a group would take the places of its first members.
         least = BATCH_MAX if self.will_stand(plan, settings) else 0
         return max(least, self.limit - self.places) if self.search < SEARCHES else 0
+
+    def outgrows_verdict(self, devices: int) -> bool:
+        """Returns whether a group that serves so many more devices has grown much since it was judged."""
+        members = sum(self.counts.values()) - self.counts.get(Outcome.WAITING, 0)
+        return self.given + devices - self.given_when_judged > UNJUDGED_SHARE * members
 
     def next_search(self, settings: Settings) -> int:
         """Returns the highest device rank to select in the stage's next search for devices.
@@ -190,7 +199,7 @@ def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) ->
     if plan.standing:  # it deletes nothing, so kept devices have left its group
         del tally.counts[Outcome.KEPT]
     state.given = max(state.given, tally.have_it + state.freed)  # a restore may have set it back
-    state.problem = ""
+    state.problem, state.given_when_judged = "", state.given
     # The first few answers must not decide alone, so they count as a share of the whole canary.
     if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.places))):
         return

@@ -31,15 +31,17 @@ class Turns:
             return math.inf
         return 0.0 if any(self._queue.values()) else self._free_at
 
-    def leave(self, waiter: asyncio.Event, busy_s: float = 0) -> None:
+    def leave(self, waiter: asyncio.Event, busy_s: float | None = None) -> None:
         """Removes a rollout, if it is queued. If it has had its turn, that took `busy_s`."""
         if waiter not in self._queue:
             return
         was_first = waiter is next(iter(self._queue))
         del self._queue[waiter]
-        if was_first:  # or each gap would make all that wait before it count without a pause
+        # Gaps go first, or each would make all that wait before it count without a pause. But not after a
+        # count has failed: rollouts that keep failing return with a gap, and would pass the others for ever.
+        if was_first and busy_s is not None:
             with_gap = {each: has_gap for each, has_gap in self._queue.items() if has_gap}
             self._queue = with_gap | self._queue
-        self._free_at = max(self._free_at, asyncio.get_running_loop().time() + REST_FACTOR * busy_s)
+        self._free_at = max(self._free_at, asyncio.get_running_loop().time() + REST_FACTOR * (busy_s or 0))
         if self._queue:
             next(iter(self._queue)).set()
