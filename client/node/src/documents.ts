@@ -6,13 +6,10 @@ import type { Settings } from "./settings";
 import type * as t from "./types";
 
 export class DocumentReader {
-  private hasWarned = false;
-
   constructor(private readonly settings: Settings) {}
 
-  /** Bigints are not the default, because they would break a program's arithmetic and its `JSON.stringify`. */
   parse(json: string): unknown {
-    return parseLarge(json, this.settings.bigints ? BigInt : (digits) => this.rounded(digits));
+    return parseLarge(json, this.settings.bigints ? BigInt : numberUnlessRounded);
   }
 
   object(json: string | undefined): t.JsonObject {
@@ -38,12 +35,9 @@ export class DocumentReader {
       ...(found.rowVersion !== undefined && { rowVersion: BigInt(found.rowVersion) }),
     };
   }
+}
 
-  private rounded(digits: string): number {
-    if (!this.hasWarned) {
-      this.hasWarned = true;
-      this.settings.log("warn", "a device has an integer beyond 2^53, which is rounded: connect with bigints: true");
-    }
-    return Number(digits);
-  }
+/** An integer that was written as a number, such as a time in nanoseconds, comes back as one. */
+function numberUnlessRounded(digits: string): number | bigint {
+  return `${Number(digits)}` === digits ? Number(digits) : BigInt(digits);
 }

@@ -85,9 +85,15 @@ export function parseLarge(text: string, convert: (digits: string) => unknown): 
   );
 }
 
-/** Lets `write` produce plain JSON in which each bigint is an integer. It must pass every part through `replace`. */
-export function withBigints(write: (replace: Convert) => string): string {
-  const text = write((part) => (typeof part === "bigint" ? `${STAND_IN}${part}` : part));
+/**
+ * Lets `write` produce plain JSON in which each bigint is an integer. It must pass every part through `replace`, after
+ * and before its `toJSON`, because many programs give bigints a `toJSON` that returns a string.
+ */
+export function withBigints(write: (replace: (part: unknown, original: unknown) => unknown) => string): string {
+  const text = write((part, original) => {
+    const exact = typeof original === "bigint" ? original : part;
+    return typeof exact === "bigint" ? `${STAND_IN}${exact}` : part;
+  });
   return text.replace(BIGINT_STAND_IN, "$1");
 }
 

@@ -24,7 +24,7 @@ export type ConnectOptions = Timeout & {
   nearCache?: NearCacheOptions;
   /** How long a shard may stay silent before caches bypass it. Default: 300, at least 50. */
   outageTimeoutMs?: number;
-  /** Returns the integers of device documents as bigints if they are beyond 2^53. By default they are rounded. */
+  /** Returns all integers beyond 2^53 in device documents as bigints. By default, only those that would be rounded are. */
   bigints?: boolean;
   /** By default, warnings and errors go to the console, and the rest is shown with NODE_DEBUG=holdfast. */
   logger?: Logger;

@@ -167,10 +167,21 @@ test("with bigints, an integer beyond 2^53 is read and written back exactly", as
   await updated;
 });
 
-test("without bigints, such an integer stays a number, and one warning names the option", async (context) => {
-  const warnings = [];
-  const logger = { debug() {}, info() {}, warn: (message) => warnings.push(message), error() {} };
-  const { client, node } = await startWithDeviceFrames(context, { logger });
-  assert.deepEqual([await readLarge(client, node), await readLarge(client, node)], Array(2).fill(JSON.parse(LARGE)));
-  assert.equal(warnings.filter((message) => message.includes("bigints: true")).length, 1);
+test("without bigints, only an integer that would be rounded becomes one", async (context) => {
+  const { client, node } = await startWithDeviceFrames(context);
+  const { id, more } = await readLarge(client, node);
+  assert.deepEqual([id, more[0]], [9007199254740993n, -9007199254740992]);
+});
+
+test("a bigint is written as an integer, although the program has given bigints a toJSON", async (context) => {
+  const { client, node } = await startWithDeviceFrames(context);
+  BigInt.prototype.toJSON = function () {
+    return `${this}`;
+  };
+  context.after(() => delete BigInt.prototype.toJSON);
+  const updated = client.devices.update("d", { id: 9007199254740993n });
+  const write = await node.frames.take();
+  assert.equal(write.operations[0].updateDevice.desired, '{"id":9007199254740993}');
+  write.answer([{ updateDevice: {} }]);
+  await updated;
 });
