@@ -121,6 +121,18 @@ data:
         return True
 
 
+    def is_in_maintenance() -> bool:
+        """Returns whether no pod is outdated, and only pods that an operator has cordoned are not ready."""
+        status, pods = read_pods()
+        unready = [name for name, pod in pods.items() if not cluster.is_ready(pod)]
+        is_current = all(cluster.revision_of(pod) == status["updateRevision"] for pod in pods.values())
+        if not is_current or not 0 < 2 * len(unready) < len(pods) or cluster.recorded("cordoned"):
+            return False
+        nodes = cluster.nodes_of(*unready)
+        cordoned = {node["host"] for node in nodes if node["standing"] == "cordoned"}
+        return cordoned == {cluster.host_of(name) for name in unready}
+
+
     def is_running(pod: dict) -> bool:
         """Returns whether a pod's container is running, so that its nodes may vote even if not ready."""
         return "running" in cluster.container_status(pod).get("state", {})
@@ -150,6 +162,9 @@ data:
         cluster.start()
         wait_s = int(os.environ["WAIT_S"])
         try:
+            if cluster.retry(is_in_maintenance, wait_s):
+                log.info("All pods are up to date, and those that are not ready are cordoned")
+                return
             while cluster.retry(replace_next, wait_s):
                 pass
             # The cluster may have been bootstrapped by hand.

@@ -215,6 +215,8 @@ def test_an_installation_for_a_restore_neither_bootstraps_nor_waits():
         ("tls.certManager.enabled=true", "issuerRef.name is empty"),
         ("monitoring.prometheusRule.runbookUrl=docs/operations/runbooks.md", "runbookUrl"),
         ("serviceAccount.annotations.role=backups", "would have no effect"),
+        ("serviceAccount.create=true,serviceAccount.name=holdfast-roll", "one of the chart's Jobs"),
+        ("clusterId=my cluster", "clusterId"),
         ("userId=0", "userId"),
         ("backup.enabled=true", "backup.location is empty"),
         ("backup.location=/var/backups", "location"),
@@ -277,6 +279,20 @@ def test_every_pod_gets_the_pull_policy_the_machines_and_an_account_that_exists(
         assert pod["spec"]["containers"][0]["imagePullPolicy"] == "Always"
         assert pod["spec"]["affinity"]["nodeAffinity"] == ON_ARM
         assert f"ServiceAccount/{pod['spec']['serviceAccountName']}" in objects
+
+
+def test_a_backup_with_a_cloud_identity_needs_no_secret_for_its_store():
+    pods = pods_of(by_name(chart.render(chart.EVERY_OPTION, "--set=backup.storeSecretName=")))
+
+    assert "envFrom" not in pods["CronJob/holdfast-backup"]["spec"]["containers"][0]
+
+
+def test_the_workers_can_keep_their_version_while_the_nodes_are_upgraded():
+    pods = pods_of(by_name(chart.render(chart.EVERY_OPTION, "--set=image.tag=new,worker.imageTag=old")))
+    tags = {name: pod["spec"]["containers"][0]["image"].rpartition(":")[2] for name, pod in pods.items()}
+
+    assert tags.pop("Deployment/holdfast-worker") == "old"
+    assert set(tags.values()) == {"new"}
 
 
 def test_the_users_anti_affinity_adds_to_that_of_the_nodes(objects):

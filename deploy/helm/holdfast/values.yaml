@@ -95,6 +95,8 @@ networkPolicy:
 worker:
   enabled: false
   replicas: 2
+  # Default: image.tag. Set it to keep the workers on their version until the nodes are upgraded.
+  imageTag: ""
   # Has ca.crt, worker.crt, worker.key, worker.toml and the files that worker.toml names.
   secretName: holdfast-worker
   # If set, ca.crt, tls.crt and tls.key come from this secret instead, such as one that cert-manager fills.
@@ -111,7 +113,7 @@ backup:
   # Has ca.crt, backup.crt, backup.key and backup.secret.
   secretName: holdfast-backup-tls
   tlsSecretName: ""  # as for the workers
-  # Has the environment variables with the store's credentials.
+  # Has the environment variables with the store's credentials. Leave it empty with a cloud identity.
   storeSecretName: holdfast-backup-store
   resources:
     requests: {cpu: 250m, memory: 256Mi}

@@ -37,6 +37,7 @@ def upgrades(site: Site) -> None:
     with site.writing():
         _upgrade_and_roll_back(site)
         _survive_bad_releases(site)
+        _upgrade_during_maintenance(site)
 
 
 def retries(site: Site) -> None:
@@ -118,6 +119,20 @@ def _survive_bad_releases(site: Site) -> None:
         expect_refusal("not ready: holdfast-3", *UPGRADE, "--set=image.tag=crashing,roll.waitSeconds=45")
         run(*ROLLBACK, "3")
         assert {node["standing"] for node in site.holdfast("node", "list")} == {"serving"}
+
+
+def _upgrade_during_maintenance(site: Site) -> None:
+    with site.step("an upgrade that changes no pod passes with a pod down, if that one is cordoned"):
+        pod, upgrade = site.kubelet.pods()["holdfast-3"], ("helm", "upgrade", "holdfast", CHART)
+        site.administer("node", "cordon", f"holdfast-3.{DOMAIN}")
+        pod.is_held = True
+        pod.send(signal.SIGKILL)
+        site.wait_until_ready(2)
+        run(*upgrade, "--reuse-values", "--set=roll.waitSeconds=10")
+        site.administer("node", "uncordon", f"holdfast-3.{DOMAIN}", "--no-wait")
+        expect_refusal("not ready: holdfast-3", *upgrade, "--reuse-values")
+        pod.is_held = False
+        site.wait_until_ready()
 
 
 def _scale(site: Site) -> None:

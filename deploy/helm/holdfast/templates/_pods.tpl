@@ -5,7 +5,7 @@ With --reuse-values, Helm leaves out the values that were added after the instal
 */}}
 
 {{- define "holdfast.image" -}}
-image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+image: {{ .Values.image.repository }}:{{ .imageTag | default .Values.image.tag | default .Chart.AppVersion }}
 {{- with .Values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}

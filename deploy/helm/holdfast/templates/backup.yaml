@@ -31,8 +31,10 @@ spec:
               env:
                 - {name: HOLDFAST_ENDPOINTS, value: "holdfast.{{ .Release.Namespace }}.svc:7400,holdfast-nodes.{{ .Release.Namespace }}.svc:7400"}
                 {{- include "holdfast.tls.env" $tls | nindent 16 }}
+              {{- with .Values.backup.storeSecretName }}
               envFrom:
-                - secretRef: {name: {{ quote .Values.backup.storeSecretName }}}
+                - secretRef: {name: {{ quote . }}}
+              {{- end }}
               resources:
                 {{- toYaml .Values.backup.resources | nindent 16 }}
               {{- include "holdfast.containerSecurity" . | nindent 14 }}

@@ -6,7 +6,7 @@
   {{- end }}
 {{- end }}
 {{- if and .Values.monitoring.serviceMonitor.enabled (eq (toString .Values.processes) "auto") }}
-  {{- fail "processes is auto, but the ServiceMonitor must list the port of each process. Set processes to the number of nodes per pod, which is 1 with the default resources" }}
+  {{- fail "processes is auto, but the ServiceMonitor must list the port of each process. Set processes to the number of nodes per pod, which `holdfast node list` shows for a running cluster. It is 1 with the default resources" }}
 {{- end }}
 {{- if and .Values.monitoring.serviceMonitor.enabled .Values.networkPolicy.enabled (not .Values.networkPolicy.monitoring) }}
   {{- fail "networkPolicy.monitoring is empty, so the NetworkPolicy would block every scrape. Add a peer that selects your Prometheus" }}
@@ -22,4 +22,7 @@
 {{- end }}
 {{- if and .Values.backup.enabled (not .Values.backup.location) }}
   {{- fail "backup.location is empty. Set it to the URL of a store, such as s3://BUCKET/holdfast" }}
+{{- end }}
+{{- if and (.Values.serviceAccount).create (has .Values.serviceAccount.name (list "holdfast-bootstrap" "holdfast-preflight" "holdfast-roll")) }}
+  {{- fail (printf "serviceAccount.name is %s, which is the account of one of the chart's Jobs. Choose another name" .Values.serviceAccount.name) }}
 {{- end }}

@@ -29,7 +29,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: holdfast-worker}
       containers:
         - name: worker
-          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.image" (dict "Values" .Values "Chart" .Chart "imageTag" .Values.worker.imageTag) | nindent 10 }}
           args: [worker, --config, /etc/holdfast-worker/worker.toml, --http, "{{ include "holdfast.anyAddress" . }}:7600", --log-format, json]
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
