@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import shutil
 from pathlib import Path
@@ -13,7 +14,7 @@ from holdfast_cli.backup import restore, store
 from holdfast_cli.commands import CommandError
 
 from tests.integration.command_line import Holdfast
-from tests.integration.process_cluster import running, verified
+from tests.integration.process_cluster import eventually, running, verified
 from tests.integration.relocation import move
 from tests.integration.secured_cluster import SecuredCluster, all_connected, command, secured
 
@@ -160,6 +161,26 @@ def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch)
     command(cluster, f"backup restore {cluster.backup} -n default --as twice")
 
     assert content_of(cluster, "twice") == KEYS
+
+
+def test_keys_that_expire_during_a_restore_are_not_counted_as_restored(cluster, monkeypatch):
+    async def lasting(steps, *arguments):
+        await fill(steps, *arguments)
+        await asyncio.to_thread(eventually, lambda: keys_held() == 1, "the key has expired")
+
+    def keys_held():
+        return Holdfast(cluster.endpoints).json("namespace", "show", "outlived")["keys"]
+
+    command(cluster, "namespace create brief --noevict")
+    command(cluster, "put kept 1 -n brief")
+    command(cluster, "put expiring 1 -n brief --ttl 5s")
+    backup = command(cluster, f"backup create {cluster.home}/brief -n brief")
+    fill = restore._Steps._fill
+    monkeypatch.setattr(restore._Steps, "_fill", lasting)
+
+    restored = command(cluster, f"backup restore {backup['backup']} -n brief --as outlived")
+
+    assert (restored["keys"], sum(restored["missing_keys"].values())) == (1, backup["keys"] - 1)
 
 
 @pytest.mark.parametrize("end", ["repeat", "abort"])

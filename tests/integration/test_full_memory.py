@@ -133,3 +133,33 @@ def test_a_cache_that_does_not_fit_evicts_and_lets_the_rest_be_restored(tmp_path
     assert restored["missing_keys"].keys() == {"cache"}
     assert restored["keys"] == sum(sizes.values()) - restored["missing_keys"]["cache"] > sizes["settings"]
     assert any("cache lacks" in note for note in restored["notes"])
+
+
+def test_a_copy_that_does_not_fit_gives_its_memory_back(tmp_path: Path) -> None:
+    """The node has room for 70 MiB, and each of the two namespaces takes 45."""
+    backups = str(tmp_path / "backups")
+    with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
+        node, command = cluster.nodes[1], Holdfast(cluster.endpoints)
+        node.config.write_text(
+            f'memory_limit_bytes = "256MiB"\n{node.config.read_text()}eviction = "noevict"\n'
+        )
+        cluster.start(init=True)
+        with holdfast.connect_blocking(cluster.endpoints, timeout_s=60) as client:
+            client.put_many({f"k{number}": VALUE for number in range(45)})
+            eventually(lambda: command.json("namespace", "show", "default")["keys"] == 45, "a report")
+            command.json("backup", "create", backups, "--load", "100")
+
+            failed = command("backup", "restore", backups, "-n", "default", "--as", "copy", "--timeout=2s")
+
+            assert "may not fit" in failed.err
+            assert "has no memory" in failed.err
+            eventually(lambda: _has_room(client), "the other namespace can grow")
+        other = command("backup", "restore", backups, "-n", "default", "--as", "other", "--dry-run")
+        assert "a restore of copy is unfinished" in other.err
+
+
+def _has_room(client: holdfast.BlockingClient) -> bool:
+    try:
+        return bool(client.put("new", VALUE))
+    except OutOfSpaceError:
+        return False

@@ -28,7 +28,7 @@ from holdfast_node.access import table as t
 from holdfast_node.access.authorizer import LOCAL
 from holdfast_node.access.changes import Change
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
-from holdfast_node.backup.refusals import not_empty
+from holdfast_node.backup.refusals import check_covers, not_empty
 from holdfast_node.cache.policy import Consumer, Mirror
 from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.access_sync import SPREAD_S
@@ -185,10 +185,7 @@ class CatalogCalls:
             if leading.state.access.rows.get(RESTORED, b"").startswith(b"%d " % request.id):
                 raise error(Reason.CONDITION_FAILED, "this restore has ended", field="id")
             restore = leading.state.access.get(RESTORE) or pb.Restore()
-            if unfinished := sorted(set(restore.staged) - names):
-                message = f"a restore of {', '.join(unfinished)} is unfinished: retry it, or run"
-                message += " `holdfast backup restore --abort`"
-                raise error(Reason.CONDITION_FAILED, message)
+            check_covers(names, restore.staged)
             for name in sorted((names - set(restore.staged)) & leading.state.namespaces.keys()):
                 if refusal := namespaces.consumers_refusal(leading.state.namespaces[name]):
                     raise convert.refusal(refusal)

@@ -12,6 +12,9 @@ from holdfast_node.quotas.memory import capacity
 from holdfast_cli.backup.manifest import Manifest, image_ranges
 from holdfast_cli.output import size_text
 
+OVERSHOOT_SHARE = 0.02
+"""A full node holds a little more than its limit, and so does the node that restores its keys."""
+
 
 def evicts(namespace: Namespace) -> bool:
     return namespace.eviction != namespace.EVICTION_NOEVICT
@@ -30,22 +33,28 @@ def in_order(manifest: Manifest, namespaces: Iterable[Namespace]) -> list[Namesp
 
 
 def shortage(saved: Catalog, present: Catalog, names: Mapping[str, str], nodes: Sequence[Node]) -> list[str]:
-    """Returns a warning if the nodes seem too small for the keys that cannot be evicted.
+    """Returns a warning if the nodes seem too small for the restored keys beside their own.
 
     It is no reason to refuse, because the keys may have been packed badly when they were saved.
     """
-    namespaces = [each for each in saved.namespaces if each.name in names]
-    namespaces += [each for each in present.namespaces if each.name not in names.values()]
-    kept = [each for each in namespaces if not evicts(each)]
+    restored = [each for each in saved.namespaces if each.name in names]
+    namespaces = restored + [each for each in present.namespaces if each.name not in names.values()]
     if not all(node.memory_limit_bytes for node in nodes):
         return []
-    needed_bytes = sum(each.memory_bytes * min(each.replicas or 3, len(nodes)) for each in kept)
-    one_copy_bytes = sum(each.memory_bytes for each in kept)  # more is of no use to a node
+    kept = [each for each in namespaces if not evicts(each)]
+    if not all(map(evicts, restored)) and (excess := _excess(kept, nodes)):
+        advice = "Give them more memory, or add nodes"
+        return [f"the restore may not fit: the replicas that never evict {excess}. {advice}"]
+    if len(kept) < len(namespaces) and (excess := _excess(namespaces, nodes)):
+        return [f"caches may lose keys: all replicas {excess}"]
+    return []
+
+
+def _excess(namespaces: Sequence[Namespace], nodes: Sequence[Node]) -> str:
+    """Says how much memory these namespaces need, or nothing if the nodes have it."""
+    needed_bytes = sum(each.memory_bytes * min(each.replicas or 3, len(nodes)) for each in namespaces)
+    one_copy_bytes = sum(each.memory_bytes for each in namespaces)  # more is of no use to a node
     room_bytes = sum(min(one_copy_bytes, int(KEPT_SHARE * capacity(n.memory_limit_bytes))) for n in nodes)
-    if needed_bytes <= room_bytes:
-        return []
-    warning = (
-        f"the restore may not fit: the replicas that never evict took {size_text(needed_bytes)} of memory,"
-        f" and these nodes have room for {size_text(room_bytes)}. Give them more memory, or add nodes"
-    )
-    return [warning]
+    if needed_bytes <= (1 + OVERSHOOT_SHARE) * room_bytes:
+        return ""
+    return f"took {size_text(needed_bytes)} of memory, and these nodes have room for {size_text(room_bytes)}"

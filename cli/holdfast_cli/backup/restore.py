@@ -5,7 +5,8 @@ Invariants:
   possible to create.
 - Clients never see a part of the keys. After a failure the namespaces stay closed, until the restore is
   retried or aborted.
-- A cache that does not fit loses keys, which is no failure.
+- A cache that does not fit loses keys, which is no failure. If other keys do not fit, the restore gives its
+  memory back, so that the namespaces that are serving can still grow.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -29,13 +31,13 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
-from holdfast_node.backup.refusals import not_empty
+from holdfast_node.backup.refusals import check_covers, not_empty
 
 from holdfast_cli.backup import jobs, limits, memory, permissions
 from holdfast_cli.backup.manifest import Manifest, image_ranges
 from holdfast_cli.backup.retries import RETRY_TIMEOUT_FACTOR, call_idempotent, with_retries
 from holdfast_cli.backup.store import Folder
-from holdfast_cli.commands import EXIT_UNKNOWN, CommandError
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, note
 from holdfast_cli.output import count_text
 from holdfast_cli.progress_display import Show
 
@@ -124,22 +126,27 @@ async def restore(
         raise _refused(
             "the backup has access control on, which needs TLS on all nodes: set up TLS, or add --no-users"
         )
+    check_covers(names.values(), known.restore.staged)
     _check_no_consumers(names.values(), known)
     steps = _Steps(admin, known)
     await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
     notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
     notes += _keep_consumers(work)
-    notes += memory.shortage(saved, known.catalog, names, nodes) if dry_run else []
+    shortage = memory.shortage(saved, known.catalog, names, nodes)
     if names.get(JOBS_NAMESPACE) == JOBS_NAMESPACE:
         paths, more = jobs.of_other_namespaces(work.records(JOBS_NAMESPACE), names, saved, known.catalog)
         work, notes = work._replace(jobs_left_out=paths), notes + more
     keys = sum(len(records.places) for name in names for records, _ in work.records(name))
     await steps.check_creatable(work)
-    if not dry_run:
+    if dry_run:
+        notes += shortage
+    else:
+        for text in shortage:  # while there is still time to interrupt it
+            note(f"warning: {text}")
         await steps.run(work, show)
     notes += [
-        f"namespace {name} lacks at least {count_text(count, 'key')} of the backup: a cache evicts what does"
-        " not fit the nodes, and drops what has expired"
+        f"namespace {name} lacks at least {count_text(count, 'key')} of the backup: keys expire during a"
+        " restore too, and a cache evicts what does not fit the nodes"
         for name, count in steps.missing.items()
     ]
     summary = manifest.summary(folder.key)
@@ -188,9 +195,7 @@ async def abort(admin: Connection) -> list[str]:
     steps = _Steps(admin, known)
     staged = (await steps.begin(known.restore.namespaces, access_enabled=False)).staged
     try:
-        for namespace in (await _catalog(admin)).catalog.namespaces:
-            if namespace.name in staged:
-                await steps.stage(namespace, [], [])
+        await steps.empty_staged()
         await steps.end(pb.EndRestoreRequest(abort=True, emptied=staged))
     except HoldfastError as exc:  # earlier steps have had their effect, even if this one was refused
         raise CommandError(f"{exc.message}; {UNFINISHED}", EXIT_UNKNOWN) from None
@@ -227,7 +232,7 @@ class _Steps:
     """Performs the steps of one restore against the cluster.
 
     Attributes:
-        missing: The number of keys that each cache lacks at the end, if it lacks any.
+        missing: The number of keys that each namespace lacks at the end, if it lacks any.
     """
 
     def __init__(self, admin: Connection, known: pb.GetCatalogResponse) -> None:
@@ -284,11 +289,10 @@ class _Steps:
                         has_begun = False
                     raise not_empty(name)
             restored = [each for each in manifest.catalog.namespaces if each.name in names]
-            for namespace in memory.in_order(manifest, restored):
-                await self._fill(work, namespace, show)
-            for name in (names[each.name] for each in restored if memory.evicts(each)):
-                if (missing := await self._count_missing(name)) > 0:
-                    self.missing[name] = missing
+            await self._fill_all(work, memory.in_order(manifest, restored), show)
+            for saved in restored:
+                if (missing := await self._count_missing(names[saved.name], memory.evicts(saved))) > 0:
+                    self.missing[names[saved.name]] = missing
             for each in work.settings:
                 request = access_pb2.SetNamespaceAccessRequest(namespace=each)
                 await call_idempotent(self._admin, Admin.set_namespace_access, request)
@@ -310,12 +314,32 @@ class _Steps:
         self._epoch = (await call_idempotent(self._admin, Admin.stage_namespace, request)).epoch
         await self._refresh_map()
 
+    async def empty_staged(self) -> None:
+        """Deletes the keys that the restore has written. Their namespaces stay closed."""
+        known = await _catalog(self._admin)
+        for namespace in known.catalog.namespaces:
+            if namespace.name in known.restore.staged:
+                await self.stage(namespace, [], [])
+
     async def end(self, request: pb.EndRestoreRequest) -> None:
         request.id = self._id
         await call_idempotent(self._admin, Admin.end_restore, request)
 
     async def _refresh_map(self) -> None:
         self._map = wire.shard_map((await _catalog(self._admin)).map)
+
+    async def _fill_all(self, work: _Work, namespaces: list[placement_pb2.Namespace], show: Show) -> None:
+        try:
+            for namespace in namespaces:
+                await self._fill(work, namespace, show)
+        except HoldfastError as exc:
+            if exc.reason is Reason.OUT_OF_SPACE:
+                with suppress(HoldfastError):  # the lack of space is what the operator has to know
+                    # One attempt can replace a namespace only once.
+                    attempt = _Steps(self._admin, await _catalog(self._admin))
+                    await attempt.begin(work.names.values(), access_enabled=False)
+                    await attempt.empty_staged()
+            raise
 
     async def _fill(self, work: _Work, saved: placement_pb2.Namespace, show: Show) -> None:
         """Replaces a namespace with the backup's copy. Its shards have the same ranges, so the keys fit."""
@@ -357,14 +381,14 @@ class _Steps:
             if not place:
                 return keys
 
-    async def _count_missing(self, name: str) -> int:
-        """Returns how many keys a cache has lost so far. Its shards may still be evicting."""
+    async def _count_missing(self, name: str, evicts: bool) -> int:
+        """Returns how many keys a namespace has lost so far. Its shards may still be evicting."""
         try:
             return self._sent[name] - await self._count(name, revision=0)
         except HoldfastError as exc:
             if exc.reason is not Reason.OUT_OF_SPACE:
                 raise
-            return 1  # a shard of release 0.6.0 cannot be counted while it evicts
+            return int(evicts)  # a shard of release 0.6.0 cannot be counted while it is full
 
     async def _write(
         self, name: str, evicts: bool, records: pb.Records, stamp_ms: int, revision: int

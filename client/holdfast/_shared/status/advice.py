@@ -103,7 +103,7 @@ _WARNINGS: Final = {
         "Look for a client that leaks connections. Otherwise raise `connections_max` and the limit on open"
         " files, or add a node."
     ),
-    "access": "See `holdfast auth status`, and the log of node {node}.",
+    "access": "Unless a restore is the cause, see `holdfast auth status` and the log of node {node}.",
     "rollout-aborted": (
         "`holdfast rollout undo {job} -n {namespace}` restores the earlier values on all devices."
         " `holdfast rollout abort {job} -n {namespace}` keeps the new ones, and ends this finding."
