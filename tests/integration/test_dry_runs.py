@@ -11,6 +11,7 @@ from click.testing import CliRunner
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_cli.app import root
 
+from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured, variables
 
 pytestmark = pytest.mark.slow
@@ -127,6 +128,28 @@ def test_a_dry_run_changes_nothing_and_has_the_verdict_of_the_real_run(cluster, 
     assert content(cluster) == before
     real = run(cluster, case.line, case.stdin, case.user)
     assert (dry.exit_code, real.exit_code) == (case.status, case.status), (dry.stderr, real.stderr)
+
+
+@pytest.mark.parametrize(
+    ("line", "stdin", "warning"),
+    [
+        ("txn - -n small", txn("a", "b", "c"), "of at most 2, so they may be refused"),
+        ("device import - -n small", "device,desired/on\na,1\nb,1\nc,1\n", "of at most 2, so they may be"),
+        ("del apple -n shop --remove --wait", "", "deleted only in the cluster"),
+        ("del --prefix '' -n shop --paged", "", "needs --confirm shop"),
+    ],
+)
+def test_a_dry_run_that_has_always_passed_warns_of_what_the_real_run_will_meet(cluster, line, stdin, warning):
+    dry = run(cluster, f"{line} --dry-run", stdin)
+
+    assert (dry.exit_code, warning in dry.stderr) == (OK, True), dry.stderr
+
+
+def test_turning_compression_off_warns_that_a_cache_may_lose_keys(cluster):
+    line = "namespace set shop --evict --no-compression --dry-run"
+
+    eventually(lambda: "its caches evict keys" in run(cluster, line).output, "the shards have reported")
+    assert "evict keys" not in run(cluster, line.replace("--evict", "")).output
 
 
 def test_the_dry_run_of_a_range_counts_its_keys_but_says_that_it_needs_pages(cluster):

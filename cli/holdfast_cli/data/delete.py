@@ -97,8 +97,8 @@ def delete(
     if namespace == JOBS_NAMESPACE:
         note("warning: this skips the checks of `holdfast job delete`, and leaves a job's queue behind")
     if dry_run:
-        trial = partial(dry_runs.try_delete, key=_key_of(key), if_revision=if_revision, remove=remove)
-        _print_dry_run(options, call(trial))
+        trial = partial(dry_runs.try_delete, key=_key_of(key), if_revision=if_revision)
+        _print_dry_run(options, call(partial(trial, remove=remove, wait=wait)))
     elif remove:
         _remove(options, call, _key_of(key), if_revision, wait=wait)
     else:
@@ -117,8 +117,9 @@ def _delete_keys(
     elif is_unbounded or call(partial(_holds_all_keys, bounds=bounds)):
         if confirm is not None:
             confirm_deletion(namespace, confirm)
-        elif not is_unbounded:
-            note(f"warning: the range holds all keys of {namespace}")
+        else:
+            need = f", so the real run needs --confirm {namespace}" if is_unbounded else ""
+            note(f"warning: the range holds all keys of {namespace}{need}")
     if dry_run:
         _print_dry_run(options, call(partial(dry_runs.try_range, bounds=bounds, paged=paged)))
         return

@@ -14,7 +14,7 @@ from holdfast._admin.clients import is_fake, map_of
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import TXN_OPERATIONS_MAX, key_range
 from holdfast._shared.retry import is_transient
-from holdfast.errors import ConditionFailedError, Reason, error
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 
 from holdfast_cli.calls import open_admin
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 KEY_OVERHEAD_BYTES = 64
 """What a key counts against a quota besides its name and value."""
 UNREACHED_REVISION = 2**63 - 1
+STORED_CHECK_S = 2.0
 
 
 async def try_each(client: Client, steps: Iterable[Step]) -> None:
@@ -40,14 +41,25 @@ async def try_each(client: Client, steps: Iterable[Step]) -> None:
         await client.txn(otherwise=[step])
 
 
-async def try_delete(client: Client, key: bytes, if_revision: int | None, *, remove: bool) -> int:
+async def try_delete(client: Client, key: bytes, if_revision: int | None, *, remove: bool, wait: bool) -> int:
     """Returns how many keys a delete of one key would delete, or raises its refusal."""
     await try_each(client, [(Step.remove if remove else Step.delete)(key, if_revision=if_revision)])
     reading = await client.get(key)
     if if_revision not in (None, reading.revision):
         message = f"the key has revision {reading.revision}, not {if_revision}"
         raise error(Reason.CONDITION_FAILED, message)
+    if wait:
+        await _check_stored(client, key)
     return int(reading.found)
+
+
+async def _check_stored(client: Client, key: bytes) -> None:
+    """Warns if no write-behind job stores the key, which the real run finds out only after its write."""
+    try:
+        await client.changes.wait(key, timeout_s=STORED_CHECK_S)
+    except HoldfastError as failure:  # any other is about an earlier change of the key
+        if failure.reason is Reason.UNKNOWN_CONSUMER:
+            note(f"warning: the key would be deleted only in the cluster: {failure.message}")
 
 
 async def try_range(client: Client, bounds: dict[str, Any], *, paged: bool) -> int:
@@ -72,20 +84,21 @@ async def try_range(client: Client, bounds: dict[str, Any], *, paged: bool) -> i
     return count
 
 
-async def try_transaction(client: Client, transaction: Transaction) -> None:
-    """Raises the HoldfastError with which the cluster would refuse the transaction."""
+async def try_transaction(options: Options, client: Client, transaction: Transaction) -> None:
+    """Raises the HoldfastError with which the cluster would refuse the transaction, and warns of a quota."""
     compares, then, otherwise = transaction
-    if not compares:
-        await client.txn(otherwise=[*then, *otherwise])
-        await _try_conditions(client, compares, "then", then)
-        return
-    holds = (await client.txn(compares)).succeeded  # their keys are in one shard, so any can stand for all
-    never = [Compare.exists(compares[0].key), Compare.absent(compares[0].key)]
-    await client.txn(never, then=[*then, *otherwise])
-    if holds:
-        await _try_conditions(client, compares, "then", then)
+    if compares:
+        holds = (await client.txn(compares)).succeeded  # their keys share a shard, so any can stand for all
+        never = [Compare.exists(compares[0].key), Compare.absent(compares[0].key)]
+        await client.txn(never, then=[*then, *otherwise])
     else:
-        await _try_conditions(client, compares, "otherwise", otherwise)
+        holds = True
+        await client.txn(otherwise=[*then, *otherwise])
+    branch, steps = ("then", then) if holds else ("otherwise", otherwise)
+    await _try_conditions(client, compares, branch, steps)
+    puts = [step for step in steps if step.kind in ("put", "increment")]
+    size_bytes = sum(len(step.key) + len(step.value or b"") + KEY_OVERHEAD_BYTES for step in puts)
+    await check_quota(options, client, len(puts), size_bytes, are_distinct=False)
 
 
 async def _try_conditions(client: Client, compares: list[Compare], branch: str, steps: list[Step]) -> None:
@@ -119,24 +132,26 @@ class Extent:
     async def check(self, options: Options, client: Client, *, has_repeats: bool) -> None:
         """Checks the permissions and the quota. A prefix that covers the outer keys covers all the others."""
         await try_each(client, [Step.put(key, b"") for key in (self._lowest, self._highest) if key])
-        if is_fake(client) or not self._keys:
-            return
-        async with open_admin(options) as admin:
-            listed = await admin.list_namespaces(pb.ListNamespacesRequest())
-        for space in listed.namespaces:
-            if space.name == client.namespace:
-                self._check_quota(space, has_repeats=has_repeats)
+        await check_quota(options, client, self._keys, self._bytes, are_distinct=not has_repeats)
 
-    def _check_quota(self, space: pb.Namespace, *, has_repeats: bool) -> None:
-        """Refuses rows that cannot fit, and warns of those that fit only if they replace keys."""
+
+async def check_quota(
+    options: Options, client: Client, keys: int, size_bytes: int, *, are_distinct: bool
+) -> None:
+    """Refuses writes that cannot fit, and warns of those that fit only if they replace keys."""
+    if is_fake(client) or not keys:
+        return
+    async with open_admin(options) as admin:
+        listed = await admin.list_namespaces(pb.ListNamespacesRequest())
+    for space in (each for each in listed.namespaces if each.name == client.namespace):
         evicts = space.eviction != space.EVICTION_NOEVICT
-        for unit, own in (("keys", self._keys), ("bytes", self._bytes)):
+        for unit, own in (("keys", keys), ("bytes", size_bytes)):
             used, limit = getattr(space, unit), getattr(space.limits, unit)
-            text = f"the rows have {own} {unit}, and namespace {space.name} holds {used} of at most {limit}"
-            if 0 < limit < own and not (evicts or has_repeats):
+            text = f"the writes have {own} {unit}, and namespace {space.name} holds {used} of at most {limit}"
+            if 0 < limit < own and are_distinct and not evicts:
                 raise CommandError(f"{text}: raise its --max-{unit}. Nothing was written", EXIT_REFUSED)
             if 0 < limit < used + own:
-                note(f"warning: {text}, so {'keys may be evicted' if evicts else 'rows may be refused'}")
+                note(f"warning: {text}, so {'keys may be evicted' if evicts else 'they may be refused'}")
 
 
 def check_if_reachable(options: Options, namespace: str, check: Callable[[Client], Awaitable[Any]]) -> None:

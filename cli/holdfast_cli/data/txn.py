@@ -64,7 +64,7 @@ def txn(
     transaction = _read(spec)
     if dry_run:
         dry_runs.check_if_reachable(
-            options, namespace, lambda client: dry_runs.try_transaction(client, transaction)
+            options, namespace, lambda client: dry_runs.try_transaction(options, client, transaction)
         )
         print_json(txn_spec.describe(transaction))
         note("dry run: nothing was changed")

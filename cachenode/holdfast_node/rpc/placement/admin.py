@@ -429,6 +429,8 @@ class PlacementAdmin:
             uncompressed=request.uncompressed if request.HasField("uncompressed") else None,
             indexed_paths=tuple(request.indexed_paths.paths) if request.HasField("indexed_paths") else None,
         )
+        before = leading.state.namespaces.get(request.name)
+        was_compressed = before is not None and not before.uncompressed
         answer = await self._propose_if_it_fits(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
         shards = leading.state.shards_of(request.name)
@@ -437,6 +439,8 @@ class PlacementAdmin:
         )
         notes = placement_convert.excess_notes(answer.namespace, message)
         notes += placement_convert.budget_notes(message, request.budget_bytes)
+        if request.uncompressed and was_compressed:
+            notes += placement_convert.unpacking_notes(answer.namespace, message)
         if _decides_eviction(command) and shards:
             size_bytes, group = max((_size_bytes(leading, each.group), each.group) for each in shards)
             notes += placement_convert.above_budget(answer.namespace, f"Warning: shard {group}", size_bytes)

@@ -7,6 +7,7 @@ from functools import reduce
 from typing import Any
 
 from holdfast._shared.protocol.shard_messages import shard_message
+from holdfast._shared.text import size_text
 from holdfast.errors import HoldfastError, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, ShardMap
@@ -303,6 +304,14 @@ def _when_above(namespace: Namespace) -> str:
     if namespace.eviction.evicts:
         return "keys are evicted until it fits"
     return "no key is removed, and writes that add more are refused until it fits"
+
+
+def unpacking_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:
+    """Returns a warning for a cache whose compression is turned off. Other namespaces must fit."""
+    if not (namespace.eviction.evicts and content.bytes):
+        return []
+    growth = f"about {size_text(content.bytes)} instead of {size_text(content.memory_bytes)}"
+    return [f"Warning: uncompressed, a replica takes {growth}. If a node lacks that, its caches evict keys"]
 
 
 def budget_notes(namespace: pb.Namespace, requested_budget: int) -> list[str]:
