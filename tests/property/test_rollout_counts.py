@@ -62,21 +62,43 @@ async def test_a_bad_default_aborts_before_a_backlog_of_new_members_has_it(world
 
 @in_world
 async def test_a_default_that_has_failed_during_a_pause_is_given_to_nobody_else(world):
+    """Members with their own value do not make the group large, and one that has left loses the default."""
     for number in range(10):
         await world.update(f"a{number}", labels={"site": "oslo"})
+    for number in range(220):
+        await world.update(f"own{number}", desired={"tone": 1}, labels={"site": "oslo"})
     await world.start("it", {"tone": 9}, soak_ms=0, deadline_ms=60_000, **OSLO)
     assert (await world.work("it", 5)).state == "standing"
     await world.change("it", "pause")
-    for name in list(world.history):
+    for name in world.ever(tone=9):
         await world.sync(name)
     await asyncio.sleep(70)
+    await world.update("a1", labels={"site": "bergen"})
     for number in range(20):
         await world.update(f"b{number:02}", labels={"site": "oslo"})
 
     await world.change("it", "resume")
 
     assert (await world.work("it", 60)).state == "aborted"
-    assert len(world.ever(tone=9)) == 10
+    assert (len(world.ever(tone=9)), world.desired()["a1"]) == (10, {})
+
+
+@in_world
+async def test_a_large_group_is_judged_while_it_slowly_serves_a_small_backlog(world):
+    for number in range(100):
+        await world.update(f"a{number}", labels={"site": "oslo"})
+    await world.start("it", {"tone": 9}, rate=1, deadline_ms=3000, soak_ms=0, **OSLO)
+    assert (await world.work("it", 110)).state == "standing"
+    for number in range(10):
+        await world.update(f"b{number}", labels={"site": "oslo"})
+    working = asyncio.create_task(world.work("it", 60))
+    await asyncio.sleep(0.5)
+
+    for name in world.ever(tone=9):
+        await world.sync(name)
+
+    assert (await working).state == "aborted"
+    assert len(world.ever(tone=9)) < 108
 
 
 @in_world

@@ -149,3 +149,18 @@ async def test_a_device_that_leaves_during_the_last_stage_loses_its_defaults(wor
     await world.update("d00", labels={"site": "bergen"})
 
     assert ((await working).state, world.desired()["d00"]) == ("running", {})
+
+
+@in_world
+async def test_a_device_that_leaves_does_not_wait_for_the_rate_of_those_that_join(world):
+    await world.start("oslo", {"psk": "secret"}, rate=0.05, **OSLO)
+    working = asyncio.create_task(world.work("oslo", 10))
+    await asyncio.sleep(3)
+    await world.update("d", labels={"site": "oslo"})
+    await asyncio.sleep(1)
+    assert world.desired()["d"] == {"psk": "secret"}
+
+    await world.update("d", labels={"site": "bergen"})
+    await working
+
+    assert world.desired()["d"] == {}

@@ -166,20 +166,19 @@ class Rollout:
                 count_at = news.turn_at()
             if self._clock() >= count_at:  # it goes first, however fast devices join
                 news.must_count = news.has_lost_movers = news.has_gap = False
-                given_when_judged = state.given_when_judged
+                verdict_old_at = self._pace.verdict_old_at
                 tally = await self._count(IDLE_REST_FACTOR, _FOLLOW_GROUP)
-                if state.given_when_judged != given_when_judged:  # the tally is older than the last verdict
+                if self._pace.verdict_old_at != verdict_old_at:  # the tally is older than the last verdict
                     tally = await self._count(IDLE_REST_FACTOR, {}, only_marked=True)
                 await self._judge_group(tally)
                 due_ms = next_due_ms(state, self._plan, tally)
                 due_s = (due_ms - tally.ended_ms) / 1000 if due_ms else math.inf
                 due_at = min(self._clock() + due_s, self._pace.check_at)
-            elif news.movers and self._clock() >= self._give_at:
+            elif news.movers:
                 await self._serve_movers(news)
                 await self._save()
             else:
-                wake_at = min(count_at, self._give_at) if news.movers else count_at
-                await news.wait(min(wake_at - self._clock(), CHECK_S))
+                await news.wait(min(count_at - self._clock(), CHECK_S))
 
     async def _judge_group(self, tally: Tally) -> None:
         decide(self._state, self._plan, self._settings, tally)
@@ -188,11 +187,19 @@ class Rollout:
         if self._state.reason:
             raise _BadDefaultError
 
-    async def _judge_before_serving(self, devices: Iterable[RolloutDevice]) -> None:
-        """Judges a group out of turn, if it would otherwise grow much on an old verdict."""
-        waiting = sum(each.outcome == Outcome.WAITING for each in devices)
-        if waiting and self._state.outgrows_verdict(waiting) and self._clock() >= self._pace.verdict_old_at:
-            await self._judge_group(await self._count(WRITING_REST_FACTOR, {}, only_marked=True))
+    async def _prepare_to_serve(self, devices: Iterable[RolloutDevice], pass_s: float = 0) -> None:
+        """Waits for the rate, and judges a group if it would otherwise grow much or long on an old verdict.
+
+        `pass_s` is how long the pass that found the devices has kept the group from counting.
+        """
+        if not (waiting := sum(each.outcome == Outcome.WAITING for each in devices)):
+            return
+        await asyncio.sleep(self._give_at - self._clock())  # here it holds no slot
+        is_due = self._state.outgrows_verdict(waiting) or pass_s >= self._pace.unjudged_s_max
+        if is_due and self._clock() >= self._pace.verdict_old_at:
+            # Nobody serves the leavers once the verdict has aborted the rollout.
+            tally = await self._count(WRITING_REST_FACTOR, _RELEASE_LEAVERS, only_marked=True)
+            await self._judge_group(tally)
 
     async def _serve_movers(self, news: News) -> None:
         """Serves the devices that have joined or left the group, which need not wait for a count.
@@ -204,7 +211,7 @@ class Rollout:
             del news.movers[name]
         if await self._cluster.has_current_nodes():
             page = await self._survey(_FOLLOW_GROUP, len(names), EVERYWHERE, devices=names)
-            await self._judge_before_serving(page.devices)
+            await self._prepare_to_serve(page.devices)
             outcomes = await self._act(_FOLLOW_GROUP, page.devices)
         news.must_count |= outcomes[Outcome.PENDING] != len(names)
 
@@ -270,7 +277,7 @@ class Rollout:
         """Makes the pass of a count, and serves the movers of a group between its pages."""
         search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
         survey = partial(self._survey, actions, only_marked=only_marked)
-        news = self._news if actions is _FOLLOW_GROUP else None
+        news, pass_began = self._news if actions is _FOLLOW_GROUP else None, self._clock()
         due_at, limit = self._count_due_at(actions), self._batch_size if news else BATCH_MAX
         while not search.is_over:
             async with self._counting.one(due_at):
@@ -285,13 +292,12 @@ class Rollout:
             if news and (listed or search.is_over):
                 news.end_turn(totals.busy_s)  # at a low rate, the steps could take hours
             if news and listed:
-                await asyncio.sleep(self._give_at - self._clock())  # without a slot
-                await self._judge_before_serving(listed)
+                await self._prepare_to_serve(listed, self._clock() - pass_began)
             if listed:
                 async with self._counting.one(due_at := self._count_due_at(actions)):
                     totals.replace(listed, await self._act(actions, listed))
             self._report()
-            if news and news.movers and (listed or self._clock() >= self._give_at):
+            if news and news.movers:
                 await self._serve_movers(news)
                 news.must_count = True  # this count may have passed them already
         return totals

@@ -115,7 +115,7 @@ class State(Struct, kw_only=True):
 
     def outgrows_verdict(self, devices: int) -> bool:
         """Returns whether a group that serves so many more devices has grown much since it was judged."""
-        members = sum(self.counts.values()) - self.counts.get(Outcome.WAITING, 0)
+        members = Tally(Counter(self.counts), 0, 0).have_it
         return self.given + devices - self.given_when_judged > UNJUDGED_SHARE * members
 
     def next_search(self, settings: Settings) -> int:
@@ -201,7 +201,8 @@ def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) ->
     state.given = max(state.given, tally.have_it + state.freed)  # a restore may have set it back
     state.problem, state.given_when_judged = "", state.given
     # The first few answers must not decide alone, so they count as a share of the whole canary.
-    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.places))):
+    could_answer = tally.have_it if state.ended else state.places
+    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, could_answer))):
         return
     if state.ended:  # it is standing
         _has_passed(state, plan, tally, is_last=True)
