@@ -42,19 +42,19 @@ def shortage(saved: Catalog, present: Catalog, names: Mapping[str, str], nodes: 
     if not all(node.memory_limit_bytes for node in nodes):
         return []
     kept = [each for each in namespaces if not evicts(each)]
-    if not all(map(evicts, restored)) and (excess := _excess(kept, nodes)):
+    if not all(map(evicts, restored)) and (excess := _excess(kept, nodes, KEPT_SHARE)):
         advice = "Give them more memory, or add nodes"
         return [f"the restore may not fit: the replicas that never evict {excess}. {advice}"]
-    if len(kept) < len(namespaces) and (excess := _excess(namespaces, nodes)):
+    if len(kept) < len(namespaces) and (excess := _excess(namespaces, nodes, 1)):
         return [f"caches may lose keys: all replicas {excess}"]
     return []
 
 
-def _excess(namespaces: Sequence[Namespace], nodes: Sequence[Node]) -> str:
-    """Says how much memory these namespaces need, or nothing if the nodes have it."""
+def _excess(namespaces: Sequence[Namespace], nodes: Sequence[Node], share: float) -> str:
+    """Says how much these namespaces need, unless they fit this share of the nodes' memory for keys."""
     needed_bytes = sum(each.memory_bytes * min(each.replicas or 3, len(nodes)) for each in namespaces)
     one_copy_bytes = sum(each.memory_bytes for each in namespaces)  # more is of no use to a node
-    room_bytes = sum(min(one_copy_bytes, int(KEPT_SHARE * capacity(n.memory_limit_bytes))) for n in nodes)
+    room_bytes = sum(min(one_copy_bytes, int(share * capacity(n.memory_limit_bytes))) for n in nodes)
     if needed_bytes <= (1 + OVERSHOOT_SHARE) * room_bytes:
         return ""
     return f"took {size_text(needed_bytes)} of memory, and these nodes have room for {size_text(room_bytes)}"

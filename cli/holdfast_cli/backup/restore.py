@@ -17,7 +17,6 @@ import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -334,12 +333,18 @@ class _Steps:
                 await self._fill(work, namespace, show)
         except HoldfastError as exc:
             if exc.reason is Reason.OUT_OF_SPACE:
-                with suppress(HoldfastError):  # the lack of space is what the operator has to know
-                    # One attempt can replace a namespace only once.
-                    attempt = _Steps(self._admin, await _catalog(self._admin))
-                    await attempt.begin(work.names.values(), access_enabled=False)
-                    await attempt.empty_staged()
+                await self._free_memory()
             raise
+
+    async def _free_memory(self) -> None:
+        try:
+            known = await _catalog(self._admin)
+            if known.restore.id == self._id:  # or somebody else has ended it, or taken it over
+                attempt = _Steps(self._admin, known)  # one attempt can replace a namespace only once
+                await attempt.begin(known.restore.namespaces, access_enabled=False)
+                await attempt.empty_staged()
+        except HoldfastError as exc:
+            note(f"warning: the restored keys take their memory until you abort the restore: {exc.message}")
 
     async def _fill(self, work: _Work, saved: placement_pb2.Namespace, show: Show) -> None:
         """Replaces a namespace with the backup's copy. Its shards have the same ranges, so the keys fit."""

@@ -39,7 +39,7 @@ from holdfast_cli.commands import (
     run,
 )
 from holdfast_cli.data.client import call_cluster, open_client
-from holdfast_cli.data.dry_runs import check_quota
+from holdfast_cli.data.dry_runs import check_if_reachable, check_quota
 from holdfast_cli.devices import merging
 from holdfast_cli.files.devices import effects
 from holdfast_cli.files.devices.entries import shown
@@ -102,7 +102,7 @@ class Import:
                 self._read(staging)
                 if self._is_online:
                     self._write(staging)
-                if self._is_online and self._dry_run:
+                if self._dry_run and self._counts["created"]:
                     self._check_quota()
                 self._summarize(staging, time.monotonic() - began)
         except sqlite3.Error as exc:
@@ -256,7 +256,7 @@ class Import:
     def _check_quota(self) -> None:
         """Warns if the new devices exceed the quota of keys. Only a node knows their size in bytes."""
         check = partial(check_quota, self._options, keys=self._counts["created"], size_bytes=0)
-        call_cluster(self._options, self._namespace, None, partial(check, are_distinct=False))
+        check_if_reachable(self._options, self._namespace, partial(check, are_distinct=False))
 
     async def _check_permissions(self, client: Client, outer_names: set[str]) -> None:
         """Dry-runs an import of the lowest and highest device names, to check permissions up front.
