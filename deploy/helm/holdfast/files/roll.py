@@ -148,10 +148,8 @@ def main() -> None:
     cluster.start()
     wait_s = int(os.environ["WAIT_S"])
     try:
-        if cluster.retry(is_in_maintenance, wait_s):
-            log.info("All pods are up to date, and those that are not ready are cordoned")
-            return
-        while cluster.retry(replace_next, wait_s):
+        is_waived = cluster.retry(is_in_maintenance, wait_s)
+        while not is_waived and cluster.retry(replace_next, wait_s):
             pass
         # The cluster may have been bootstrapped by hand.
         cluster.retry(lambda: cluster.record("bootstrap", "done"), wait_s)
@@ -161,7 +159,7 @@ def main() -> None:
         sys.exit(
             f"After {wait_s} s, {error}. No further pod is stopped. Repair this and try again, or roll back."
         )
-    log.info("All pods are up to date and ready")
+    log.info("All pods are up to date, and %s", "ready or cordoned" if is_waived else "ready")
 
 
 if __name__ == "__main__":
