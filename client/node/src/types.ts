@@ -24,7 +24,7 @@ export type ConnectOptions = Timeout & {
   nearCache?: NearCacheOptions;
   /** How long a shard may stay silent before caches bypass it. Default: 300, at least 50. */
   outageTimeoutMs?: number;
-  /** Returns all integers beyond 2^53 in device documents as bigints. By default, only those that would be rounded are. */
+  /** Returns all integers beyond 2^53 in device documents as bigints. Default: those whose digits would change. */
   bigints?: boolean;
   /** By default, warnings and errors go to the console, and the rest is shown with NODE_DEBUG=holdfast. */
   logger?: Logger;
@@ -108,7 +108,7 @@ export type WatchEvent =
   | { kind: "START_OVER" | "CAUGHT_UP"; key?: never; value?: never; point?: string }
   | { kind: Unprefixed<Event__Output["kind"]>; key: Buffer; value?: Buffer; revision: bigint; point?: string };
 
-/** As from `JSON.parse`, except that with the option `bigints`, an integer beyond 2^53 is a bigint. */
+/** As from `JSON.parse`, except that an integer beyond 2^53 can be a bigint: see the option `bigints`. */
 export type JsonObject = { [name: string]: unknown };
 /** A JSON merge patch (RFC 7396). Undefined fields are left out. NaN, an invalid Date or a Map is INVALID. */
 export type JsonPatch = object;
