@@ -11,6 +11,7 @@ import holdfast
 import pytest
 from holdfast.errors import OutOfSpaceError
 
+from tests.integration import secured_cluster
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually, running, with_client
 
@@ -163,3 +164,20 @@ def _has_room(client: holdfast.BlockingClient) -> bool:
         return bool(client.put("new", VALUE))
     except OutOfSpaceError:
         return False
+
+
+def test_compression_stays_on_for_values_that_have_only_just_arrived(tmp_path: Path) -> None:
+    """The values take 72 MiB without it. The node's last report is older than at least some of them."""
+    with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
+        node = cluster.nodes[1]
+        node.config.write_text(
+            f'memory_limit_bytes = "256MiB"\n{node.config.read_text()}eviction = "noevict"\n'
+        )
+        cluster.start(init=True)
+        with holdfast.connect_blocking(cluster.endpoints, timeout_s=60) as client:
+            for first in range(0, 9000, 500):
+                client.put_many({f"k{number}": b"%8000d" % number for number in range(first, first + 500)})
+
+            refused = secured_cluster.command(cluster, "namespace set default --no-compression", 3)
+
+    assert "would need" in refused["error"]

@@ -92,15 +92,15 @@ class PlacementAdmin:
     def _after_reports(self, act: LeaderAction) -> LeaderAction:
         """Wraps a handler so that it waits briefly for the first reports of a new cluster or shard.
 
-        Without them, nodes look dead. A split in the middle also waits for the next report of its shard,
-        which may just have been filled.
+        Without them, nodes look dead. A split in the middle, and a setting that needs memory, also wait for
+        the next reports, because the shards may just have been filled.
         """
 
         async def informed(leading: Leading, request: Any) -> Any:
             context = self._context
             for waits in range(REPORT_WAITS):
                 alive = (n for n in leading.state.members() if n == context.node or context.is_connected(n))
-                is_old = _middle_age_s(leading, request) > waits * REPORT_WAIT_S
+                is_old = _sizes_age_s(leading, request) > waits * REPORT_WAIT_S
                 try:
                     if not is_old and all(leading.loads.node(node).is_up for node in alive):
                         return await act(leading, request)
@@ -520,16 +520,26 @@ def _decides_eviction(command: commands.SetNamespace) -> bool:
     return has_size_limit or command.eviction is not None or command.budget_bytes is not None
 
 
-def _middle_age_s(leading: Leading, request: Any) -> float:
-    """Returns the age of the load report that a split in the middle would use, or 0 if none is needed.
+def _sizes_age_s(leading: Leading, request: Any) -> float:
+    """Returns the age of the oldest report that a request depends on, or 0 if old ones will do.
 
     The age includes an allowance for the report's time in transit.
     """
-    if not (isinstance(request, pb.SplitShardRequest) and request.middle):
+    state, loads = leading.state, leading.loads
+    if isinstance(request, pb.SplitShardRequest) and request.middle:
+        if (load := loads.shards.get(request.group)) is None:
+            return math.inf if request.group in state.shards else 0.0
+        leaders = {load.leader}
+    elif isinstance(request, pb.SetNamespaceRequest) and _may_need_memory(request):
+        leaders = {load.leader for load in loads.current_shards().values()}
+    else:
         return 0.0
-    if (load := leading.loads.shards.get(request.group)) is None:
-        return math.inf if request.group in leading.state.shards else 0.0
-    return leading.loads.node(load.leader).heard_ms_ago / 1000 + REPORT_WAIT_S
+    return max((loads.node(node).heard_ms_ago / 1000 + REPORT_WAIT_S for node in leaders), default=0.0)
+
+
+def _may_need_memory(request: pb.SetNamespaceRequest) -> bool:
+    """Returns whether the setting can fill the nodes. More replicas cannot: they wait for room."""
+    return request.uncompressed or request.eviction == pb.Namespace.EVICTION_NOEVICT
 
 
 def node_message(leading: Leading, number: int) -> pb.Node:
