@@ -63,6 +63,11 @@ async def _propose(leading: Any, command: commands.Command, dry_run: bool) -> An
     return result
 
 
+async def _confirmed(call: Any) -> Any:
+    """The leader stays, while a call waits for fresh reports."""
+    return call.leading
+
+
 async def _answered(*_, **__):
     """A node that joins is reached at its address."""
 
@@ -70,7 +75,7 @@ async def _answered(*_, **__):
 _HANDLERS = PlacementAdmin(
     SimpleNamespace(cluster_id="test", node=1, is_connected=bool, address_of=str, now=float),
     SimpleNamespace(addresses=SimpleNamespace(replicas_of=lambda _: ())),
-    SimpleNamespace(handler=lambda act: act, propose=_propose),
+    SimpleNamespace(handler=lambda act: act, propose=_propose, confirmed=_confirmed),
     SimpleNamespace(ask=_answered),
 ).handlers()
 _CONTROLLER = SimpleNamespace(
@@ -98,7 +103,7 @@ async def check(world: World, data: bytes) -> bool:
     kind = _KINDS[sum(parts[0]) % len(_KINDS)]
     world.state.copy_into(state)
     leading = SimpleNamespace(state=state, loads=world.loads, now_ms=world.now_ms, controller=_CONTROLLER)
-    leading.call = SimpleNamespace(began=0, deadline=0)
+    leading.call = SimpleNamespace(began=0, deadline=0, leading=leading)
     try:
         request = kind.FromString(parts[-1])
         convert_text(request)
