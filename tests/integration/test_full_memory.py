@@ -126,7 +126,8 @@ def test_a_cache_that_does_not_fit_evicts_and_lets_the_rest_be_restored(tmp_path
         node.flags += ("--restore",)
         cluster.start(init=True)
 
-        assert "may not fit" in command.json("backup", "restore", backups, "--dry-run")["notes"][-1]
+        warning = command.json("backup", "restore", backups, "--dry-run")["notes"][-1]
+        assert "may not fit: the replicas that never evict took 74.0 MiB" in warning
         restored = command.json("backup", "restore", backups)
 
         with holdfast.connect_blocking(cluster.endpoints, namespace="settings", timeout_s=60) as client:

@@ -120,6 +120,7 @@ class BackupService:
             stamp_ms=shard.time_ms(),
             keys=image.key_count,
             stale=stale,
+            memory_bytes=shard.state.sizes.memory_bytes,
         )
         async with asyncio.timeout(STALLED_S):
             await call.send(head)

@@ -129,6 +129,7 @@ class _Imaging:
         self._load_percent = load_percent
         self._show = show
         self._images: list[Image] = []
+        self._memory_bytes: dict[Image, int] = {}  # an older node does not say
         self._missing: list[Shard] = []
         self._unread: Shard | None = None  # the shard that the latest step tried to read
         self._known = first
@@ -146,7 +147,12 @@ class _Imaging:
         catalog = self._known.catalog
         if self.image_warnings and not any(image.log_index for image in self._images):
             raise CommandError("nothing can be salvaged: no node that answers has data of these shards")
-        used = {image for space in catalog.namespaces for _, image in image_ranges(self._images, space.name)}
+        used = set[Image]()
+        for space in catalog.namespaces:
+            images = {image for _, image in image_ranges(self._images, space.name) if image}
+            if images <= self._memory_bytes.keys():  # the catalog has only what the shards last reported
+                space.memory_bytes = sum(self._memory_bytes[image] for image in images)
+            used |= images
         return catalog, tuple(image for image in self._images if image in used)
 
     async def _step(self, attempt: int) -> bool:
@@ -220,6 +226,8 @@ class _Imaging:
         if head is None or keys != head.keys:
             raise error(Reason.STOPPED, f"the node at {address} has not sent all of shard {shard.group}")
         image = _described(shard, head, writer)
+        if head.HasField("memory_bytes"):
+            self._memory_bytes[image] = head.memory_bytes
         if head.stale:
             self.image_warnings[image] = (
                 f"{_named(shard)} may be STALE: node {replica.node} had no majority for it"

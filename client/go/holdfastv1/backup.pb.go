@@ -456,8 +456,8 @@ func (x *ReadShardRequest) GetOrStale() bool {
 
 type ReadShardResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The first response has only `shard`, `index`, `revision`, `stamp_ms`, `keys` and `stale`: the shard, the log index,
-	// the shard's revision and time at that index, and the number of keys that follow.
+	// The first response has no `records`. It gives the shard, the log index, the shard's revision and time at that index,
+	// and the number of keys that follow.
 	Shard    *Shard `protobuf:"bytes,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	Index    uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -466,7 +466,9 @@ type ReadShardResponse struct {
 	// The keys, in every response after the first.
 	Records *Records `protobuf:"bytes,6,opt,name=records,proto3" json:"records,omitempty"`
 	// In the first response: true if no quorum has confirmed this state, so acknowledged writes may be missing.
-	Stale         bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
+	// In the first response: the memory that the keys take on this node. Absent if the node is too old to say.
+	MemoryBytes   *uint64 `protobuf:"varint,8,opt,name=memory_bytes,json=memoryBytes,proto3,oneof" json:"memory_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -548,6 +550,13 @@ func (x *ReadShardResponse) GetStale() bool {
 		return x.Stale
 	}
 	return false
+}
+
+func (x *ReadShardResponse) GetMemoryBytes() uint64 {
+	if x != nil && x.MemoryBytes != nil {
+		return *x.MemoryBytes
+	}
+	return 0
 }
 
 type RecordBackupRequest struct {
@@ -1145,7 +1154,7 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\x10ReadShardRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12!\n" +
 	"\fload_percent\x18\x02 \x01(\rR\vloadPercent\x12\x19\n" +
-	"\bor_stale\x18\x03 \x01(\bR\aorStale\"\xe4\x01\n" +
+	"\bor_stale\x18\x03 \x01(\bR\aorStale\"\x9d\x02\n" +
 	"\x11ReadShardResponse\x12(\n" +
 	"\x05shard\x18\x01 \x01(\v2\x12.holdfast.v1.ShardR\x05shard\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -1153,7 +1162,9 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\bstamp_ms\x18\x04 \x01(\x04R\astampMs\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12.\n" +
 	"\arecords\x18\x06 \x01(\v2\x14.holdfast.v1.RecordsR\arecords\x12\x14\n" +
-	"\x05stale\x18\a \x01(\bR\x05stale\"/\n" +
+	"\x05stale\x18\a \x01(\bR\x05stale\x12&\n" +
+	"\fmemory_bytes\x18\b \x01(\x04H\x00R\vmemoryBytes\x88\x01\x01B\x0f\n" +
+	"\r_memory_bytes\"/\n" +
 	"\x13RecordBackupRequest\x12\x18\n" +
 	"\apartial\x18\x01 \x01(\bR\apartial\"\x16\n" +
 	"\x14RecordBackupResponse\"l\n" +
@@ -1280,6 +1291,7 @@ func file_holdfast_v1_backup_proto_init() {
 	file_holdfast_v1_cache_proto_init()
 	file_holdfast_v1_placement_proto_init()
 	file_holdfast_v1_types_proto_init()
+	file_holdfast_v1_backup_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -270,16 +270,19 @@ class ReadShardResponse(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     RECORDS_FIELD_NUMBER: _builtins.int
     STALE_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     revision: _builtins.int
     stamp_ms: _builtins.int
     keys: _builtins.int
     stale: _builtins.bool
     """In the first response: true if no quorum has confirmed this state, so acknowledged writes may be missing."""
+    memory_bytes: _builtins.int
+    """In the first response: the memory that the keys take on this node. Absent if the node is too old to say."""
     @_builtins.property
     def shard(self) -> _types_pb2.Shard:
-        """The first response has only `shard`, `index`, `revision`, `stamp_ms`, `keys` and `stale`: the shard, the log index,
-        the shard's revision and time at that index, and the number of keys that follow.
+        """The first response has no `records`. It gives the shard, the log index, the shard's revision and time at that index,
+        and the number of keys that follow.
         """
 
     @_builtins.property
@@ -296,12 +299,15 @@ class ReadShardResponse(_message.Message):
         keys: _builtins.int = ...,
         records: Global___Records | None = ...,
         stale: _builtins.bool = ...,
+        memory_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["records", b"records", "shard", b"shard"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "memory_bytes", b"memory_bytes", "records", b"records", "shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "keys", b"keys", "records", b"records", "revision", b"revision", "shard", b"shard", "stale", b"stale", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "index", b"index", "keys", b"keys", "memory_bytes", b"memory_bytes", "records", b"records", "revision", b"revision", "shard", b"shard", "stale", b"stale", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__memory_bytes: _TypeAlias = _typing.Literal["memory_bytes"]  # noqa: Y015
+    _WhichOneofArgType__memory_bytes: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__memory_bytes) -> _WhichOneofReturnType__memory_bytes | None: ...
 
 Global___ReadShardResponse: _TypeAlias = ReadShardResponse  # noqa: Y015
 
