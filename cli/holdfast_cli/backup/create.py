@@ -129,7 +129,7 @@ class _Imaging:
         self._load_percent = load_percent
         self._show = show
         self._images: list[Image] = []
-        self._memory_bytes: dict[Image, int] = {}  # an older node does not say
+        self._memory_bytes: dict[Image, int] = {}  # lacks the images from nodes that are too old to give it
         self._missing: list[Shard] = []
         self._unread: Shard | None = None  # the shard that the latest step tried to read
         self._known = first
@@ -150,7 +150,7 @@ class _Imaging:
         used = set[Image]()
         for space in catalog.namespaces:
             images = {image for _, image in image_ranges(self._images, space.name) if image}
-            if images <= self._memory_bytes.keys():  # the catalog has only what the shards last reported
+            if images <= self._memory_bytes.keys():  # the catalog's own figure lags behind the writes
                 space.memory_bytes = sum(self._memory_bytes[image] for image in images)
             used |= images
         return catalog, tuple(image for image in self._images if image in used)
