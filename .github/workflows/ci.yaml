@@ -1,4 +1,4 @@
-# Runs .ci/run. Each night and for a tag such as v0.7.0 it also runs all extended tests, and for a tag then `make dist`.
+# Runs .ci/run. Each night and for a tag such as v0.8.0 it also runs all extended tests, and for a tag then `make dist`.
 # It publishes nothing: the files are an artifact of the run.
 name: CI
 

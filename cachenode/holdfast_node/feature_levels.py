@@ -76,6 +76,7 @@ FEATURES: Final = {
         "a namespace can follow a table of a database",
         "a slow load holds up other callers for at most 30 s, and no marker outlasts its cache's TTL",
     ),
+    9: ("only nodes of 0.8.0 or later can join the cluster or open its data",),
 }
 """The features that each level adds, as `holdfast cluster upgrade` lists them."""
 

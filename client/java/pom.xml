@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>holdfast</groupId>
   <artifactId>holdfast-client</artifactId>
-  <version>0.7.0-SNAPSHOT</version>
+  <version>0.8.0-SNAPSHOT</version>
   <name>Holdfast client</name>
   <description>The Java client of Holdfast, with the generated stubs of all its services</description>
 

@@ -33,7 +33,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: registry.example.com/holdfast:0.7.0
+              image: registry.example.com/holdfast:0.8.0
               command: [holdfast, backup, create, "s3://BUCKET/holdfast", --keep, "14", --timeout, 1m,
                         --key-file, /etc/holdfast/tls/backup.secret]
               env:

@@ -308,7 +308,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: bootstrap
-          image: holdfast:0.7.0
+          image: holdfast:0.8.0
           command: [python, /etc/holdfast/scripts/bootstrap.py]
           terminationMessagePolicy: FallbackToLogsOnError
           env:

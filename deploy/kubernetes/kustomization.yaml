@@ -6,7 +6,7 @@ resources: [bootstrap.yaml, roll.yaml, services.yaml, statefulset.yaml, disrupti
 images:
   - name: holdfast
     newName: registry.example.com/holdfast
-    newTag: 0.7.0
+    newTag: 0.8.0
 patches:
   # A Job cannot be changed, so it has to be gone before you apply another image.
   - target: {kind: Job, name: holdfast-bootstrap}

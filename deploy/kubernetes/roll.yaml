@@ -410,7 +410,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: roll
-              image: holdfast:0.7.0
+              image: holdfast:0.8.0
               command: [python, /etc/holdfast/scripts/roll.py]
               terminationMessagePolicy: FallbackToLogsOnError
               env:

@@ -45,7 +45,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: holdfast}
       containers:
         - name: node
-          image: holdfast:0.7.0
+          image: holdfast:0.8.0
           # The volume is the node's identity. With an empty one, it joins as a new node or waits for `cluster init`.
           args:
             - serve

@@ -36,7 +36,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: holdfast-worker}
       containers:
         - name: worker
-          image: holdfast:0.7.0
+          image: holdfast:0.8.0
           args: [worker, --config, /etc/holdfast-worker/worker.toml, --http, "0.0.0.0:7600", --log-format, json]
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

@@ -20,6 +20,7 @@ COMMITS: Final = {
     "0.4.0": "3c49c308",
     "0.5.0": "e16a5949",
     "0.6.0": "cfe568b3",
+    "0.7.0": "df7c69bd8",
 }
 """The commit of each released version, oldest first."""
 LATEST: Final = list(COMMITS)[-1]

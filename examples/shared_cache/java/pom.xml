@@ -15,7 +15,7 @@
     <dependency>
       <groupId>holdfast</groupId>
       <artifactId>holdfast-client</artifactId>
-      <version>0.7.0-SNAPSHOT</version>
+      <version>0.8.0-SNAPSHOT</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>

@@ -1,0 +1,19 @@
+"""The floor: the lowest feature level at which this release works with a cluster.
+
+It is the level of the release before this one. Nodes, workers and clients assume all that it offers, and
+keep no code for a cluster below it. See docs/internals/feature-levels.md.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+LEVEL_MIN: Final = 8
+RELEASE_MIN: Final = "0.7.0"
+"""The release whose highest feature level is `LEVEL_MIN`."""
+
+CURE: Final = (
+    f"upgrade its nodes to {RELEASE_MIN} and run `holdfast cluster upgrade --finalize`, or stop all its nodes"
+    " and then start them with this release"
+)
+"""How an operator brings a cluster up to the floor."""
