@@ -1,5 +1,4 @@
-// Authentication and role-based access control (RBAC): users, roles, API tokens and revoked certificates. Needs feature
-// level 2.
+// Authentication and role-based access control (RBAC): users, roles, API tokens and revoked certificates.
 //
 // A caller is identified by the metadata `authorization: Bearer TOKEN` or, without that, by the common name of its
 // certificate. Either credential can also name a device. The caller then has only its user's DEVICE permission, and
@@ -47,7 +46,7 @@ const (
 	// gives no access to plain keys, and takes no prefix.
 	Right_PERMISSION_DEVICE Right_Permission = 5
 	// Allows taking and confirming changes, including their values, from the namespace's change queues, except the
-	// queues of jobs and mirrors. It takes no prefix. Needs feature level 5.
+	// queues of jobs and mirrors. It takes no prefix.
 	Right_PERMISSION_CONSUME Right_Permission = 6
 )
 
@@ -2423,7 +2422,7 @@ type RevokeCertificateRequest struct {
 	// and its key is not known, because that node might be using the certificate.
 	Hosts []string `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// Instead of `key`: a DER-encoded certificate of at most 16 KiB. That certificate stays valid, and all earlier ones
-	// with the same subject and alternative names are revoked. Needs feature level 5.
+	// with the same subject and alternative names are revoked.
 	EarlierThan   []byte `protobuf:"bytes,4,opt,name=earlier_than,json=earlierThan,proto3" json:"earlier_than,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1,5 +1,4 @@
-// Authentication and role-based access control (RBAC): users, roles, API tokens and revoked certificates. Needs feature
-// level 2.
+// Authentication and role-based access control (RBAC): users, roles, API tokens and revoked certificates.
 //
 // A caller is identified by the metadata `authorization: Bearer TOKEN` or, without that, by the common name of its
 // certificate. Either credential can also name a device. The caller then has only its user's DEVICE permission, and
@@ -82,14 +81,14 @@ type AccessClient interface {
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
 	// Creates an API token. Its secret appears only in this response.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
-	// Creates device credentials. Needs feature level 4.
+	// Creates device credentials.
 	CreateDeviceToken(ctx context.Context, in *CreateDeviceTokenRequest, opts ...grpc.CallOption) (*CreateDeviceTokenResponse, error)
 	// Revokes an API token, or the device tokens that a signing key has signed.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
 	// Lists the revoked certificate keys. If you pass a namespace, the ADMIN permission on that namespace is enough.
 	ListRevocations(ctx context.Context, in *ListRevocationsRequest, opts ...grpc.CallOption) (*ListRevocationsResponse, error)
 	// Revokes every certificate that has a given public key. This works even while access control is disabled. It is
-	// refused while a node of the cluster or the caller uses that key. Needs feature level 4.
+	// refused while a node of the cluster or the caller uses that key.
 	RevokeCertificate(ctx context.Context, in *RevokeCertificateRequest, opts ...grpc.CallOption) (*RevokeCertificateResponse, error)
 	// Lifts a revocation, so that certificates with that key are accepted again.
 	UnrevokeCertificate(ctx context.Context, in *UnrevokeCertificateRequest, opts ...grpc.CallOption) (*UnrevokeCertificateResponse, error)
@@ -319,14 +318,14 @@ type AccessServer interface {
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
 	// Creates an API token. Its secret appears only in this response.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
-	// Creates device credentials. Needs feature level 4.
+	// Creates device credentials.
 	CreateDeviceToken(context.Context, *CreateDeviceTokenRequest) (*CreateDeviceTokenResponse, error)
 	// Revokes an API token, or the device tokens that a signing key has signed.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
 	// Lists the revoked certificate keys. If you pass a namespace, the ADMIN permission on that namespace is enough.
 	ListRevocations(context.Context, *ListRevocationsRequest) (*ListRevocationsResponse, error)
 	// Revokes every certificate that has a given public key. This works even while access control is disabled. It is
-	// refused while a node of the cluster or the caller uses that key. Needs feature level 4.
+	// refused while a node of the cluster or the caller uses that key.
 	RevokeCertificate(context.Context, *RevokeCertificateRequest) (*RevokeCertificateResponse, error)
 	// Lifts a revocation, so that certificates with that key are accepted again.
 	UnrevokeCertificate(context.Context, *UnrevokeCertificateRequest) (*UnrevokeCertificateResponse, error)

@@ -467,7 +467,7 @@ type ReadShardResponse struct {
 	Records *Records `protobuf:"bytes,6,opt,name=records,proto3" json:"records,omitempty"`
 	// In the first response: true if no quorum has confirmed this state, so acknowledged writes may be missing.
 	Stale bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
-	// In the first response: the memory that the keys take on this node. Absent if the node is too old to say.
+	// In the first response: the memory that the keys take on this node.
 	MemoryBytes   *uint64 `protobuf:"varint,8,opt,name=memory_bytes,json=memoryBytes,proto3,oneof" json:"memory_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1005,7 +1005,7 @@ type EndRestoreRequest struct {
 	// With `abort`, the namespaces that you have emptied again. It must include all staged namespaces.
 	Emptied []string `protobuf:"bytes,4,rep,name=emptied,proto3" json:"emptied,omitempty"`
 	// If true, the catalog's users, roles and API tokens replace the existing ones, even in a cluster that has already
-	// served clients. Needs feature level 4.
+	// served clients.
 	ReplaceUsers  bool `protobuf:"varint,5,opt,name=replace_users,json=replaceUsers,proto3" json:"replace_users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -42,8 +42,8 @@ const (
 	// A miss: read the database, in a transaction that begins after this response. If there is a `ticket`, call Fill
 	// within 3 s. Otherwise the value cannot be cached.
 	LoadResponse_STATE_LOAD LoadResponse_State = 3
-	// Another caller is still loading: call Load again. From feature level 8, one load holds you up for at most 30 s.
-	// If you have waited long enough, or `revision` has changed twice because loads fail, treat this as LOAD.
+	// Another caller is still loading: call Load again. One load holds you up for at most 30 s. If you have waited long
+	// enough, or `revision` has changed twice because loads fail, treat this as LOAD.
 	LoadResponse_STATE_WAIT LoadResponse_State = 4
 	// Write-behind has not stored the key's latest change yet. Do not read the database: call Load again, or fail.
 	LoadResponse_STATE_ROW_IS_BEHIND LoadResponse_State = 5
@@ -617,7 +617,7 @@ type Put struct {
 	ReturnPrevious bool `protobuf:"varint,6,opt,name=return_previous,json=returnPrevious,proto3" json:"return_previous,omitempty"`
 	// Marks the value as a cached copy of a database row, so that a consumer that stores changes in that database (such
 	// as write-behind) does not write it back. While the key has a change that is not stored yet, the put is refused with
-	// BUSY and the field "cached". Needs feature level 4.
+	// BUSY and the field "cached".
 	Cached        bool `protobuf:"varint,7,opt,name=cached,proto3" json:"cached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -893,13 +893,13 @@ type Delete struct {
 	// examines up to 4000 keys per shard. Without `paged`, a delete that would examine more fails with TOO_MANY_KEYS.
 	Paged bool `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"`
 	// Also deletes the key's database row: a consumer that stores changes (such as write-behind) receives this delete,
-	// even if the key is not in the cache. Not allowed with a range. Needs feature level 4.
+	// even if the key is not in the cache. Not allowed with a range.
 	Removes bool `protobuf:"varint,5,opt,name=removes,proto3" json:"removes,omitempty"`
 	// Internal: the shard remembers that the key was deleted, so that Devices can tell it from a key that was never
-	// cached. Only for a single key, outside a transaction. Needs feature level 7.
+	// cached. Only for a single key, outside a transaction.
 	LeavesTombstone bool `protobuf:"varint,6,opt,name=leaves_tombstone,json=leavesTombstone,proto3" json:"leaves_tombstone,omitempty"`
 	// Internal: the shard remembers this as the last version of the key's device. Only for a single key, outside a
-	// transaction. Needs feature level 8.
+	// transaction.
 	KeptVersion   uint64 `protobuf:"varint,7,opt,name=kept_version,json=keptVersion,proto3" json:"kept_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1178,7 +1178,7 @@ type CompareAndSet struct {
 	TtlMs uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// If true, the shard overwrites the last 4 bytes of the value with the low 32 bits of the new revision,
 	// little-endian. This lets a reader tell the original value from a copy that was written later. The value must have
-	// at least 4 bytes. Needs feature level 4.
+	// at least 4 bytes.
 	EndsWithRevision bool `protobuf:"varint,4,opt,name=ends_with_revision,json=endsWithRevision,proto3" json:"ends_with_revision,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -1377,7 +1377,7 @@ type Increment struct {
 	// See Put.cached.
 	Cached bool `protobuf:"varint,6,opt,name=cached,proto3" json:"cached,omitempty"`
 	// Internal: `by` is the number in the key's database row. Fails with CONDITION_FAILED unless the key's queued change
-	// has this Change.counted_at, and ends that mark. Not allowed in a transaction. Needs feature level 7.
+	// has this Change.counted_at, and ends that mark. Not allowed in a transaction.
 	Settles       uint64 `protobuf:"varint,7,opt,name=settles,proto3" json:"settles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1899,7 +1899,7 @@ type LoadRequest struct {
 	// may never call Fill.
 	WithoutClaim bool `protobuf:"varint,5,opt,name=without_claim,json=withoutClaim,proto3" json:"without_claim,omitempty"`
 	// With `without_claim`, the longest time in ms for which the ticket is valid, and for which its marker stays in the
-	// key. The default and the maximum is an hour. Ignored below feature level 8.
+	// key. The default and the maximum is an hour.
 	TicketMs      uint64 `protobuf:"varint,6,opt,name=ticket_ms,json=ticketMs,proto3" json:"ticket_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4300,7 +4300,7 @@ type WatchPrefixRequest struct {
 	// If true, responses include a session token in `token`.
 	WithToken bool `protobuf:"varint,11,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	// If true, responses prove how current you are, in `proven_ms`. They come about ten times a second, or less often if
-	// the prefix spans more than 50 shards. Changes are collected for up to 20 ms. Nodes of 0.5.0 and earlier ignore this.
+	// the prefix spans more than 50 shards. Changes are collected for up to 20 ms.
 	WithProofs    bool `protobuf:"varint,12,opt,name=with_proofs,json=withProofs,proto3" json:"with_proofs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4561,7 +4561,7 @@ type Event struct {
 	// WatchPrefixRequest.partial_snapshots.
 	Hash []byte `protobuf:"bytes,10,opt,name=hash,proto3" json:"hash,omitempty"`
 	// Set if the key is a device, and this PUT has left its `desired` section as it was, as a report does. Its absence
-	// proves nothing: nodes of 0.6.0 and earlier never set it.
+	// proves nothing.
 	SameSettings  *SameSettings `protobuf:"bytes,11,opt,name=same_settings,json=sameSettings,proto3" json:"same_settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4735,8 +4735,8 @@ type HistoryRequest struct {
 	Key *Key `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The maximum number of changes, at most 1000. Default: 20.
 	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
-	// For a device's document: leaves out the writes that have not changed this section, which is "desired", "reported" or
-	// "labels". Nodes of 0.6.0 and earlier ignore it.
+	// For a device's document: leaves out the writes that have not changed this section, which is "desired", "reported"
+	// or "labels".
 	DeviceSection string `protobuf:"bytes,3,opt,name=device_section,json=deviceSection,proto3" json:"device_section,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5119,12 +5119,11 @@ type StreamRequest struct {
 	// the frame, and includes a pause of the node before that. Without a session, it starts again for an operation
 	// whenever one that it waits for succeeds.
 	TimeoutMs uint32 `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	// A liveness check. The node replies with `pong` immediately, ahead of any pending results. See
-	// Welcome.answers_pings.
+	// A liveness check. The node replies with `pong` immediately, ahead of any pending results.
 	Ping bool `protobuf:"varint,7,opt,name=ping,proto3" json:"ping,omitempty"`
 	// Internal: the caller on whose behalf a node forwards this frame. Ignored unless a node sends it.
 	ForwardedFor string `protobuf:"bytes,8,opt,name=forwarded_for,json=forwardedFor,proto3" json:"forwarded_for,omitempty"`
-	// A number of your choice, which the node echoes in Answers.tag for this frame. See Welcome.takes_tags.
+	// A number of your choice, which the node echoes in Answers.tag for this frame.
 	Tag uint64 `protobuf:"varint,9,opt,name=tag,proto3" json:"tag,omitempty"`
 	// The session of this frame's writes, 16 bytes. Default: the session from `hello`. A node sets it when it forwards
 	// the writes of many callers, and uses `tag` to tell their results apart.
@@ -5138,7 +5137,7 @@ type StreamRequest struct {
 	// keys of the caller's certificate. Ignored unless a node sends it.
 	ForwardedWith string `protobuf:"bytes,13,opt,name=forwarded_with,json=forwardedWith,proto3" json:"forwarded_with,omitempty"`
 	// In a session, asks the node to forward the operations to their shards instead of answering NOT_LEADER or
-	// WRONG_SHARD. Without a session, the node always forwards. See Welcome.forwards.
+	// WRONG_SHARD. Without a session, the node always forwards.
 	Forward bool `protobuf:"varint,14,opt,name=forward,proto3" json:"forward,omitempty"`
 	// If true, keys and values are also returned as text. In a session, this requires `forward`.
 	Text bool `protobuf:"varint,15,opt,name=text,proto3" json:"text,omitempty"`
@@ -5391,7 +5390,7 @@ type Operation struct {
 	//	*Operation_MirrorStep
 	//	*Operation_StepDevice
 	Kind isOperation_Kind `protobuf_oneof:"kind"`
-	// Internal, with the compare_and_set or delete that a leader has computed from a device's call. Needs feature level 8.
+	// Internal, with the compare_and_set or delete that a leader has computed from a device's call.
 	Answer        *DeviceAnswer `protobuf:"bytes,31,opt,name=answer,proto3" json:"answer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5708,9 +5707,8 @@ type Operation_PutMany struct {
 
 type Operation_GetDevice struct {
 	// The calls of Devices with these names, with the same permissions. Leave out `key`. The namespace and the session
-	// token are those of the frame. In a session, a write with `not_after_ms` counts once, like a put. A retry keeps its
-	// sequence, and sets `waited_ms`. Without `not_after_ms`, or below feature level 8, a write needs `request_id` and
-	// a delete `created_ms`. See Welcome.takes_devices and writes_devices.
+	// token are those of the frame. In a session, a write with `not_after_ms` counts once, like a put. A retry keeps
+	// its sequence, and sets `waited_ms`. Without `not_after_ms`, a write needs `request_id` and a delete `created_ms`.
 	GetDevice *DevicesGetRequest `protobuf:"bytes,25,opt,name=get_device,json=getDevice,proto3,oneof"`
 }
 
@@ -5986,7 +5984,7 @@ func (x *DeviceStepResult) GetFreed() bool {
 	return false
 }
 
-// Reads many keys of one shard, at a fraction of the cost of one Get per key. Needs feature level 3.
+// Reads many keys of one shard, at a fraction of the cost of one Get per key.
 type GetMany struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The keys, 1..1000. Each counts towards the frame's limit on operations.
@@ -6043,7 +6041,7 @@ func (x *GetMany) GetGet() *Get {
 
 // Writes 1..1000 keys of one shard as independent, unconditional puts. The fields are parallel lists with one element
 // per put, or row. Each row counts towards the frame's limit on operations. Operation.sequence serves only to identify
-// the result, and Operation.not_after_ms must be absent. Needs feature level 3.
+// the result, and Operation.not_after_ms must be absent.
 //
 // If the rows span several shards, or you lack permission to write some of them, the node answers each row as a
 // separate PutMany under the row's own sequence number, and sends no result for Operation.sequence. This keeps the rows
@@ -6214,8 +6212,7 @@ type StreamResponse struct {
 	// Sent with an unprompted `pong` while a rate limit holds up a namespace that you have used. Results may then take
 	// another 0.75 s, which a cache must not mistake for an outage.
 	Throttled bool `protobuf:"varint,7,opt,name=throttled,proto3" json:"throttled,omitempty"`
-	// Sent in a session with an unprompted `pong` when Welcome.feature_level has risen, and otherwise 0. Nodes of 0.6.0 and
-	// earlier do not send it.
+	// Sent in a session with an unprompted `pong` when Welcome.feature_level has risen, and otherwise 0.
 	FeatureLevel  uint32 `protobuf:"varint,8,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6320,7 +6317,7 @@ type Welcome struct {
 	Stamps []*GroupStamp `protobuf:"bytes,4,rep,name=stamps,proto3" json:"stamps,omitempty"`
 	// The maximum number of frames that may be unanswered on this stream at the same time.
 	FramesInFlightMax uint32 `protobuf:"varint,5,opt,name=frames_in_flight_max,json=framesInFlightMax,proto3" json:"frames_in_flight_max,omitempty"`
-	// Whether the node answers pings.
+	// Always true, for clients of 0.7.0. New code need not read it.
 	AnswersPings bool `protobuf:"varint,6,opt,name=answers_pings,json=answersPings,proto3" json:"answers_pings,omitempty"`
 	// The cluster's active feature level. Do not use anything that needs a higher feature level, even if this node's
 	// version supports it.
@@ -6332,17 +6329,17 @@ type Welcome struct {
 	Restricted bool `protobuf:"varint,9,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	// The HOST:PORT at which the node serves this stream without gRPC (docs/internals/clients.md). Empty if it does not.
 	DirectAddress string `protobuf:"bytes,10,opt,name=direct_address,json=directAddress,proto3" json:"direct_address,omitempty"`
-	// Whether the node supports StreamRequest.tag and StreamRequest.session.
+	// Always true, for clients of 0.7.0. New code need not read it.
 	TakesTags bool `protobuf:"varint,11,opt,name=takes_tags,json=takesTags,proto3" json:"takes_tags,omitempty"`
-	// The prefixes whose changes are stored in databases. Absent below feature level 4.
+	// The prefixes whose changes are stored in databases.
 	Stored *StoredPrefixes `protobuf:"bytes,12,opt,name=stored,proto3" json:"stored,omitempty"`
 	// Whether the node records spans, and so reads StreamRequest.traces.
 	TakesTraces bool `protobuf:"varint,13,opt,name=takes_traces,json=takesTraces,proto3" json:"takes_traces,omitempty"`
-	// Whether the node supports StreamRequest.forward.
+	// Always true, for clients of 0.7.0. New code need not read it.
 	Forwards bool `protobuf:"varint,14,opt,name=forwards,proto3" json:"forwards,omitempty"`
-	// Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices.
+	// Always true, for clients of 0.7.0. New code need not read it.
 	TakesDevices bool `protobuf:"varint,15,opt,name=takes_devices,json=takesDevices,proto3" json:"takes_devices,omitempty"`
-	// Whether the node supports Operation.sync_device and import_device, and `not_after_ms` in the write of a device.
+	// Always true, for clients of 0.7.0. New code need not read it.
 	WritesDevices bool `protobuf:"varint,16,opt,name=writes_devices,json=writesDevices,proto3" json:"writes_devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6887,8 +6884,8 @@ type Change struct {
 	// True if this is not a change but an existing key, delivered by a copy. It may have been written with `cached`.
 	Copied bool `protobuf:"varint,9,opt,name=copied,proto3" json:"copied,omitempty"`
 	// `removed_at` and `counted_from` are the change marks of a PUT. They tell a consumer that stores what happened to
-	// the key before this write, and need feature level 5. A change mark is delivered again until a page that contained
-	// it is confirmed. The key and the mark's revision identify it, so that the consumer can apply it only once.
+	// the key before this write. A change mark is delivered again until a page that contained it is confirmed. The key
+	// and the mark's revision identify it, so that the consumer can apply it only once.
 	//
 	// If `removed_at` is not 0, the key was removed at this revision before it was written again, so delete the database
 	// row first.
@@ -6902,8 +6899,6 @@ type Change struct {
 	// For a DELETED, or with `removed_at`: true if the removal may have replaced a write that the consumer never applied.
 	// Earlier changes of other keys may then refer to a database row that never existed.
 	HidesWrite bool `protobuf:"varint,13,opt,name=hides_write,json=hidesWrite,proto3" json:"hides_write,omitempty"`
-	// The following change marks need feature level 7.
-	//
 	// If not 0, the value rests on a write at this revision that required the key to be absent. The key was not cached,
 	// but may have a database row. Do not overwrite such a row.
 	InsertedAt uint64 `protobuf:"varint,14,opt,name=inserted_at,json=insertedAt,proto3" json:"inserted_at,omitempty"`
@@ -7134,8 +7129,8 @@ type MirrorRange struct {
 	AgeMs uint64 `protobuf:"varint,4,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	// The number of keys in this shard.
 	Keys uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
-	// The revision that the promotion assigned to all keys. 0 if the mirror was not promoted, was promoted below feature
-	// level 5, or the cluster has been recovered since.
+	// The revision that the promotion assigned to all keys. 0 if the mirror was not promoted, if its promotion recorded
+	// no revision, or if the cluster has been recovered since.
 	PromotedRevision uint64 `protobuf:"varint,6,opt,name=promoted_revision,json=promotedRevision,proto3" json:"promoted_revision,omitempty"`
 	// With `promoted_revision`: the source's revisions that the mirror had reached when it was promoted, for each part of
 	// the range in order. Empty if they are not known.
@@ -7486,7 +7481,7 @@ type WatchStart struct {
 	WithToken bool `protobuf:"varint,11,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	// With `or_snapshot`: a replica that cannot confirm with a majority that it is up to date ends the watch with
 	// NO_QUORUM, so that you can try another one. If false, it sends a snapshot that may lack acknowledged writes, which
-	// then follow as changes. Nodes of 0.4.0 and earlier ignore this field.
+	// then follow as changes.
 	NeedsMajority bool `protobuf:"varint,12,opt,name=needs_majority,json=needsMajority,proto3" json:"needs_majority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7717,7 +7712,7 @@ func (*WatchCancel) Descriptor() ([]byte, []int) {
 }
 
 // Asks how fresh the watches on this stream are. Each watch whose freshness the node can prove gets a response with
-// `probe` and `age_ms`. Needs feature level 3.
+// `probe` and `age_ms`.
 type WatchProbe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A number of at least 1 that the responses echo, for example the time at which you send the probe.
@@ -7782,7 +7777,7 @@ type WatchResponse struct {
 	// Further responses, in order, for any watches on the stream. They have no `also` themselves. The node uses this only
 	// after the client has set WatchRequest.packed, because a message costs more than its content.
 	Also []*WatchResponse `protobuf:"bytes,7,rep,name=also,proto3" json:"also,omitempty"`
-	// With `started`: the active feature level of the cluster, see Welcome.
+	// With `started`: the active feature level. Always set, for clients of 0.7.0. New code need not read it.
 	FeatureLevel uint32 `protobuf:"varint,8,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	// The id of the probe that this response answers, or 0. Earlier responses contain every change that was acknowledged
 	// more than `age_ms` before the client sent that probe.
@@ -7924,12 +7919,12 @@ type Take struct {
 	CopyNumber uint64 `protobuf:"varint,5,opt,name=copy_number,json=copyNumber,proto3" json:"copy_number,omitempty"`
 	// As in ChangesTakeRequest.
 	PageBytes uint32 `protobuf:"varint,6,opt,name=page_bytes,json=pageBytes,proto3" json:"page_bytes,omitempty"`
-	// Needs feature level 5. CONDITION_FAILED with the field "reader" means that another reader holds a reader lease
+	// As in ChangesTakeRequest. CONDITION_FAILED with the field "reader" means that another reader holds a reader lease
 	// here. With the field "lease_ms", it means that you must first send a Confirm with `reader` and `lease_ms`.
 	Reader string `protobuf:"bytes,7,opt,name=reader,proto3" json:"reader,omitempty"`
 	// With `reader`, the length of its reader lease. If 0, the reader takes no lease here and gets an empty page.
 	LeaseMs uint32 `protobuf:"varint,8,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// As in ChangesTakeRequest. Needs feature level 5.
+	// As in ChangesTakeRequest.
 	Peek          bool `protobuf:"varint,9,opt,name=peek,proto3" json:"peek,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8118,7 +8113,7 @@ type Confirm struct {
 	Refused bool `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
 	// As in ChangesConfirmRequest.
 	Refusals []*RefusedKey `protobuf:"bytes,5,rep,name=refusals,proto3" json:"refusals,omitempty"`
-	// As in ChangesConfirmRequest. This and the following fields need feature level 5.
+	// As in ChangesConfirmRequest.
 	Discard bool `protobuf:"varint,6,opt,name=discard,proto3" json:"discard,omitempty"`
 	// As in its Take.
 	Reader string `protobuf:"bytes,7,opt,name=reader,proto3" json:"reader,omitempty"`

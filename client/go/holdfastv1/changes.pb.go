@@ -61,7 +61,7 @@ type ChangesTakeRequest struct {
 	PageBytes uint32 `protobuf:"varint,16,opt,name=page_bytes,json=pageBytes,proto3" json:"page_bytes,omitempty"`
 	// A random id for this run of your process, at most 128 bytes. The reader gets a reader lease on the range in each
 	// shard that has a page for it, and always in the namespace's first shard. Without `reader`, the call takes no lease,
-	// and fails wherever another reader holds one, unless you set `refused` or `peek`. Ignored below feature level 5.
+	// and fails wherever another reader holds one, unless you set `refused` or `peek`.
 	Reader string `protobuf:"bytes,17,opt,name=reader,proto3" json:"reader,omitempty"`
 	// With `reader`, the length of the reader lease in ms, 1000..600000. Default: 10000. At least three quarters of it
 	// remain when a page is returned.
@@ -258,7 +258,7 @@ type ChangesTakeResponse struct {
 	IsFenced bool `protobuf:"varint,17,opt,name=is_fenced,json=isFenced,proto3" json:"is_fenced,omitempty"`
 	// The ranges between `from` and `places` in which nothing was queued.
 	Skipped []*RangeRevision `protobuf:"bytes,30,rep,name=skipped,proto3" json:"skipped,omitempty"`
-	// The length of your reader leases in ms. 0 if you have none, which is always so below feature level 5.
+	// The length of your reader leases in ms. 0 if you have none.
 	LeaseMs       uint32 `protobuf:"varint,18,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -402,7 +402,7 @@ type ChangesConfirmRequest struct {
 	// until a later change replaces them or you confirm them from a Take with `refused`. They count towards `bytes_max`.
 	Refusals []*RefusedKey `protobuf:"bytes,3,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	// For a page of refused changes: if true, you have given up on the changes that are not in `refusals`, so Wait does
-	// not report them as stored. By default they count as applied. Ignored below feature level 5.
+	// not report them as stored. By default they count as applied.
 	Discard bool `protobuf:"varint,4,opt,name=discard,proto3" json:"discard,omitempty"`
 	// To renew your reader lease while you are still applying a page, send its receipt here instead of in `receipt`.
 	// Nothing is confirmed.

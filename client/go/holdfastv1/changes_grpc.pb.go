@@ -31,9 +31,9 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
-// feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
-// for the consumer of a job or mirror.
+// Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods are safe
+// to retry. Take and Confirm need the `consume` permission on the namespace, or `admin` for the consumer of a job or
+// mirror.
 //
 // A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
 // Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a
@@ -104,9 +104,9 @@ func (c *changesClient) Wait(ctx context.Context, in *ChangesWaitRequest, opts .
 // All implementations must embed UnimplementedChangesServer
 // for forward compatibility.
 //
-// Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
-// feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
-// for the consumer of a job or mirror.
+// Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods are safe
+// to retry. Take and Confirm need the `consume` permission on the namespace, or `admin` for the consumer of a job or
+// mirror.
 //
 // A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
 // Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a

@@ -36,7 +36,7 @@ type DeviceRecord struct {
 	Labels    *DeviceRecord_Section  `protobuf:"bytes,5,opt,name=labels,proto3" json:"labels,omitempty"`
 	// Oldest first.
 	Receipts []*DeviceRecord_Receipt `protobuf:"bytes,6,rep,name=receipts,proto3" json:"receipts,omitempty"`
-	// See DeviceDocument. 0: it was written below feature level 4.
+	// See DeviceDocument. 0: it was stored without a version.
 	Version uint32 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
 	// Set if the document has a version. It is the last 9 bytes of the value, and is never compressed. The lower half
 	// identifies the home that wrote it and the device's name, and the upper half is the low bits of the key's revision.
@@ -54,21 +54,21 @@ type DeviceRecord struct {
 	// Oldest first.
 	Marks      []*DeviceRecord_Mark     `protobuf:"bytes,15,rep,name=marks,proto3" json:"marks,omitempty"`
 	Connection *DeviceRecord_Connection `protobuf:"bytes,16,opt,name=connection,proto3" json:"connection,omitempty"`
-	// Level 7. See DeviceDocument.
+	// See DeviceDocument.
 	RowVersion *uint64 `protobuf:"varint,17,opt,name=row_version,json=rowVersion,proto3,oneof" json:"row_version,omitempty"`
-	// Level 7. The revision of the latest update with a row. `desired` was equal to the row at this revision.
+	// The revision of the latest update with a row. `desired` was equal to the row at this revision.
 	RowRevision *uint64 `protobuf:"varint,18,opt,name=row_revision,json=rowRevision,proto3,oneof" json:"row_revision,omitempty"`
-	// Level 7. `desired` began as unknown and has only been patched, so the device may have settings that it lacks.
+	// `desired` began as unknown and has only been patched, so the device may have settings that it lacks.
 	IsPartial bool `protobuf:"varint,19,opt,name=is_partial,json=isPartial,proto3" json:"is_partial,omitempty"`
-	// Level 7, with `is_partial`. Revisions of `desired` whose next change took back a rollout that was never sent.
+	// With `is_partial`: revisions of `desired` whose next change took back a rollout that was never sent.
 	UnsentRevisions []uint64 `protobuf:"varint,20,rep,packed,name=unsent_revisions,json=unsentRevisions,proto3" json:"unsent_revisions,omitempty"`
-	// Level 7. Only in a namespace with a consumer that stores.
+	// Only in a namespace with a consumer that stores.
 	Intents *DeviceRecord_Intents `protobuf:"bytes,24,opt,name=intents,proto3" json:"intents,omitempty"`
-	// Level 7. It is never deflated, because the nodes compress it better with their dictionaries.
+	// It is never deflated, because the nodes compress it better with their dictionaries.
 	StaysPlain bool `protobuf:"varint,25,opt,name=stays_plain,json=staysPlain,proto3" json:"stays_plain,omitempty"`
-	// Level 8. Present if the latest row had no settings: whether it stands for a deleted row. See rows.py.
+	// Present if the latest row had no settings: whether it stands for a deleted row. See rows.py.
 	RowDeleted *bool `protobuf:"varint,26,opt,name=row_deleted,json=rowDeleted,proto3,oneof" json:"row_deleted,omitempty"`
-	// Level 8. The latest row brought labels, so they were equal to the row's at `row_revision`.
+	// The latest row brought labels, so they were equal to the row's at `row_revision`.
 	RowHasLabels  bool `protobuf:"varint,27,opt,name=row_has_labels,json=rowHasLabels,proto3" json:"row_has_labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -275,8 +275,8 @@ type DeviceSearch struct {
 	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The Connection.run that is valid. 0: none.
 	Run uint64 `protobuf:"fixed64,4,opt,name=run,proto3" json:"run,omitempty"`
-	// Level 8. An encoded holdfast_node.v1.RolloutSearch. The page's items are then the devices that the shard leaves to
-	// the caller, and its tally is a RolloutTally of the others.
+	// An encoded holdfast_node.v1.RolloutSearch. The page's items are then the devices that the shard leaves to the
+	// caller, and its tally is a RolloutTally of the others.
 	Rollout []byte `protobuf:"bytes,5,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// With `rollout`: devices with one of these marks are examined, whether they are selected or not.
 	Marks []uint64 `protobuf:"fixed64,6,rep,packed,name=marks,proto3" json:"marks,omitempty"`
@@ -474,9 +474,9 @@ type DeviceRecord_Receipt struct {
 	TimeMs int64  `protobuf:"zigzag64,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// It created the document.
 	Created bool `protobuf:"varint,5,opt,name=created,proto3" json:"created,omitempty"`
-	// Level 8. The version in its answer. 0: it is not known, or the answer has none.
+	// The version in its answer. 0: it is not known, or the answer has none.
 	Version uint32 `protobuf:"varint,6,opt,name=version,proto3" json:"version,omitempty"`
-	// Level 8. DevicesImportResponse.result, or 1 for an update whose row was superseded.
+	// DevicesImportResponse.result, or 1 for an update whose row was superseded.
 	Outcome       uint32 `protobuf:"varint,7,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -588,24 +588,24 @@ type DeviceRecord_Mark struct {
 	// A JSON array with [path, value, is_fallback] for each field that was taken back after the device had fetched it.
 	Restored   string `protobuf:"bytes,13,opt,name=restored,proto3" json:"restored,omitempty"`
 	RestoredMs int64  `protobuf:"zigzag64,14,opt,name=restored_ms,json=restoredMs,proto3" json:"restored_ms,omitempty"`
-	// The trial of the rollout's values or, after an undo, of the restored values. Absent if they were written below
-	// feature level 6.
+	// The trial of the rollout's values or, after an undo, of the restored values. Absent in a mark that was stored
+	// without trials.
 	Trial *DeviceRecord_Trial `protobuf:"bytes,15,opt,name=trial,proto3" json:"trial,omitempty"`
-	// Level 8. A JSON array with [path, value] for each default that does not apply, because the device has its own.
+	// A JSON array with [path, value] for each default that does not apply, because the device has its own.
 	Covered string `protobuf:"bytes,16,opt,name=covered,proto3" json:"covered,omitempty"`
-	// Level 8. If false, a default that `fields` and `desired` both lack may have been unset for this device.
+	// If false, a default that `fields` and `desired` both lack may have been unset for this device.
 	KnowsUnsets bool `protobuf:"varint,17,opt,name=knows_unsets,json=knowsUnsets,proto3" json:"knows_unsets,omitempty"`
-	// Level 8. The device left the group while silence would have made it bad, and has not answered since. Its
-	// deadline is measured from this time.
+	// The device left the group while silence would have made it bad, and has not answered since. Its deadline is
+	// measured from this time.
 	OwedMs *int64 `protobuf:"zigzag64,18,opt,name=owed_ms,json=owedMs,proto3,oneof" json:"owed_ms,omitempty"`
-	// Level 8. Present once the device has lost a default, to an own value or by leaving the group. A JSON array with
-	// [path, value] for each that it had fetched, and has not reported. Empty: none.
+	// Present once the device has lost a default, to an own value or by leaving the group. A JSON array with [path,
+	// value] for each that it had fetched, and has not reported. Empty: none.
 	Unproven *string `protobuf:"bytes,19,opt,name=unproven,proto3,oneof" json:"unproven,omitempty"`
-	// Level 8. The device has answered a value with one of its own, whoever has decided the field since.
+	// The device has answered a value with one of its own, whoever has decided the field since.
 	HasRefused bool `protobuf:"varint,20,opt,name=has_refused,json=hasRefused,proto3" json:"has_refused,omitempty"`
-	// Level 8. The rollout was aborted while the device was not good, so a default that it loses must not return.
+	// The rollout was aborted while the device was not good, so a default that it loses must not return.
 	IsSuspect bool `protobuf:"varint,21,opt,name=is_suspect,json=isSuspect,proto3" json:"is_suspect,omitempty"`
-	// Level 8. A checksum of each label that its group selects by. A device that lacks one gets no covered default.
+	// A checksum of each label that its group selects by. A device that lacks one gets no covered default.
 	Labels        []uint32 `protobuf:"fixed32,22,rep,packed,name=labels,proto3" json:"labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -923,7 +923,7 @@ type DeviceRecord_Connection struct {
 	Rejection     string `protobuf:"bytes,5,opt,name=rejection,proto3" json:"rejection,omitempty"`
 	RejectionMs   uint64 `protobuf:"varint,6,opt,name=rejection_ms,json=rejectionMs,proto3" json:"rejection_ms,omitempty"`
 	AcceptedSince bool   `protobuf:"varint,7,opt,name=accepted_since,json=acceptedSince,proto3" json:"accepted_since,omitempty"`
-	// DeviceConnectionEvent.brief of the last connection that has ended. Absent: none was seen to. Needs feature level 6.
+	// DeviceConnectionEvent.brief of the last connection that has ended. Absent: none was seen to.
 	WasBrief      *bool `protobuf:"varint,8,opt,name=was_brief,json=wasBrief,proto3,oneof" json:"was_brief,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -197,7 +197,7 @@ func (DevicesGetRequest_Level) EnumDescriptor() ([]byte, []int) {
 	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11, 0}
 }
 
-// Which parts of the document to return. Nodes of 0.5.0 and earlier always return all of them.
+// Which parts of the document to return.
 type DevicesGetRequest_View int32
 
 const (
@@ -351,8 +351,7 @@ type DevicesUpdateRequest struct {
 	ReplacePaths []string `protobuf:"bytes,13,rep,name=replace_paths,json=replacePaths,proto3" json:"replace_paths,omitempty"`
 	// Protects against reports that arrive out of order. Use the device's clock or a counter. If a report with a higher
 	// number was stored within the last 10 minutes, the call fails with CONDITION_FAILED, and that number is returned in
-	// the error's `revision` and in the trailer `holdfast-sequence`. If 0, the order is not checked. This field works at
-	// any feature level.
+	// the error's `revision` and in the trailer `holdfast-sequence`. If 0, the order is not checked.
 	Sequence uint64 `protobuf:"varint,14,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// If true, the response includes the whole document before and after the update, in `previous` and `current`.
 	WithDocuments bool `protobuf:"varint,15,opt,name=with_documents,json=withDocuments,proto3" json:"with_documents,omitempty"`
@@ -365,19 +364,17 @@ type DevicesUpdateRequest struct {
 	Unheard bool `protobuf:"varint,17,opt,name=unheard,proto3" json:"unheard,omitempty"`
 	// Records what an MQTT bridge has seen of the device's connection. Send it without any patches or options. It never
 	// creates a document, and changes no section. The response has only `version`, which is 0 if there is no document.
-	// Needs feature level 5.
 	Connection *DeviceConnectionNote `protobuf:"bytes,18,opt,name=connection,proto3" json:"connection,omitempty"`
 	// If true, the response includes a session token for read-your-writes.
 	WithToken bool `protobuf:"varint,19,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	// Replaces the device's own values with a row of your database, unless the document has a newer version of that row.
-	// A device may not set it. Needs feature level 7; earlier nodes refuse the update. From feature level 8, the defaults
-	// of the device's groups apply to the fields that the row lacks, and `labels` may be given: they then belong to the
-	// row, and replace all labels. Send no other patch.
+	// A device may not set it. The defaults of the device's groups apply to the fields that the row lacks, and `labels`
+	// may be given: they then belong to the row, and replace all labels. Send no other patch.
 	Row *DeviceRow `protobuf:"bytes,20,opt,name=row,proto3" json:"row,omitempty"`
-	// Removes the device's own values at these paths, such as "net/mtu", and forgets that they were unset. Each field then
-	// has its group's default, or disappears. A path is a JSON Pointer into `desired`, whose first slash may be left out.
-	// At most 1000 paths. Send them without any patch. A device may not set them. If it has no document, the call fails
-	// with CONDITION_FAILED. Needs feature level 8; earlier nodes refuse the update.
+	// Removes the device's own values at these paths, such as "net/mtu", and forgets that they were unset. Each field
+	// then has its group's default, or disappears. A path is a JSON Pointer into `desired`, whose first slash may be left
+	// out. At most 1000 paths. Send them without any patch. A device may not set them. If it has no document, the call
+	// fails with CONDITION_FAILED.
 	ResetPaths    []string `protobuf:"bytes,21,rep,name=reset_paths,json=resetPaths,proto3" json:"reset_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -566,18 +563,17 @@ type DeviceRow struct {
 	// A number that rises with each change of the row, including its deletion and a later insert. Required.
 	Version *uint64 `protobuf:"varint,1,opt,name=version,proto3,oneof" json:"version,omitempty"`
 	// All of the device's own values, as a JSON object. A row with neither values nor labels is deleted, and gets no
-	// default or rollout. Required. From feature level 8 you can send patches in its place, which are then applied like
-	// those of any update, but on the row's terms: they store its version, and a newer row supersedes them.
+	// default or rollout. Required, unless you send patches in its place, which are then applied like those of any
+	// update, but on the row's terms: they store its version, and a newer row supersedes them.
 	Desired string `protobuf:"bytes,2,opt,name=desired,proto3" json:"desired,omitempty"`
 	// Set this if the row exists although it has neither values nor labels, so that the device gets its defaults.
 	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
 	// For a database that was restored, so that its versions went back: the row also applies if the document has exactly
-	// this newer version. Needs feature level 8; below it, the row is superseded.
+	// this newer version.
 	Rewinds *uint64 `protobuf:"varint,4,opt,name=rewinds,proto3,oneof" json:"rewinds,omitempty"`
 	// The id of the job that has read the row. A namespace that follows a table accepts only the rows of its job.
 	JobId string `protobuf:"bytes,5,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
-	// If true, a document that already equals the row keeps its row version, which saves the write. Nodes below feature
-	// level 8 store the version anyway.
+	// If true, a document that already equals the row keeps its row version, which saves the write.
 	IfDifferent   bool `protobuf:"varint,6,opt,name=if_different,json=ifDifferent,proto3" json:"if_different,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -673,11 +669,10 @@ type DeviceConnectionNote struct {
 	RejectionAgoMs uint64 `protobuf:"varint,6,opt,name=rejection_ago_ms,json=rejectionAgoMs,proto3" json:"rejection_ago_ms,omitempty"`
 	// True if a request was accepted after the rejection.
 	AcceptedSince bool `protobuf:"varint,7,opt,name=accepted_since,json=acceptedSince,proto3" json:"accepted_since,omitempty"`
-	// Connection events, oldest first, which rollouts use to judge the device. At most 8 are used, and none below feature
-	// level 6.
+	// Connection events, oldest first, which rollouts use to judge the device. At most 8 are used.
 	Events []*DeviceConnectionEvent `protobuf:"bytes,8,rep,name=events,proto3" json:"events,omitempty"`
 	// Records a sign of life at this time, in ms since 1970, or now if it is 0. It is ignored if a later contact or fetch
-	// is stored. Nodes of 0.6.0 and earlier ignore this field and the next two.
+	// is stored.
 	HeardMs *uint64 `protobuf:"varint,9,opt,name=heard_ms,json=heardMs,proto3,oneof" json:"heard_ms,omitempty"`
 	// With `heard_ms`: true unless the device is known to be disconnected.
 	IsBack bool `protobuf:"varint,10,opt,name=is_back,json=isBack,proto3" json:"is_back,omitempty"`
@@ -870,8 +865,8 @@ type DevicesUpdateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest revision among the patched sections after the update. It is unchanged if the patches changed nothing.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The document's version after the update. 0 if it is not known: the call is a retry, the first attempt took effect
-	// below feature level 8, and the document has changed since.
+	// The document's version after the update. 0 if it is not known: the call is a retry, the first attempt was stored
+	// without its version, and the document has changed since.
 	Version uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	// True if this update created the document.
 	Created bool `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`
@@ -1329,8 +1324,8 @@ type DevicesImportRequest struct {
 	Device string `protobuf:"bytes,2,opt,name=device,proto3" json:"device,omitempty"`
 	// The document to store. Only these parts are used: each section's `json`, the `path` and `time_ms` of its `fields`,
 	// and `version`. A time applies to all fields at or below its path, where "" is the whole section, and fields without
-	// a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1.
-	// With `row_version`, which needs feature level 7, `desired` is a row as in DeviceRow, and `row_deleted` is used too.
+	// a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1. With
+	// `row_version`, `desired` is a row as in DeviceRow, and `row_deleted` is used too.
 	Document *DeviceDocument `protobuf:"bytes,3,opt,name=document,proto3" json:"document,omitempty"`
 	// What to do if the document already exists. If true, the sections that have `json` are replaced, the device receives
 	// the difference, and the version never decreases. If false, the document is left unchanged.
@@ -1506,7 +1501,7 @@ type DevicesGetRequest struct {
 	// Set this if you pass the settings on to the device. Rollouts then count the device as having fetched them, as they
 	// do after a Sync, a Watch of `desired` or the device's own Get. Needs the same permissions as Sync.
 	Fetch bool `protobuf:"varint,15,opt,name=fetch,proto3" json:"fetch,omitempty"`
-	// With `fetch`: true if the device did not ask for the settings, and so may be asleep. Ignored below feature level 6.
+	// With `fetch`: true if the device did not ask for the settings, and so may be asleep.
 	Unasked       bool `protobuf:"varint,16,opt,name=unasked,proto3" json:"unasked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1692,7 +1687,7 @@ type DeviceDocument struct {
 	// continues from its old version.
 	//
 	// The version jumps ahead after a restore, a recovery, a mirror's promotion or a copy. Until the next call for that
-	// device, listings then show a version that keeps increasing. It is 0 below feature level 4.
+	// device, listings then show a version that keeps increasing.
 	Version uint32 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
 	// The number of versions that changed only labels. MQTT devices see `version` minus this number.
 	HiddenVersions uint32 `protobuf:"varint,9,opt,name=hidden_versions,json=hiddenVersions,proto3" json:"hidden_versions,omitempty"`
@@ -2173,8 +2168,8 @@ type DeviceSelection struct {
 	//	has        The field is an array that contains VALUE.
 	//	in         VALUE is an array that contains the field's value.
 	//
-	// PATH can also be a field of DeviceConnection, as in "connection/state = connected". That needs feature level 5, and
-	// is not allowed in rollouts.
+	// PATH can also be a field of DeviceConnection, as in "connection/state = connected". That is not allowed in
+	// rollouts.
 	//
 	// A device does not match if the field is missing or cannot be compared with VALUE. Responses report such devices in
 	// `doubts`.
@@ -2505,10 +2500,9 @@ type DevicesFindRequest struct {
 	// If true, the `fields` of each section are returned too.
 	WithFields bool `protobuf:"varint,5,opt,name=with_fields,json=withFields,proto3" json:"with_fields,omitempty"`
 	// Ends the listing before this place. To read several shards at once, begin one listing for each, with the shard's
-	// start as `page` and its end as `until`. Nodes of 0.6.0 and earlier ignore it.
+	// start as `page` and its end as `until`.
 	Until []byte `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
-	// If true, the response has `exported` in place of `documents`, which is several times as fast. Nodes of 0.6.0 and
-	// earlier ignore it.
+	// If true, the response has `exported` in place of `documents`, which is several times as fast.
 	AsExport      bool `protobuf:"varint,7,opt,name=as_export,json=asExport,proto3" json:"as_export,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2779,7 +2773,7 @@ type DevicesCountRequest struct {
 	Paged bool `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"`
 	// With `paged`, the `next` of the previous response.
 	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
-	// As in DevicesFindRequest. Use it only from feature level 8: an earlier node would count beyond it.
+	// As in DevicesFindRequest.
 	Until         []byte `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3572,9 +3566,9 @@ type DevicesDeleteRequest struct {
 	IfVersion *uint32 `protobuf:"varint,5,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
 	// If true, the response includes a session token for read-your-writes.
 	WithToken bool `protobuf:"varint,6,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
-	// Set this if you have found no document, and set `created_ms` to 1, so that earlier releases delete nothing. From
-	// feature level 7, the device then drops its settings, and write-behind deletes its row. The call is safe to retry,
-	// because it spares a document that was created after a delete, or whose settings were written as a whole.
+	// Set this if you have found no document. The device then drops its settings, and write-behind deletes its row. The
+	// call is safe to retry, because it spares a document that was created after a delete, or whose settings were written
+	// as a whole. Set `created_ms` to 1 as well, so that a gRPC retry policy can retry it.
 	Uncached      bool `protobuf:"varint,7,opt,name=uncached,proto3" json:"uncached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3816,8 +3810,8 @@ type DevicesSetSchemaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. When the call has succeeded, the
-	// schema binds all later writes. From feature level 8, it needs the placement group and all shards of the namespace.
+	// The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. When the call has succeeded, the schema
+	// binds all later writes. It needs the placement group and all shards of the namespace.
 	Schema        string `protobuf:"bytes,2,opt,name=schema,proto3" json:"schema,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

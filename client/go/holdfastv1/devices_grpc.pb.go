@@ -49,10 +49,10 @@ const (
 // value replaces it.
 //
 // You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
-// must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
+// must be one that does not evict. Times are in ms since 1970 by the cluster's clock.
 //
-// A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
-// feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
+// A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. The metadata
+// `idempotency-key` serves too. See service_config.json.
 //
 // In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
 // age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -85,7 +85,7 @@ type DevicesClient interface {
 	WatchFleet(ctx context.Context, in *DevicesWatchFleetRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DevicesWatchFleetResponse], error)
 	// Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
 	// It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-	// settings: the response changes nothing, and is not `full`. That needs feature level 7.
+	// settings: the response changes nothing, and is not `full`.
 	Sync(ctx context.Context, in *DevicesSyncRequest, opts ...grpc.CallOption) (*DevicesSyncResponse, error)
 	// Watches one section of a device's document. The first response comes immediately and contains what you have missed,
 	// even if that is nothing. After that, the node sends a response for each change, and nothing while the section is
@@ -93,8 +93,7 @@ type DevicesClient interface {
 	Watch(ctx context.Context, in *DevicesWatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DevicesWatchResponse], error)
 	// Deletes a device's document. The device drops all its settings when it next syncs.
 	Delete(ctx context.Context, in *DevicesDeleteRequest, opts ...grpc.CallOption) (*DevicesDeleteResponse, error)
-	// Stores a whole document that comes from another system. This does not count as contact from the device. Needs
-	// feature level 4.
+	// Stores a whole document that comes from another system. This does not count as contact from the device.
 	Import(ctx context.Context, in *DevicesImportRequest, opts ...grpc.CallOption) (*DevicesImportResponse, error)
 	// Returns the JSON Schema that `desired` must satisfy after each update.
 	GetSchema(ctx context.Context, in *DevicesGetSchemaRequest, opts ...grpc.CallOption) (*DevicesGetSchemaResponse, error)
@@ -271,10 +270,10 @@ func (c *devicesClient) SetSchema(ctx context.Context, in *DevicesSetSchemaReque
 // value replaces it.
 //
 // You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
-// must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
+// must be one that does not evict. Times are in ms since 1970 by the cluster's clock.
 //
-// A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
-// feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
+// A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. The metadata
+// `idempotency-key` serves too. See service_config.json.
 //
 // In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
 // age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -307,7 +306,7 @@ type DevicesServer interface {
 	WatchFleet(*DevicesWatchFleetRequest, grpc.ServerStreamingServer[DevicesWatchFleetResponse]) error
 	// Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
 	// It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-	// settings: the response changes nothing, and is not `full`. That needs feature level 7.
+	// settings: the response changes nothing, and is not `full`.
 	Sync(context.Context, *DevicesSyncRequest) (*DevicesSyncResponse, error)
 	// Watches one section of a device's document. The first response comes immediately and contains what you have missed,
 	// even if that is nothing. After that, the node sends a response for each change, and nothing while the section is
@@ -315,8 +314,7 @@ type DevicesServer interface {
 	Watch(*DevicesWatchRequest, grpc.ServerStreamingServer[DevicesWatchResponse]) error
 	// Deletes a device's document. The device drops all its settings when it next syncs.
 	Delete(context.Context, *DevicesDeleteRequest) (*DevicesDeleteResponse, error)
-	// Stores a whole document that comes from another system. This does not count as contact from the device. Needs
-	// feature level 4.
+	// Stores a whole document that comes from another system. This does not count as contact from the device.
 	Import(context.Context, *DevicesImportRequest) (*DevicesImportResponse, error)
 	// Returns the JSON Schema that `desired` must satisfy after each update.
 	GetSchema(context.Context, *DevicesGetSchemaRequest) (*DevicesGetSchemaResponse, error)

@@ -36,7 +36,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-// and feature level 4, and are safe to retry.
+// and are safe to retry.
 //
 //  1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
 //     `copies`. Then call Follow.
@@ -158,7 +158,7 @@ func (c *mirrorsClient) Renew(ctx context.Context, in *MirrorsRenewRequest, opts
 // for forward compatibility.
 //
 // Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-// and feature level 4, and are safe to retry.
+// and are safe to retry.
 //
 //  1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
 //     `copies`. Then call Follow.

@@ -76,8 +76,7 @@ func (Node_State) EnumDescriptor() ([]byte, []int) {
 type ListReplicasRequest_Digests int32
 
 const (
-	// Does not wait for digests. A client that sends the request again within a second receives those that are ready by
-	// then.
+	// The same as DIGESTS_OMITTED.
 	ListReplicasRequest_DIGESTS_UNSPECIFIED ListReplicasRequest_Digests = 0
 	// Omits the digests, so the call takes a few milliseconds however much is stored.
 	ListReplicasRequest_DIGESTS_OMITTED ListReplicasRequest_Digests = 1
@@ -3408,7 +3407,7 @@ type JoinClusterRequest struct {
 	Version     string `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	// The highest feature level that the node's version supports. It must not be below the cluster's.
 	ProgramLevel uint32 `protobuf:"varint,8,opt,name=program_level,json=programLevel,proto3" json:"program_level,omitempty"`
-	// As in Node. Any value other than 0 needs feature level 1.
+	// As in Node.
 	PeerPort uint32 `protobuf:"varint,9,opt,name=peer_port,json=peerPort,proto3" json:"peer_port,omitempty"`
 	// If not empty, the join is refused unless the node gets one of these ids. A node that sees the caller's certificate
 	// replaces this list with the ids in the certificate.
@@ -3550,7 +3549,7 @@ type JoinClusterResponse struct {
 	Placement []*Replica `protobuf:"bytes,5,rep,name=placement,proto3" json:"placement,omitempty"`
 	// The id of the placement group.
 	PlacementGroup uint64 `protobuf:"varint,6,opt,name=placement_group,json=placementGroup,proto3" json:"placement_group,omitempty"`
-	// The active feature level, and the incarnation of the cluster (0 at level 0).
+	// The active feature level, and the incarnation of the cluster.
 	FeatureLevel  uint32 `protobuf:"varint,7,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	Incarnation   uint64 `protobuf:"varint,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4198,9 +4197,9 @@ type Namespace struct {
 	UncountedShards uint32 `protobuf:"varint,12,opt,name=uncounted_shards,json=uncountedShards,proto3" json:"uncounted_shards,omitempty"`
 	// The namespace's quotas and rate limits. Absent if it has none.
 	Limits *NamespaceLimits `protobuf:"bytes,13,opt,name=limits,proto3" json:"limits,omitempty"`
-	// Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo or random, all of which need feature level 4.
-	// If empty, CLOCK is used. A request can also pass "clock", or "default" for the best policy that the cluster
-	// supports. While `eviction` is NOEVICT, the setting is kept but has no effect.
+	// Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo or random. If empty, CLOCK is used. A request
+	// can also pass "clock", or "default" for adaptive. While `eviction` is NOEVICT, the setting is kept but has no
+	// effect.
 	EvictionPolicy string `protobuf:"bytes,20,opt,name=eviction_policy,json=evictionPolicy,proto3" json:"eviction_policy,omitempty"`
 	// Output only: the consumers of the namespace's changes, at most 16.
 	Consumers []*Consumer `protobuf:"bytes,21,rep,name=consumers,proto3" json:"consumers,omitempty"`
@@ -4208,23 +4207,22 @@ type Namespace struct {
 	Mirror *Mirror `protobuf:"bytes,25,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	// Only in responses and backups: an id that distinguishes this namespace from others with the same name. It is used
 	// to detect device documents that were copied from elsewhere, and jobs left by an earlier namespace. It changes when
-	// the namespace becomes a mirror, and is 0 if the namespace was created together with its cluster or before feature
-	// level 4.
+	// the namespace becomes a mirror, and is 0 if the namespace was created together with its cluster, or was stored
+	// without an id.
 	Home uint32 `protobuf:"fixed32,26,opt,name=home,proto3" json:"home,omitempty"`
 	// If true, a shard's leader serves linearizable reads under a read lease, without asking a quorum each time. Reads
-	// are faster, but they depend on the nodes' clocks, and failover takes about 0.3 s after a leader is killed. Needs
-	// feature level 5.
+	// are faster, but they depend on the nodes' clocks, and failover takes about 0.3 s after a leader is killed.
 	Leases bool `protobuf:"varint,27,opt,name=leases,proto3" json:"leases,omitempty"`
 	// If true, nodes do not compress its values. Otherwise they may train a dictionary, which can keep pieces of values
-	// that were deleted since. Needs feature level 7, below which no values are compressed.
+	// that were deleted since.
 	Uncompressed bool `protobuf:"varint,28,opt,name=uncompressed,proto3" json:"uncompressed,omitempty"`
-	// Output only: the estimated memory of one replica of each shard, for keys and queues after compression. `bytes`
-	// is the logical size. 0 if a node of an earlier release leads a shard.
+	// Output only: the estimated memory of one replica of each shard, for keys and queues after compression. `bytes` is
+	// the logical size.
 	MemoryBytes uint64 `protobuf:"varint,29,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// Only in backups.
 	DeviceRules *DeviceRules `protobuf:"bytes,30,opt,name=device_rules,json=deviceRules,proto3" json:"device_rules,omitempty"`
 	// Up to 8 paths of device documents, such as "reported/firmware", by which devices are found and counted without a
-	// scan. Labels need no entry. Needs feature level 8.
+	// scan. Labels need no entry.
 	IndexedPaths  []string `protobuf:"bytes,31,rep,name=indexed_paths,json=indexedPaths,proto3" json:"indexed_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4960,7 +4958,7 @@ type DeleteNamespaceResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Namespace   *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Explanation string                 `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
-	// True if the node checked for jobs. If a `dry_run` returns false, check for jobs yourself.
+	// Always true, for clients of 0.7.0. New code need not read it.
 	KnowsJobs     bool `protobuf:"varint,3,opt,name=knows_jobs,json=knowsJobs,proto3" json:"knows_jobs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -38,7 +38,8 @@ type RecoveryPlan struct {
 	PlacementLost bool   `protobuf:"varint,6,opt,name=placement_lost,json=placementLost,proto3" json:"placement_lost,omitempty"`
 	// The newest version of the access table (users, roles and API tokens) that a surviving node has.
 	AccessVersion uint64 `protobuf:"varint,7,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
-	// True if the recovery also raises the feature level, as FinalizeUpgrade does.
+	// True if the recovery also raises the feature level, as FinalizeUpgrade does. It is still sent for clients of 0.7.0.
+	// New code need not read it.
 	FinalizesUpgrade bool `protobuf:"varint,8,opt,name=finalizes_upgrade,json=finalizesUpgrade,proto3" json:"finalizes_upgrade,omitempty"`
 	// True if an earlier ApplyRecovery has started but not finished.
 	Unfinished bool `protobuf:"varint,9,opt,name=unfinished,proto3" json:"unfinished,omitempty"`

@@ -956,9 +956,9 @@ type RolloutsSurveyRequest struct {
 	RankMax *uint32 `protobuf:"varint,6,opt,name=rank_max,json=rankMax,proto3,oneof" json:"rank_max,omitempty"`
 	// For workers: as in DevicesFindRequest. It is ignored if the plan lists its devices.
 	Until []byte `protobuf:"bytes,7,opt,name=until,proto3" json:"until,omitempty"`
-	// From feature level 8: only the devices that the rollout has written, which is much quicker in a large selection.
+	// Only the devices that the rollout has written, which is much quicker in a large selection.
 	OnlyMarked bool `protobuf:"varint,8,opt,name=only_marked,json=onlyMarked,proto3" json:"only_marked,omitempty"`
-	// For workers, from feature level 8: only these devices, at most 1000.
+	// For workers: only these devices, at most 1000.
 	Devices       []string `protobuf:"bytes,9,rep,name=devices,proto3" json:"devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1075,7 +1075,7 @@ type RolloutsSurveyResponse struct {
 	Unmarked map[string]uint64 `protobuf:"bytes,7,rep,name=unmarked,proto3" json:"unmarked,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can.
 	DueMs uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
-	// For workers, from feature level 8: how many of the examined devices hold a place in a stage.
+	// For workers: how many of the examined devices hold a place in a stage.
 	Places        uint64 `protobuf:"varint,9,opt,name=places,proto3" json:"places,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -34,8 +34,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
-// permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
-// INVALID.
+// permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 //
 // A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
 // the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
@@ -135,8 +134,7 @@ func (c *rolloutsClient) Step(ctx context.Context, in *RolloutsStepRequest, opts
 // for forward compatibility.
 //
 // A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
-// permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
-// INVALID.
+// permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 //
 // A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
 // the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".

@@ -30,8 +30,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method needs
-// feature level 8, and is safe to retry.
+// A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
+// retry.
 type TablesClient interface {
 	// Returns once linearizable reads show everything that the database had committed before the call: the devices have
 	// their rows, or the cached keys are invalidated. It needs READ or WRITE on any key of the namespace.
@@ -88,8 +88,8 @@ func (c *tablesClient) Release(ctx context.Context, in *TablesReleaseRequest, op
 // All implementations must embed UnimplementedTablesServer
 // for forward compatibility.
 //
-// A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method needs
-// feature level 8, and is safe to retry.
+// A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
+// retry.
 type TablesServer interface {
 	// Returns once linearizable reads show everything that the database had committed before the call: the devices have
 	// their rows, or the cached keys are invalidated. It needs READ or WRITE on any key of the namespace.

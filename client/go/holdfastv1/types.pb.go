@@ -874,7 +874,7 @@ func (x *Shard) GetUnits() *Units {
 }
 
 // The quotas and rate limits of a namespace, which apply to the cluster as a whole. An absent field means no limit.
-// Each limit must be in 1..2^60, so 0 is refused. Needs feature level 4.
+// Each limit must be in 1..2^60, so 0 is refused.
 type NamespaceLimits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The total size of all keys in bytes, at least 1024. Each key counts as len(key) + len(value) + 64, and counts once
@@ -957,8 +957,7 @@ func (x *NamespaceLimits) GetWatches() uint64 {
 	return 0
 }
 
-// A reader for which a namespace queues its changes until they are confirmed: see the service Changes. Needs feature
-// level 4.
+// A reader for which a namespace queues its changes until they are confirmed: see the service Changes.
 type Consumer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1..64 characters of [a-z0-9._-].
@@ -1202,14 +1201,15 @@ func (x *QueueFigures) GetConsumer() uint64 {
 	return 0
 }
 
-// The rules that a namespace sets for its devices. Needs feature level 8.
+// The rules that a namespace sets for its devices.
 type DeviceRules struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The JSON Schema of `desired`, or empty if there is none. Devices.SetSchema changes it.
 	Schema string `protobuf:"bytes,1,opt,name=schema,proto3" json:"schema,omitempty"`
 	// Whether a document that is deleted and created again continues from its version. An MQTT bridge turns this on.
 	KeepsVersions bool `protobuf:"varint,2,opt,name=keeps_versions,json=keepsVersions,proto3" json:"keeps_versions,omitempty"`
-	// Whether the cluster has taken over the keys that hold these rules below level 8, in backups and in mirrors.
+	// Whether the cluster has taken over the keys that hold these rules in backups, in mirrors and in data that was
+	// stored without this message.
 	IsAdopted bool `protobuf:"varint,3,opt,name=is_adopted,json=isAdopted,proto3" json:"is_adopted,omitempty"`
 	// The table that owns the devices' own values, if there is one. Tables.Claim sets it.
 	Table         *OwningTable `protobuf:"bytes,4,opt,name=table,proto3" json:"table,omitempty"`
@@ -1401,7 +1401,7 @@ func (x *IndexedPaths) GetPaths() []string {
 	return nil
 }
 
-// A namespace's role in replication between clusters: see the service Mirrors. Needs feature level 4.
+// A namespace's role in replication between clusters: see the service Mirrors.
 type Mirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Role  Mirror_Role            `protobuf:"varint,1,opt,name=role,proto3,enum=holdfast.v1.Mirror_Role" json:"role,omitempty"`

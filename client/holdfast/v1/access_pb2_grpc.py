@@ -234,7 +234,7 @@ class AccessServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateDeviceToken(self, request, context):
-        """Creates device credentials. Needs feature level 4.
+        """Creates device credentials.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -256,7 +256,7 @@ class AccessServicer(object):
 
     def RevokeCertificate(self, request, context):
         """Revokes every certificate that has a given public key. This works even while access control is disabled. It is
-        refused while a node of the cluster or the caller uses that key. Needs feature level 4.
+        refused while a node of the cluster or the caller uses that key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -278,7 +278,7 @@ class ReadShardResponse(_message.Message):
     stale: _builtins.bool
     """In the first response: true if no quorum has confirmed this state, so acknowledged writes may be missing."""
     memory_bytes: _builtins.int
-    """In the first response: the memory that the keys take on this node. Absent if the node is too old to say."""
+    """In the first response: the memory that the keys take on this node."""
     @_builtins.property
     def shard(self) -> _types_pb2.Shard:
         """The first response has no `records`. It gives the shard, the log index, the shard's revision and time at that index,
@@ -524,7 +524,7 @@ class EndRestoreRequest(_message.Message):
     """If true, abandons the restore. A cluster that was started with --restore keeps waiting for another one."""
     replace_users: _builtins.bool
     """If true, the catalog's users, roles and API tokens replace the existing ones, even in a cluster that has already
-    served clients. Needs feature level 4.
+    served clients.
     """
     @_builtins.property
     def catalog(self) -> Global___Catalog:

@@ -31,8 +31,7 @@ if _version_not_supported:
 
 
 class BackupStub(object):
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN, and feature
-    level 2.
+    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
     """
 
     def __init__(self, channel):
@@ -79,8 +78,7 @@ class BackupStub(object):
 
 
 class BackupServicer(object):
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN, and feature
-    level 2.
+    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
     """
 
     def GetCatalog(self, request, context):
@@ -196,8 +194,7 @@ def add_BackupServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Backup(object):
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN, and feature
-    level 2.
+    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
     """
 
     @staticmethod

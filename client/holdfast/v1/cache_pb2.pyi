@@ -243,7 +243,7 @@ class Put(_message.Message):
     cached: _builtins.bool
     """Marks the value as a cached copy of a database row, so that a consumer that stores changes in that database (such
     as write-behind) does not write it back. While the key has a change that is not stored yet, the put is refused with
-    BUSY and the field "cached". Needs feature level 4.
+    BUSY and the field "cached".
     """
     def __init__(
         self,
@@ -399,15 +399,15 @@ class Delete(_message.Message):
     """
     removes: _builtins.bool
     """Also deletes the key's database row: a consumer that stores changes (such as write-behind) receives this delete,
-    even if the key is not in the cache. Not allowed with a range. Needs feature level 4.
+    even if the key is not in the cache. Not allowed with a range.
     """
     leaves_tombstone: _builtins.bool
     """Internal: the shard remembers that the key was deleted, so that Devices can tell it from a key that was never
-    cached. Only for a single key, outside a transaction. Needs feature level 7.
+    cached. Only for a single key, outside a transaction.
     """
     kept_version: _builtins.int
     """Internal: the shard remembers this as the last version of the key's device. Only for a single key, outside a
-    transaction. Needs feature level 8.
+    transaction.
     """
     @_builtins.property
     def range(self) -> Global___KeyRange:
@@ -558,7 +558,7 @@ class CompareAndSet(_message.Message):
     ends_with_revision: _builtins.bool
     """If true, the shard overwrites the last 4 bytes of the value with the low 32 bits of the new revision,
     little-endian. This lets a reader tell the original value from a copy that was written later. The value must have
-    at least 4 bytes. Needs feature level 4.
+    at least 4 bytes.
     """
     def __init__(
         self,
@@ -667,7 +667,7 @@ class Increment(_message.Message):
     """See Put.cached."""
     settles: _builtins.int
     """Internal: `by` is the number in the key's database row. Fails with CONDITION_FAILED unless the key's queued change
-    has this Change.counted_at, and ends that mark. Not allowed in a transaction. Needs feature level 7.
+    has this Change.counted_at, and ends that mark. Not allowed in a transaction.
     """
     def __init__(
         self,
@@ -943,7 +943,7 @@ class LoadRequest(_message.Message):
     """
     ticket_ms: _builtins.int
     """With `without_claim`, the longest time in ms for which the ticket is valid, and for which its marker stays in the
-    key. The default and the maximum is an hour. Ignored below feature level 8.
+    key. The default and the maximum is an hour.
     """
     @_builtins.property
     def key(self) -> Global___Key:
@@ -991,8 +991,8 @@ class LoadResponse(_message.Message):
         within 3 s. Otherwise the value cannot be cached.
         """
         STATE_WAIT: LoadResponse._State.ValueType  # 4
-        """Another caller is still loading: call Load again. From feature level 8, one load holds you up for at most 30 s.
-        If you have waited long enough, or `revision` has changed twice because loads fail, treat this as LOAD.
+        """Another caller is still loading: call Load again. One load holds you up for at most 30 s. If you have waited long
+        enough, or `revision` has changed twice because loads fail, treat this as LOAD.
         """
         STATE_ROW_IS_BEHIND: LoadResponse._State.ValueType  # 5
         """Write-behind has not stored the key's latest change yet. Do not read the database: call Load again, or fail."""
@@ -1008,8 +1008,8 @@ class LoadResponse(_message.Message):
     within 3 s. Otherwise the value cannot be cached.
     """
     STATE_WAIT: LoadResponse.State.ValueType  # 4
-    """Another caller is still loading: call Load again. From feature level 8, one load holds you up for at most 30 s.
-    If you have waited long enough, or `revision` has changed twice because loads fail, treat this as LOAD.
+    """Another caller is still loading: call Load again. One load holds you up for at most 30 s. If you have waited long
+    enough, or `revision` has changed twice because loads fail, treat this as LOAD.
     """
     STATE_ROW_IS_BEHIND: LoadResponse.State.ValueType  # 5
     """Write-behind has not stored the key's latest change yet. Do not read the database: call Load again, or fail."""
@@ -2134,7 +2134,7 @@ class WatchPrefixRequest(_message.Message):
     """If true, responses include a session token in `token`."""
     with_proofs: _builtins.bool
     """If true, responses prove how current you are, in `proven_ms`. They come about ten times a second, or less often if
-    the prefix spans more than 50 shards. Changes are collected for up to 20 ms. Nodes of 0.5.0 and earlier ignore this.
+    the prefix spans more than 50 shards. Changes are collected for up to 20 ms.
     """
     def __init__(
         self,
@@ -2317,7 +2317,7 @@ class Event(_message.Message):
     @_builtins.property
     def same_settings(self) -> Global___SameSettings:
         """Set if the key is a device, and this PUT has left its `desired` section as it was, as a report does. Its absence
-        proves nothing: nodes of 0.6.0 and earlier never set it.
+        proves nothing.
         """
 
     def __init__(
@@ -2398,8 +2398,8 @@ class HistoryRequest(_message.Message):
     limit: _builtins.int
     """The maximum number of changes, at most 1000. Default: 20."""
     device_section: _builtins.str
-    """For a device's document: leaves out the writes that have not changed this section, which is "desired", "reported" or
-    "labels". Nodes of 0.6.0 and earlier ignore it.
+    """For a device's document: leaves out the writes that have not changed this section, which is "desired", "reported"
+    or "labels".
     """
     @_builtins.property
     def key(self) -> Global___Key:
@@ -2619,13 +2619,11 @@ class StreamRequest(_message.Message):
     whenever one that it waits for succeeds.
     """
     ping: _builtins.bool
-    """A liveness check. The node replies with `pong` immediately, ahead of any pending results. See
-    Welcome.answers_pings.
-    """
+    """A liveness check. The node replies with `pong` immediately, ahead of any pending results."""
     forwarded_for: _builtins.str
     """Internal: the caller on whose behalf a node forwards this frame. Ignored unless a node sends it."""
     tag: _builtins.int
-    """A number of your choice, which the node echoes in Answers.tag for this frame. See Welcome.takes_tags."""
+    """A number of your choice, which the node echoes in Answers.tag for this frame."""
     session: _builtins.bytes
     """The session of this frame's writes, 16 bytes. Default: the session from `hello`. A node sets it when it forwards
     the writes of many callers, and uses `tag` to tell their results apart.
@@ -2640,7 +2638,7 @@ class StreamRequest(_message.Message):
     """
     forward: _builtins.bool
     """In a session, asks the node to forward the operations to their shards instead of answering NOT_LEADER or
-    WRONG_SHARD. Without a session, the node always forwards. See Welcome.forwards.
+    WRONG_SHARD. Without a session, the node always forwards.
     """
     text: _builtins.bool
     """If true, keys and values are also returned as text. In a session, this requires `forward`."""
@@ -2805,9 +2803,8 @@ class Operation(_message.Message):
     @_builtins.property
     def get_device(self) -> _devices_pb2.DevicesGetRequest:
         """The calls of Devices with these names, with the same permissions. Leave out `key`. The namespace and the session
-        token are those of the frame. In a session, a write with `not_after_ms` counts once, like a put. A retry keeps its
-        sequence, and sets `waited_ms`. Without `not_after_ms`, or below feature level 8, a write needs `request_id` and
-        a delete `created_ms`. See Welcome.takes_devices and writes_devices.
+        token are those of the frame. In a session, a write with `not_after_ms` counts once, like a put. A retry keeps
+        its sequence, and sets `waited_ms`. Without `not_after_ms`, a write needs `request_id` and a delete `created_ms`.
         """
 
     @_builtins.property
@@ -2830,7 +2827,7 @@ class Operation(_message.Message):
     def step_device(self) -> Global___DeviceStep: ...
     @_builtins.property
     def answer(self) -> Global___DeviceAnswer:
-        """Internal, with the compare_and_set or delete that a leader has computed from a device's call. Needs feature level 8."""
+        """Internal, with the compare_and_set or delete that a leader has computed from a device's call."""
 
     def __init__(
         self,
@@ -2982,7 +2979,7 @@ Global___DeviceStepResult: _TypeAlias = DeviceStepResult  # noqa: Y015
 
 @_typing.final
 class GetMany(_message.Message):
-    """Reads many keys of one shard, at a fraction of the cost of one Get per key. Needs feature level 3."""
+    """Reads many keys of one shard, at a fraction of the cost of one Get per key."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3014,7 +3011,7 @@ Global___GetMany: _TypeAlias = GetMany  # noqa: Y015
 class PutMany(_message.Message):
     """Writes 1..1000 keys of one shard as independent, unconditional puts. The fields are parallel lists with one element
     per put, or row. Each row counts towards the frame's limit on operations. Operation.sequence serves only to identify
-    the result, and Operation.not_after_ms must be absent. Needs feature level 3.
+    the result, and Operation.not_after_ms must be absent.
 
     If the rows span several shards, or you lack permission to write some of them, the node answers each row as a
     separate PutMany under the row's own sequence number, and sends no result for Operation.sequence. This keeps the rows
@@ -3123,9 +3120,7 @@ class StreamResponse(_message.Message):
     another 0.75 s, which a cache must not mistake for an outage.
     """
     feature_level: _builtins.int
-    """Sent in a session with an unprompted `pong` when Welcome.feature_level has risen, and otherwise 0. Nodes of 0.6.0 and
-    earlier do not send it.
-    """
+    """Sent in a session with an unprompted `pong` when Welcome.feature_level has risen, and otherwise 0."""
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """The answer to `hello`."""
@@ -3187,7 +3182,7 @@ class Welcome(_message.Message):
     frames_in_flight_max: _builtins.int
     """The maximum number of frames that may be unanswered on this stream at the same time."""
     answers_pings: _builtins.bool
-    """Whether the node answers pings."""
+    """Always true, for clients of 0.7.0. New code need not read it."""
     feature_level: _builtins.int
     """The cluster's active feature level. Do not use anything that needs a higher feature level, even if this node's
     version supports it.
@@ -3201,15 +3196,15 @@ class Welcome(_message.Message):
     direct_address: _builtins.str
     """The HOST:PORT at which the node serves this stream without gRPC (docs/internals/clients.md). Empty if it does not."""
     takes_tags: _builtins.bool
-    """Whether the node supports StreamRequest.tag and StreamRequest.session."""
+    """Always true, for clients of 0.7.0. New code need not read it."""
     takes_traces: _builtins.bool
     """Whether the node records spans, and so reads StreamRequest.traces."""
     forwards: _builtins.bool
-    """Whether the node supports StreamRequest.forward."""
+    """Always true, for clients of 0.7.0. New code need not read it."""
     takes_devices: _builtins.bool
-    """Whether the node supports Operation.get_device, update_device and delete_device. If not, call Devices."""
+    """Always true, for clients of 0.7.0. New code need not read it."""
     writes_devices: _builtins.bool
-    """Whether the node supports Operation.sync_device and import_device, and `not_after_ms` in the write of a device."""
+    """Always true, for clients of 0.7.0. New code need not read it."""
     @_builtins.property
     def map(self) -> Global___ShardMap:
         """The shard map as this node knows it."""
@@ -3220,7 +3215,7 @@ class Welcome(_message.Message):
 
     @_builtins.property
     def stored(self) -> Global___StoredPrefixes:
-        """The prefixes whose changes are stored in databases. Absent below feature level 4."""
+        """The prefixes whose changes are stored in databases."""
 
     def __init__(
         self,
@@ -3491,8 +3486,8 @@ class Change(_message.Message):
     """True if this is not a change but an existing key, delivered by a copy. It may have been written with `cached`."""
     removed_at: _builtins.int
     """`removed_at` and `counted_from` are the change marks of a PUT. They tell a consumer that stores what happened to
-    the key before this write, and need feature level 5. A change mark is delivered again until a page that contained
-    it is confirmed. The key and the mark's revision identify it, so that the consumer can apply it only once.
+    the key before this write. A change mark is delivered again until a page that contained it is confirmed. The key
+    and the mark's revision identify it, so that the consumer can apply it only once.
 
     If `removed_at` is not 0, the key was removed at this revision before it was written again, so delete the database
     row first.
@@ -3509,9 +3504,7 @@ class Change(_message.Message):
     Earlier changes of other keys may then refer to a database row that never existed.
     """
     inserted_at: _builtins.int
-    """The following change marks need feature level 7.
-
-    If not 0, the value rests on a write at this revision that required the key to be absent. The key was not cached,
+    """If not 0, the value rests on a write at this revision that required the key to be absent. The key was not cached,
     but may have a database row. Do not overwrite such a row.
     """
     bounded: _builtins.bool
@@ -3617,8 +3610,8 @@ class MirrorRange(_message.Message):
     keys: _builtins.int
     """The number of keys in this shard."""
     promoted_revision: _builtins.int
-    """The revision that the promotion assigned to all keys. 0 if the mirror was not promoted, was promoted below feature
-    level 5, or the cluster has been recovered since.
+    """The revision that the promotion assigned to all keys. 0 if the mirror was not promoted, if its promotion recorded
+    no revision, or if the cluster has been recovered since.
     """
     has_unstored_removals: _builtins.bool
     """With `promoted_revision`: true if, since the promotion, a key was removed and no consumer stored that removal."""
@@ -3787,7 +3780,7 @@ class WatchStart(_message.Message):
     needs_majority: _builtins.bool
     """With `or_snapshot`: a replica that cannot confirm with a majority that it is up to date ends the watch with
     NO_QUORUM, so that you can try another one. If false, it sends a snapshot that may lack acknowledged writes, which
-    then follow as changes. Nodes of 0.4.0 and earlier ignore this field.
+    then follow as changes.
     """
     @_builtins.property
     def range(self) -> Global___KeyRange:
@@ -3884,7 +3877,7 @@ Global___WatchCancel: _TypeAlias = WatchCancel  # noqa: Y015
 @_typing.final
 class WatchProbe(_message.Message):
     """Asks how fresh the watches on this stream are. Each watch whose freshness the node can prove gets a response with
-    `probe` and `age_ms`. Needs feature level 3.
+    `probe` and `age_ms`.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -3929,7 +3922,7 @@ class WatchResponse(_message.Message):
     caught_up: _builtins.bool
     """The snapshot is complete. Changes follow."""
     feature_level: _builtins.int
-    """With `started`: the active feature level of the cluster, see Welcome."""
+    """With `started`: the active feature level. Always set, for clients of 0.7.0. New code need not read it."""
     probe: _builtins.int
     """The id of the probe that this response answers, or 0. Earlier responses contain every change that was acknowledged
     more than `age_ms` before the client sent that probe.
@@ -4017,13 +4010,13 @@ class Take(_message.Message):
     page_bytes: _builtins.int
     """As in ChangesTakeRequest."""
     reader: _builtins.str
-    """Needs feature level 5. CONDITION_FAILED with the field "reader" means that another reader holds a reader lease
+    """As in ChangesTakeRequest. CONDITION_FAILED with the field "reader" means that another reader holds a reader lease
     here. With the field "lease_ms", it means that you must first send a Confirm with `reader` and `lease_ms`.
     """
     lease_ms: _builtins.int
     """With `reader`, the length of its reader lease. If 0, the reader takes no lease here and gets an empty page."""
     peek: _builtins.bool
-    """As in ChangesTakeRequest. Needs feature level 5."""
+    """As in ChangesTakeRequest."""
     @_builtins.property
     def places(self) -> Global___Places: ...
     def __init__(
@@ -4105,7 +4098,7 @@ class Confirm(_message.Message):
     refused: _builtins.bool
     """As in its Take."""
     discard: _builtins.bool
-    """As in ChangesConfirmRequest. This and the following fields need feature level 5."""
+    """As in ChangesConfirmRequest."""
     reader: _builtins.str
     """As in its Take."""
     lease_ms: _builtins.int

@@ -811,8 +811,6 @@ class WatchServicer(object):
         - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
         - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
         your permission is revoked.
-
-        Needs feature level 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -383,8 +383,6 @@ class WatchStub:
     - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
     - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
       your permission is revoked.
-
-    Needs feature level 3.
     """
     Watch: _grpc.StreamStreamMultiCallable[_cache_pb2.WatchRequest, _cache_pb2.WatchResponse]
     """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
@@ -409,8 +407,6 @@ class WatchAsyncStub(WatchStub):
     - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
     - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
       your permission is revoked.
-
-    Needs feature level 3.
     """
     Watch: _aio.StreamStreamMultiCallable[_cache_pb2.WatchRequest, _cache_pb2.WatchResponse]  # type: ignore[assignment]
     """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
@@ -438,8 +434,6 @@ class WatchServicer(metaclass=_abc_1.ABCMeta):
         - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
         - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
           your permission is revoked.
-
-        Needs feature level 3.
         """
 
     @_abc_1.abstractmethod

@@ -77,7 +77,7 @@ class ChangesTakeRequest(_message.Message):
     reader: _builtins.str
     """A random id for this run of your process, at most 128 bytes. The reader gets a reader lease on the range in each
     shard that has a page for it, and always in the namespace's first shard. Without `reader`, the call takes no lease,
-    and fails wherever another reader holds one, unless you set `refused` or `peek`. Ignored below feature level 5.
+    and fails wherever another reader holds one, unless you set `refused` or `peek`.
     """
     lease_ms: _builtins.int
     """With `reader`, the length of the reader lease in ms, 1000..600000. Default: 10000. At least three quarters of it
@@ -172,7 +172,7 @@ class ChangesTakeResponse(_message.Message):
     been made in that mirror, and the page does not include them.
     """
     lease_ms: _builtins.int
-    """The length of your reader leases in ms. 0 if you have none, which is always so below feature level 5."""
+    """The length of your reader leases in ms. 0 if you have none."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.Change]:
         """The changes, all from one shard, ordered by the places of their keys."""
@@ -226,7 +226,7 @@ class ChangesConfirmRequest(_message.Message):
     """The receipt of the page that you have applied."""
     discard: _builtins.bool
     """For a page of refused changes: if true, you have given up on the changes that are not in `refusals`, so Wait does
-    not report them as stored. By default they count as applied. Ignored below feature level 5.
+    not report them as stored. By default they count as applied.
     """
     renew: _builtins.bytes
     """To renew your reader lease while you are still applying a page, send its receipt here instead of in `receipt`.

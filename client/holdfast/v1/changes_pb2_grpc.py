@@ -31,9 +31,9 @@ if _version_not_supported:
 
 
 class ChangesStub(object):
-    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
-    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
-    for the consumer of a job or mirror.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods are safe
+    to retry. Take and Confirm need the `consume` permission on the namespace, or `admin` for the consumer of a job or
+    mirror.
 
     A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
     Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a
@@ -72,9 +72,9 @@ class ChangesStub(object):
 
 
 class ChangesServicer(object):
-    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
-    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
-    for the consumer of a job or mirror.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods are safe
+    to retry. Take and Confirm need the `consume` permission on the namespace, or `admin` for the consumer of a job or
+    mirror.
 
     A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
     Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a
@@ -144,9 +144,9 @@ def add_ChangesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Changes(object):
-    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
-    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
-    for the consumer of a job or mirror.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods are safe
+    to retry. Take and Confirm need the `consume` permission on the namespace, or `admin` for the consumer of a job or
+    mirror.
 
     A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
     Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a

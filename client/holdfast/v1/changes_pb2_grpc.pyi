@@ -29,9 +29,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ChangesStub:
-    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
-    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
-    for the consumer of a job or mirror.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods are safe
+    to retry. Take and Confirm need the `consume` permission on the namespace, or `admin` for the consumer of a job or
+    mirror.
 
     A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
     Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a
@@ -68,9 +68,9 @@ class ChangesStub:
 
 @_typing.type_check_only
 class ChangesAsyncStub(ChangesStub):
-    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
-    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
-    for the consumer of a job or mirror.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods are safe
+    to retry. Take and Confirm need the `consume` permission on the namespace, or `admin` for the consumer of a job or
+    mirror.
 
     A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
     Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a
@@ -103,9 +103,9 @@ class ChangesAsyncStub(ChangesStub):
     """
 
 class ChangesServicer(metaclass=_abc_1.ABCMeta):
-    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods need
-    feature level 4, and are safe to retry. Take and Confirm need the `consume` permission on the namespace, or `admin`
-    for the consumer of a job or mirror.
+    """Reads change queues. First create a consumer with Placement.SetNamespace. You can call any node. All methods are safe
+    to retry. Take and Confirm need the `consume` permission on the namespace, or `admin` for the consumer of a job or
+    mirror.
 
     A consumer runs this loop: call Take with the last `next`, apply the changes, and confirm the receipt, either with
     Confirm or in the next Take. Delivery is at least once: a change is delivered again until you confirm it, unless a

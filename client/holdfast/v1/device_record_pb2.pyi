@@ -95,9 +95,9 @@ class DeviceRecord(_message.Message):
         created: _builtins.bool
         """It created the document."""
         version: _builtins.int
-        """Level 8. The version in its answer. 0: it is not known, or the answer has none."""
+        """The version in its answer. 0: it is not known, or the answer has none."""
         outcome: _builtins.int
-        """Level 8. DevicesImportResponse.result, or 1 for an update whose row was superseded."""
+        """DevicesImportResponse.result, or 1 for an update whose row was superseded."""
         def __init__(
             self,
             *,
@@ -168,30 +168,30 @@ class DeviceRecord(_message.Message):
         """A JSON array with [path, value, is_fallback] for each field that was taken back after the device had fetched it."""
         restored_ms: _builtins.int
         covered: _builtins.str
-        """Level 8. A JSON array with [path, value] for each default that does not apply, because the device has its own."""
+        """A JSON array with [path, value] for each default that does not apply, because the device has its own."""
         knows_unsets: _builtins.bool
-        """Level 8. If false, a default that `fields` and `desired` both lack may have been unset for this device."""
+        """If false, a default that `fields` and `desired` both lack may have been unset for this device."""
         owed_ms: _builtins.int
-        """Level 8. The device left the group while silence would have made it bad, and has not answered since. Its
-        deadline is measured from this time.
+        """The device left the group while silence would have made it bad, and has not answered since. Its deadline is
+        measured from this time.
         """
         unproven: _builtins.str
-        """Level 8. Present once the device has lost a default, to an own value or by leaving the group. A JSON array with
-        [path, value] for each that it had fetched, and has not reported. Empty: none.
+        """Present once the device has lost a default, to an own value or by leaving the group. A JSON array with [path,
+        value] for each that it had fetched, and has not reported. Empty: none.
         """
         has_refused: _builtins.bool
-        """Level 8. The device has answered a value with one of its own, whoever has decided the field since."""
+        """The device has answered a value with one of its own, whoever has decided the field since."""
         is_suspect: _builtins.bool
-        """Level 8. The rollout was aborted while the device was not good, so a default that it loses must not return."""
+        """The rollout was aborted while the device was not good, so a default that it loses must not return."""
         @_builtins.property
         def trial(self) -> Global___DeviceRecord.Trial:
-            """The trial of the rollout's values or, after an undo, of the restored values. Absent if they were written below
-            feature level 6.
+            """The trial of the rollout's values or, after an undo, of the restored values. Absent in a mark that was stored
+            without trials.
             """
 
         @_builtins.property
         def labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-            """Level 8. A checksum of each label that its group selects by. A device that lacks one gets no covered default."""
+            """A checksum of each label that its group selects by. A device that lacks one gets no covered default."""
 
         def __init__(
             self,
@@ -316,7 +316,7 @@ class DeviceRecord(_message.Message):
         rejection_ms: _builtins.int
         accepted_since: _builtins.bool
         was_brief: _builtins.bool
-        """DeviceConnectionEvent.brief of the last connection that has ended. Absent: none was seen to. Needs feature level 6."""
+        """DeviceConnectionEvent.brief of the last connection that has ended. Absent: none was seen to."""
         def __init__(
             self,
             *,
@@ -417,7 +417,7 @@ class DeviceRecord(_message.Message):
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
-    """See DeviceDocument. 0: it was written below feature level 4."""
+    """See DeviceDocument. 0: it was stored without a version."""
     seal: _builtins.int
     """Set if the document has a version. It is the last 9 bytes of the value, and is never compressed. The lower half
     identifies the home that wrote it and the device's name, and the upper half is the low bits of the key's revision.
@@ -433,17 +433,17 @@ class DeviceRecord(_message.Message):
     hidden_versions: _builtins.int
     """See DeviceDocument."""
     row_version: _builtins.int
-    """Level 7. See DeviceDocument."""
+    """See DeviceDocument."""
     row_revision: _builtins.int
-    """Level 7. The revision of the latest update with a row. `desired` was equal to the row at this revision."""
+    """The revision of the latest update with a row. `desired` was equal to the row at this revision."""
     is_partial: _builtins.bool
-    """Level 7. `desired` began as unknown and has only been patched, so the device may have settings that it lacks."""
+    """`desired` began as unknown and has only been patched, so the device may have settings that it lacks."""
     stays_plain: _builtins.bool
-    """Level 7. It is never deflated, because the nodes compress it better with their dictionaries."""
+    """It is never deflated, because the nodes compress it better with their dictionaries."""
     row_deleted: _builtins.bool
-    """Level 8. Present if the latest row had no settings: whether it stands for a deleted row. See rows.py."""
+    """Present if the latest row had no settings: whether it stands for a deleted row. See rows.py."""
     row_has_labels: _builtins.bool
-    """Level 8. The latest row brought labels, so they were equal to the row's at `row_revision`."""
+    """The latest row brought labels, so they were equal to the row's at `row_revision`."""
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -462,11 +462,11 @@ class DeviceRecord(_message.Message):
     def connection(self) -> Global___DeviceRecord.Connection: ...
     @_builtins.property
     def unsent_revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Level 7, with `is_partial`. Revisions of `desired` whose next change took back a rollout that was never sent."""
+        """With `is_partial`: revisions of `desired` whose next change took back a rollout that was never sent."""
 
     @_builtins.property
     def intents(self) -> Global___DeviceRecord.Intents:
-        """Level 7. Only in a namespace with a consumer that stores."""
+        """Only in a namespace with a consumer that stores."""
 
     def __init__(
         self,
@@ -537,8 +537,8 @@ class DeviceSearch(_message.Message):
     run: _builtins.int
     """The Connection.run that is valid. 0: none."""
     rollout: _builtins.bytes
-    """Level 8. An encoded holdfast_node.v1.RolloutSearch. The page's items are then the devices that the shard leaves to
-    the caller, and its tally is a RolloutTally of the others.
+    """An encoded holdfast_node.v1.RolloutSearch. The page's items are then the devices that the shard leaves to the
+    caller, and its tally is a RolloutTally of the others.
     """
     only_marked: _builtins.bool
     """With `rollout`: no other devices are."""

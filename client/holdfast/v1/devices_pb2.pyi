@@ -76,9 +76,7 @@ class DevicesUpdateRequest(_message.Message):
     nothing.
     """
     if_version: _builtins.int
-    """The following fields need feature level 4, except where noted.
-
-    Update only if the document has exactly this version, where 0 means that it must not exist. Otherwise the call
+    """Update only if the document has exactly this version, where 0 means that it must not exist. Otherwise the call
     fails with CONDITION_FAILED, and the error's `revision` contains the current version.
     """
     resend: _builtins.bool
@@ -88,8 +86,7 @@ class DevicesUpdateRequest(_message.Message):
     sequence: _builtins.int
     """Protects against reports that arrive out of order. Use the device's clock or a counter. If a report with a higher
     number was stored within the last 10 minutes, the call fails with CONDITION_FAILED, and that number is returned in
-    the error's `revision` and in the trailer `holdfast-sequence`. If 0, the order is not checked. This field works at
-    any feature level.
+    the error's `revision` and in the trailer `holdfast-sequence`. If 0, the order is not checked.
     """
     with_documents: _builtins.bool
     """If true, the response includes the whole document before and after the update, in `previous` and `current`."""
@@ -116,23 +113,21 @@ class DevicesUpdateRequest(_message.Message):
     def connection(self) -> Global___DeviceConnectionNote:
         """Records what an MQTT bridge has seen of the device's connection. Send it without any patches or options. It never
         creates a document, and changes no section. The response has only `version`, which is 0 if there is no document.
-        Needs feature level 5.
         """
 
     @_builtins.property
     def row(self) -> Global___DeviceRow:
         """Replaces the device's own values with a row of your database, unless the document has a newer version of that row.
-        A device may not set it. Needs feature level 7; earlier nodes refuse the update. From feature level 8, the defaults
-        of the device's groups apply to the fields that the row lacks, and `labels` may be given: they then belong to the
-        row, and replace all labels. Send no other patch.
+        A device may not set it. The defaults of the device's groups apply to the fields that the row lacks, and `labels`
+        may be given: they then belong to the row, and replace all labels. Send no other patch.
         """
 
     @_builtins.property
     def reset_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Removes the device's own values at these paths, such as "net/mtu", and forgets that they were unset. Each field then
-        has its group's default, or disappears. A path is a JSON Pointer into `desired`, whose first slash may be left out.
-        At most 1000 paths. Send them without any patch. A device may not set them. If it has no document, the call fails
-        with CONDITION_FAILED. Needs feature level 8; earlier nodes refuse the update.
+        """Removes the device's own values at these paths, such as "net/mtu", and forgets that they were unset. Each field
+        then has its group's default, or disappears. A path is a JSON Pointer into `desired`, whose first slash may be left
+        out. At most 1000 paths. Send them without any patch. A device may not set them. If it has no document, the call
+        fails with CONDITION_FAILED.
         """
 
     def __init__(
@@ -191,21 +186,19 @@ class DeviceRow(_message.Message):
     """A number that rises with each change of the row, including its deletion and a later insert. Required."""
     desired: _builtins.str
     """All of the device's own values, as a JSON object. A row with neither values nor labels is deleted, and gets no
-    default or rollout. Required. From feature level 8 you can send patches in its place, which are then applied like
-    those of any update, but on the row's terms: they store its version, and a newer row supersedes them.
+    default or rollout. Required, unless you send patches in its place, which are then applied like those of any
+    update, but on the row's terms: they store its version, and a newer row supersedes them.
     """
     live: _builtins.bool
     """Set this if the row exists although it has neither values nor labels, so that the device gets its defaults."""
     rewinds: _builtins.int
     """For a database that was restored, so that its versions went back: the row also applies if the document has exactly
-    this newer version. Needs feature level 8; below it, the row is superseded.
+    this newer version.
     """
     job_id: _builtins.str
     """The id of the job that has read the row. A namespace that follows a table accepts only the rows of its job."""
     if_different: _builtins.bool
-    """If true, a document that already equals the row keeps its row version, which saves the write. Nodes below feature
-    level 8 store the version anyway.
-    """
+    """If true, a document that already equals the row keeps its row version, which saves the write."""
     def __init__(
         self,
         *,
@@ -266,7 +259,7 @@ class DeviceConnectionNote(_message.Message):
     """True if a request was accepted after the rejection."""
     heard_ms: _builtins.int
     """Records a sign of life at this time, in ms since 1970, or now if it is 0. It is ignored if a later contact or fetch
-    is stored. Nodes of 0.6.0 and earlier ignore this field and the next two.
+    is stored.
     """
     is_back: _builtins.bool
     """With `heard_ms`: true unless the device is known to be disconnected."""
@@ -274,9 +267,7 @@ class DeviceConnectionNote(_message.Message):
     """The last version of a lost document of this device. The present one's version is raised above it."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceConnectionEvent]:
-        """Connection events, oldest first, which rollouts use to judge the device. At most 8 are used, and none below feature
-        level 6.
-        """
+        """Connection events, oldest first, which rollouts use to judge the device. At most 8 are used."""
 
     def __init__(
         self,
@@ -386,8 +377,8 @@ class DevicesUpdateResponse(_message.Message):
     revision: _builtins.int
     """The highest revision among the patched sections after the update. It is unchanged if the patches changed nothing."""
     version: _builtins.int
-    """The document's version after the update. 0 if it is not known: the call is a retry, the first attempt took effect
-    below feature level 8, and the document has changed since.
+    """The document's version after the update. 0 if it is not known: the call is a retry, the first attempt was stored
+    without its version, and the document has changed since.
     """
     created: _builtins.bool
     """True if this update created the document."""
@@ -618,8 +609,8 @@ class DevicesImportRequest(_message.Message):
     def document(self) -> Global___DeviceDocument:
         """The document to store. Only these parts are used: each section's `json`, the `path` and `time_ms` of its `fields`,
         and `version`. A time applies to all fields at or below its path, where "" is the whole section, and fields without
-        a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1.
-        With `row_version`, which needs feature level 7, `desired` is a row as in DeviceRow, and `row_deleted` is used too.
+        a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1. With
+        `row_version`, `desired` is a row as in DeviceRow, and `row_deleted` is used too.
         """
 
     def __init__(
@@ -731,7 +722,7 @@ class DevicesGetRequest(_message.Message):
         """Everything but `fields`, `rollouts`, `defaults` and `connection`."""
 
     class View(_View, metaclass=_ViewEnumTypeWrapper):
-        """Which parts of the document to return. Nodes of 0.5.0 and earlier always return all of them."""
+        """Which parts of the document to return."""
 
     VIEW_UNSPECIFIED: DevicesGetRequest.View.ValueType  # 0
     """Everything."""
@@ -770,7 +761,7 @@ class DevicesGetRequest(_message.Message):
     do after a Sync, a Watch of `desired` or the device's own Get. Needs the same permissions as Sync.
     """
     unasked: _builtins.bool
-    """With `fetch`: true if the device did not ask for the settings, and so may be asleep. Ignored below feature level 6."""
+    """With `fetch`: true if the device did not ask for the settings, and so may be asleep."""
     def __init__(
         self,
         *,
@@ -881,7 +872,7 @@ class DeviceDocument(_message.Message):
     continues from its old version.
 
     The version jumps ahead after a restore, a recovery, a mirror's promotion or a copy. Until the next call for that
-    device, listings then show a version that keeps increasing. It is 0 below feature level 4.
+    device, listings then show a version that keeps increasing.
     """
     hidden_versions: _builtins.int
     """The number of versions that changed only labels. MQTT devices see `version` minus this number."""
@@ -1159,8 +1150,8 @@ class DeviceSelection(_message.Message):
                      strings are compared character by character, except that runs of digits are compared as numbers.
           has        The field is an array that contains VALUE.
           in         VALUE is an array that contains the field's value.
-        PATH can also be a field of DeviceConnection, as in "connection/state = connected". That needs feature level 5, and
-        is not allowed in rollouts.
+        PATH can also be a field of DeviceConnection, as in "connection/state = connected". That is not allowed in
+        rollouts.
 
         A device does not match if the field is missing or cannot be compared with VALUE. Responses report such devices in
         `doubts`.
@@ -1344,12 +1335,10 @@ class DevicesFindRequest(_message.Message):
     """If true, the `fields` of each section are returned too."""
     until: _builtins.bytes
     """Ends the listing before this place. To read several shards at once, begin one listing for each, with the shard's
-    start as `page` and its end as `until`. Nodes of 0.6.0 and earlier ignore it.
+    start as `page` and its end as `until`.
     """
     as_export: _builtins.bool
-    """If true, the response has `exported` in place of `documents`, which is several times as fast. Nodes of 0.6.0 and
-    earlier ignore it.
-    """
+    """If true, the response has `exported` in place of `documents`, which is several times as fast."""
     @_builtins.property
     def selection(self) -> Global___DeviceSelection:
         """The devices to include. Default: all."""
@@ -1518,7 +1507,7 @@ class DevicesCountRequest(_message.Message):
     page: _builtins.bytes
     """With `paged`, the `next` of the previous response."""
     until: _builtins.bytes
-    """As in DevicesFindRequest. Use it only from feature level 8: an earlier node would count beyond it."""
+    """As in DevicesFindRequest."""
     @_builtins.property
     def selection(self) -> Global___DeviceSelection:
         """The devices to include. Default: all."""
@@ -1926,9 +1915,9 @@ class DevicesDeleteRequest(_message.Message):
     with_token: _builtins.bool
     """If true, the response includes a session token for read-your-writes."""
     uncached: _builtins.bool
-    """Set this if you have found no document, and set `created_ms` to 1, so that earlier releases delete nothing. From
-    feature level 7, the device then drops its settings, and write-behind deletes its row. The call is safe to retry,
-    because it spares a document that was created after a delete, or whose settings were written as a whole.
+    """Set this if you have found no document. The device then drops its settings, and write-behind deletes its row. The
+    call is safe to retry, because it spares a document that was created after a delete, or whose settings were written
+    as a whole. Set `created_ms` to 1 as well, so that a gRPC retry policy can retry it.
     """
     def __init__(
         self,
@@ -2033,8 +2022,8 @@ class DevicesSetSchemaRequest(_message.Message):
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     schema: _builtins.str
-    """The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. When the call has succeeded, the
-    schema binds all later writes. From feature level 8, it needs the placement group and all shards of the namespace.
+    """The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. When the call has succeeded, the schema
+    binds all later writes. It needs the placement group and all shards of the namespace.
     """
     def __init__(
         self,

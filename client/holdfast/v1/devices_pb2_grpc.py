@@ -40,10 +40,10 @@ class DevicesStub(object):
     value replaces it.
 
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
-    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
-    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. The metadata
+    `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -137,10 +137,10 @@ class DevicesServicer(object):
     value replaces it.
 
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
-    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
-    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. The metadata
+    `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -210,7 +210,7 @@ class DevicesServicer(object):
     def Sync(self, request, context):
         """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
         It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-        settings: the response changes nothing, and is not `full`. That needs feature level 7.
+        settings: the response changes nothing, and is not `full`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -233,8 +233,7 @@ class DevicesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Import(self, request, context):
-        """Stores a whole document that comes from another system. This does not count as contact from the device. Needs
-        feature level 4.
+        """Stores a whole document that comes from another system. This does not count as contact from the device.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -340,10 +339,10 @@ class Devices(object):
     value replaces it.
 
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
-    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
-    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. The metadata
+    `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that

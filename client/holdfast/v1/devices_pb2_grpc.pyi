@@ -36,10 +36,10 @@ class DevicesStub:
     value replaces it.
 
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
-    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
-    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. The metadata
+    `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -81,7 +81,7 @@ class DevicesStub:
     Sync: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesSyncRequest, _devices_pb2.DevicesSyncResponse]
     """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
     It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-    settings: the response changes nothing, and is not `full`. That needs feature level 7.
+    settings: the response changes nothing, and is not `full`.
     """
     Watch: _grpc.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]
     """Watches one section of a device's document. The first response comes immediately and contains what you have missed,
@@ -91,9 +91,7 @@ class DevicesStub:
     Delete: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesDeleteRequest, _devices_pb2.DevicesDeleteResponse]
     """Deletes a device's document. The device drops all its settings when it next syncs."""
     Import: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesImportRequest, _devices_pb2.DevicesImportResponse]
-    """Stores a whole document that comes from another system. This does not count as contact from the device. Needs
-    feature level 4.
-    """
+    """Stores a whole document that comes from another system. This does not count as contact from the device."""
     GetSchema: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetSchemaRequest, _devices_pb2.DevicesGetSchemaResponse]
     """Returns the JSON Schema that `desired` must satisfy after each update."""
     SetSchema: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesSetSchemaRequest, _devices_pb2.DevicesSetSchemaResponse]
@@ -110,10 +108,10 @@ class DevicesAsyncStub(DevicesStub):
     value replaces it.
 
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
-    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
-    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. The metadata
+    `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -152,7 +150,7 @@ class DevicesAsyncStub(DevicesStub):
     Sync: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesSyncRequest, _devices_pb2.DevicesSyncResponse]  # type: ignore[assignment]
     """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
     It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-    settings: the response changes nothing, and is not `full`. That needs feature level 7.
+    settings: the response changes nothing, and is not `full`.
     """
     Watch: _aio.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]  # type: ignore[assignment]
     """Watches one section of a device's document. The first response comes immediately and contains what you have missed,
@@ -162,9 +160,7 @@ class DevicesAsyncStub(DevicesStub):
     Delete: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesDeleteRequest, _devices_pb2.DevicesDeleteResponse]  # type: ignore[assignment]
     """Deletes a device's document. The device drops all its settings when it next syncs."""
     Import: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesImportRequest, _devices_pb2.DevicesImportResponse]  # type: ignore[assignment]
-    """Stores a whole document that comes from another system. This does not count as contact from the device. Needs
-    feature level 4.
-    """
+    """Stores a whole document that comes from another system. This does not count as contact from the device."""
     GetSchema: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetSchemaRequest, _devices_pb2.DevicesGetSchemaResponse]  # type: ignore[assignment]
     """Returns the JSON Schema that `desired` must satisfy after each update."""
     SetSchema: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesSetSchemaRequest, _devices_pb2.DevicesSetSchemaResponse]  # type: ignore[assignment]
@@ -180,10 +176,10 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
     value replaces it.
 
     You can call any node. Each call is atomic, and linearizable unless a Get asks for another read level. The namespace
-    must be one that does not evict. Times are in ms since 1970 by the cluster's clock. Needs feature level 3.
+    must be one that does not evict. Times are in ms since 1970 by the cluster's clock.
 
-    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. From
-    feature level 8, the metadata `idempotency-key` serves too. See service_config.json.
+    A gRPC retry policy can retry a write only if the write has a `request_id` or, for Delete, `created_ms`. The metadata
+    `idempotency-key` serves too. See service_config.json.
 
     In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
     age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
@@ -268,7 +264,7 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_devices_pb2.DevicesSyncResponse, _abc.Awaitable[_devices_pb2.DevicesSyncResponse]]:
         """Stores a device's report and returns the settings that the device has missed. This is the call that devices make.
         It creates the document if it does not exist. While `desired` has never been written, the device keeps its
-        settings: the response changes nothing, and is not `full`. That needs feature level 7.
+        settings: the response changes nothing, and is not `full`.
         """
 
     @_abc_1.abstractmethod
@@ -296,9 +292,7 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
         request: _devices_pb2.DevicesImportRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_devices_pb2.DevicesImportResponse, _abc.Awaitable[_devices_pb2.DevicesImportResponse]]:
-        """Stores a whole document that comes from another system. This does not count as contact from the device. Needs
-        feature level 4.
-        """
+        """Stores a whole document that comes from another system. This does not count as contact from the device."""
 
     @_abc_1.abstractmethod
     def GetSchema(

@@ -32,7 +32,7 @@ if _version_not_supported:
 
 class MirrorsStub(object):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and feature level 4, and are safe to retry.
+    and are safe to retry.
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
@@ -84,7 +84,7 @@ class MirrorsStub(object):
 
 class MirrorsServicer(object):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and feature level 4, and are safe to retry.
+    and are safe to retry.
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
@@ -205,7 +205,7 @@ def add_MirrorsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Mirrors(object):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and feature level 4, and are safe to retry.
+    and are safe to retry.
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.

@@ -31,7 +31,7 @@ GRPC_VERSION: str
 
 class MirrorsStub:
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and feature level 4, and are safe to retry.
+    and are safe to retry.
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
@@ -92,7 +92,7 @@ class MirrorsStub:
 @_typing.type_check_only
 class MirrorsAsyncStub(MirrorsStub):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and feature level 4, and are safe to retry.
+    and are safe to retry.
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
@@ -149,7 +149,7 @@ class MirrorsAsyncStub(MirrorsStub):
 
 class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and feature level 4, and are safe to retry.
+    and are safe to retry.
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.

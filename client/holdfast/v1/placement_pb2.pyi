@@ -355,9 +355,7 @@ class ListReplicasRequest(_message.Message):
     class _DigestsEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[ListReplicasRequest._Digests.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
         DIGESTS_UNSPECIFIED: ListReplicasRequest._Digests.ValueType  # 0
-        """Does not wait for digests. A client that sends the request again within a second receives those that are ready by
-        then.
-        """
+        """The same as DIGESTS_OMITTED."""
         DIGESTS_OMITTED: ListReplicasRequest._Digests.ValueType  # 1
         """Omits the digests, so the call takes a few milliseconds however much is stored."""
         DIGESTS_INCLUDED: ListReplicasRequest._Digests.ValueType  # 2
@@ -367,9 +365,7 @@ class ListReplicasRequest(_message.Message):
 
     class Digests(_Digests, metaclass=_DigestsEnumTypeWrapper): ...
     DIGESTS_UNSPECIFIED: ListReplicasRequest.Digests.ValueType  # 0
-    """Does not wait for digests. A client that sends the request again within a second receives those that are ready by
-    then.
-    """
+    """The same as DIGESTS_OMITTED."""
     DIGESTS_OMITTED: ListReplicasRequest.Digests.ValueType  # 1
     """Omits the digests, so the call takes a few milliseconds however much is stored."""
     DIGESTS_INCLUDED: ListReplicasRequest.Digests.ValueType  # 2
@@ -1780,7 +1776,7 @@ class JoinClusterRequest(_message.Message):
     program_level: _builtins.int
     """The highest feature level that the node's version supports. It must not be below the cluster's."""
     peer_port: _builtins.int
-    """As in Node. Any value other than 0 needs feature level 1."""
+    """As in Node."""
     keeps_majorities: _builtins.bool
     """If true, the join is refused if it would replace a node that a group needs for its quorum, because that node's disk
     may come back.
@@ -1840,7 +1836,7 @@ class JoinClusterResponse(_message.Message):
     placement_group: _builtins.int
     """The id of the placement group."""
     feature_level: _builtins.int
-    """The active feature level, and the incarnation of the cluster (0 at level 0)."""
+    """The active feature level, and the incarnation of the cluster."""
     incarnation: _builtins.int
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]:
@@ -2240,28 +2236,27 @@ class Namespace(_message.Message):
     leader that reports to the placement group, or because the caller lacks permission to count them.
     """
     eviction_policy: _builtins.str
-    """Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo or random, all of which need feature level 4.
-    If empty, CLOCK is used. A request can also pass "clock", or "default" for the best policy that the cluster
-    supports. While `eviction` is NOEVICT, the setting is kept but has no effect.
+    """Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo or random. If empty, CLOCK is used. A request
+    can also pass "clock", or "default" for adaptive. While `eviction` is NOEVICT, the setting is kept but has no
+    effect.
     """
     home: _builtins.int
     """Only in responses and backups: an id that distinguishes this namespace from others with the same name. It is used
     to detect device documents that were copied from elsewhere, and jobs left by an earlier namespace. It changes when
-    the namespace becomes a mirror, and is 0 if the namespace was created together with its cluster or before feature
-    level 4.
+    the namespace becomes a mirror, and is 0 if the namespace was created together with its cluster, or was stored
+    without an id.
     """
     leases: _builtins.bool
     """If true, a shard's leader serves linearizable reads under a read lease, without asking a quorum each time. Reads
-    are faster, but they depend on the nodes' clocks, and failover takes about 0.3 s after a leader is killed. Needs
-    feature level 5.
+    are faster, but they depend on the nodes' clocks, and failover takes about 0.3 s after a leader is killed.
     """
     uncompressed: _builtins.bool
     """If true, nodes do not compress its values. Otherwise they may train a dictionary, which can keep pieces of values
-    that were deleted since. Needs feature level 7, below which no values are compressed.
+    that were deleted since.
     """
     memory_bytes: _builtins.int
-    """Output only: the estimated memory of one replica of each shard, for keys and queues after compression. `bytes`
-    is the logical size. 0 if a node of an earlier release leads a shard.
+    """Output only: the estimated memory of one replica of each shard, for keys and queues after compression. `bytes` is
+    the logical size.
     """
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
@@ -2282,7 +2277,7 @@ class Namespace(_message.Message):
     @_builtins.property
     def indexed_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 8 paths of device documents, such as "reported/firmware", by which devices are found and counted without a
-        scan. Labels need no entry. Needs feature level 8.
+        scan. Labels need no entry.
         """
 
     def __init__(
@@ -2607,7 +2602,7 @@ class DeleteNamespaceResponse(_message.Message):
     KNOWS_JOBS_FIELD_NUMBER: _builtins.int
     explanation: _builtins.str
     knows_jobs: _builtins.bool
-    """True if the node checked for jobs. If a `dry_run` returns false, check for jobs yourself."""
+    """Always true, for clients of 0.7.0. New code need not read it."""
     @_builtins.property
     def namespace(self) -> Global___Namespace: ...
     def __init__(

@@ -43,7 +43,9 @@ class RecoveryPlan(_message.Message):
     access_version: _builtins.int
     """The newest version of the access table (users, roles and API tokens) that a surviving node has."""
     finalizes_upgrade: _builtins.bool
-    """True if the recovery also raises the feature level, as FinalizeUpgrade does."""
+    """True if the recovery also raises the feature level, as FinalizeUpgrade does. It is still sent for clients of 0.7.0.
+    New code need not read it.
+    """
     unfinished: _builtins.bool
     """True if an earlier ApplyRecovery has started but not finished."""
     access_enabled: _builtins.bool

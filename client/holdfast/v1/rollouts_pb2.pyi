@@ -538,14 +538,14 @@ class RolloutsSurveyRequest(_message.Message):
     until: _builtins.bytes
     """For workers: as in DevicesFindRequest. It is ignored if the plan lists its devices."""
     only_marked: _builtins.bool
-    """From feature level 8: only the devices that the rollout has written, which is much quicker in a large selection."""
+    """Only the devices that the rollout has written, which is much quicker in a large selection."""
     @_builtins.property
     def outcomes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """List the devices with these verdicts or outcomes. If empty, the devices are only counted."""
 
     @_builtins.property
     def devices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """For workers, from feature level 8: only these devices, at most 1000."""
+        """For workers: only these devices, at most 1000."""
 
     def __init__(
         self,
@@ -636,7 +636,7 @@ class RolloutsSurveyResponse(_message.Message):
     due_ms: _builtins.int
     """For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can."""
     places: _builtins.int
-    """For workers, from feature level 8: how many of the examined devices hold a place in a stage."""
+    """For workers: how many of the examined devices hold a place in a stage."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
     @_builtins.property

@@ -32,8 +32,7 @@ if _version_not_supported:
 
 class RolloutsStub(object):
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
-    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
-    INVALID.
+    permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
     A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
     the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
@@ -79,8 +78,7 @@ class RolloutsStub(object):
 
 class RolloutsServicer(object):
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
-    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
-    INVALID.
+    permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
     A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
     the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
@@ -178,8 +176,7 @@ def add_RolloutsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Rollouts(object):
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
-    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
-    INVALID.
+    permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
     A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
     the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".

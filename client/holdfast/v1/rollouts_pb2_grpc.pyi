@@ -28,8 +28,7 @@ GRPC_VERSION: str
 
 class RolloutsStub:
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
-    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
-    INVALID.
+    permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
     A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
     the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
@@ -64,8 +63,7 @@ class RolloutsStub:
 @_typing.type_check_only
 class RolloutsAsyncStub(RolloutsStub):
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
-    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
-    INVALID.
+    permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
     A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
     the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".
@@ -96,8 +94,7 @@ class RolloutsAsyncStub(RolloutsStub):
 
 class RolloutsServicer(metaclass=_abc_1.ABCMeta):
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
-    permission on `namespace` (default: "default") and feature level 4, and is safe to retry. An unknown `name` returns
-    INVALID.
+    permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
     A rollout belongs to the namespace in which it was started. If that namespace is deleted and another is created with
     the same name, Change, Survey and Step return CONDITION_FAILED with the field "home".

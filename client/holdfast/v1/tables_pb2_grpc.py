@@ -31,8 +31,8 @@ if _version_not_supported:
 
 
 class TablesStub(object):
-    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method needs
-    feature level 8, and is safe to retry.
+    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
+    retry.
     """
 
     def __init__(self, channel):
@@ -59,8 +59,8 @@ class TablesStub(object):
 
 
 class TablesServicer(object):
-    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method needs
-    feature level 8, and is safe to retry.
+    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
+    retry.
     """
 
     def Wait(self, request, context):
@@ -116,8 +116,8 @@ def add_TablesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Tables(object):
-    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method needs
-    feature level 8, and is safe to retry.
+    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
+    retry.
     """
 
     @staticmethod

@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class TablesStub:
-    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method needs
-    feature level 8, and is safe to retry.
+    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
+    retry.
     """
 
     @_typing.overload
@@ -51,8 +51,8 @@ class TablesStub:
 
 @_typing.type_check_only
 class TablesAsyncStub(TablesStub):
-    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method needs
-    feature level 8, and is safe to retry.
+    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
+    retry.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -71,8 +71,8 @@ class TablesAsyncStub(TablesStub):
     """Ends that ownership, if this job has it. The job need not exist any more. It needs ADMIN on the namespace."""
 
 class TablesServicer(metaclass=_abc_1.ABCMeta):
-    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method needs
-    feature level 8, and is safe to retry.
+    """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
+    retry.
     """
 
     @_abc_1.abstractmethod

@@ -502,7 +502,7 @@ Global___Shard: _TypeAlias = Shard  # noqa: Y015
 @_typing.final
 class NamespaceLimits(_message.Message):
     """The quotas and rate limits of a namespace, which apply to the cluster as a whole. An absent field means no limit.
-    Each limit must be in 1..2^60, so 0 is refused. Needs feature level 4.
+    Each limit must be in 1..2^60, so 0 is refused.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -562,9 +562,7 @@ Global___NamespaceLimits: _TypeAlias = NamespaceLimits  # noqa: Y015
 
 @_typing.final
 class Consumer(_message.Message):
-    """A reader for which a namespace queues its changes until they are confirmed: see the service Changes. Needs feature
-    level 4.
-    """
+    """A reader for which a namespace queues its changes until they are confirmed: see the service Changes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -689,7 +687,7 @@ Global___QueueFigures: _TypeAlias = QueueFigures  # noqa: Y015
 
 @_typing.final
 class DeviceRules(_message.Message):
-    """The rules that a namespace sets for its devices. Needs feature level 8."""
+    """The rules that a namespace sets for its devices."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -702,7 +700,9 @@ class DeviceRules(_message.Message):
     keeps_versions: _builtins.bool
     """Whether a document that is deleted and created again continues from its version. An MQTT bridge turns this on."""
     is_adopted: _builtins.bool
-    """Whether the cluster has taken over the keys that hold these rules below level 8, in backups and in mirrors."""
+    """Whether the cluster has taken over the keys that hold these rules in backups, in mirrors and in data that was
+    stored without this message.
+    """
     @_builtins.property
     def table(self) -> Global___OwningTable:
         """The table that owns the devices' own values, if there is one. Tables.Claim sets it."""
@@ -784,7 +784,7 @@ Global___IndexedPaths: _TypeAlias = IndexedPaths  # noqa: Y015
 
 @_typing.final
 class Mirror(_message.Message):
-    """A namespace's role in replication between clusters: see the service Mirrors. Needs feature level 4."""
+    """A namespace's role in replication between clusters: see the service Mirrors."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
