@@ -18,15 +18,14 @@ from pathlib import Path
 import holdfast
 import pytest
 from holdfast.v1 import types_pb2
-from holdfast_chaos.cluster import releases
 from holdfast_chaos.cluster.layout import free_ports
 
 from tests.certificates import Certificates
 from tests.clients.driving import PACKAGES, Driver, Failed, chosen, commands, environment, refusal
 from tests.integration.example_programs import ROOT
 from tests.integration.process_cluster import eventually, running
-from tests.release import package_surface, record
-from tests.release.comparing import WHAT_TO_DO, broken
+from tests.release import package_surface, record, upgrade_steps
+from tests.release.comparing import broken
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # the first installation takes most of it
 
@@ -604,14 +603,9 @@ def test_a_client_may_sleep_for_an_hour(name, start, plain, shifted, key):
 
 
 @packages
-def test_the_public_interface_of_each_release_still_exists(installed, name):
+def test_the_upgrade_steps_name_each_break_of_a_package(installed, name):
     """It is in this file because the installation has compiled what the description needs."""
     installed(name)
-    part = record.package_part(name)
-    recorded = [release for release in releases.COMMITS if record.path_of(release, part).exists()]
-    today = package_surface.PACKAGES[name](ROOT)
+    then = record.read(record.package_part(name))
 
-    assert releases.LATEST in recorded
-    for release in recorded:
-        found = sorted(broken(record.read(release, part), today))
-        assert not found, "\n".join((WHAT_TO_DO.format(release), *found))
+    upgrade_steps.require_named(broken(then, package_surface.PACKAGES[name](ROOT)))

@@ -1,4 +1,7 @@
-"""Describes the command line as plain data: commands, arguments, options and the values they accept."""
+"""Describes the command line as plain data: commands, arguments, options and the values they accept.
+
+Hidden commands and options are not documented, so they are left out.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,8 @@ def _commands(command: click.Command, name: str) -> Iterator[tuple[str, click.Co
         for word in command.list_commands(context):
             inner = command.get_command(context, word)
             assert inner is not None
-            yield from _commands(inner, f"{name} {word}")
+            if not inner.hidden:
+                yield from _commands(inner, f"{name} {word}")
 
 
 def _verb(command: click.Command) -> Described:
@@ -36,7 +40,7 @@ def _verb(command: click.Command) -> Described:
     options = {
         spelling: _accepted(p)
         for p in parameters
-        if isinstance(p, click.Option)
+        if isinstance(p, click.Option) and not p.hidden
         for spelling in (*p.opts, *p.secondary_opts)
     }
     return {"arguments": arguments, "options": dict(sorted(options.items()))}

@@ -14,40 +14,76 @@ follow from the data alone:
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator, Mapping, Sequence
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-WHAT_TO_DO = (
-    "Programs use what release {} offered (docs/operations/upgrade.md)."
-    " Keep the old form beside the new one, or"
-    " make the new argument optional. The record of a release is not edited. Broken:"
-)
 ORDERED = ("fields", "arguments")
 # Keys that only group others. Messages leave them out.
 GROUPING = (
     "methods", "members", "options", "settings", "metrics", "services", "messages", "enums", "call", "json"
 )  # fmt: skip
+PLACE = re.compile(r"(argument|field) \d+")
+JAVA_METHOD = re.compile(r"(?:public|protected) .*?([\w$]+\(.*\))")
 
 
-def broken(then: Any, now: Any, where: tuple[str, ...] = ()) -> Iterator[str]:
-    """One sentence for each broken promise."""
+class Break(NamedTuple):
+    """A broken promise.
+
+    names: how an upgrade step refers to it. The first is the full name of a command, method, setting or the
+    like. If only one fact about that has changed, such as its default or one choice, the second names it.
+    """
+
+    sentence: str
+    names: tuple[str, ...]
+
+
+def broken(then: Any, now: Any, where: tuple[str, ...] = ()) -> Iterator[Break]:
+    """Yields each broken promise."""
     if isinstance(then, Mapping) and isinstance(now, Mapping):
         yield from _broken_object(then, now, where)
-    elif type(then) is not type(now):
-        yield f"{_name(where)} was {then!r} and is {now!r}"
-    elif isinstance(then, list):
+    elif isinstance(then, list) and isinstance(now, list):
         yield from _broken_list(then, now, where)
-    elif isinstance(then, str) and then.startswith("("):
-        yield from (f"{_name(where)}: {problem}" for problem in broken_calls(then, now))
-    elif then != now:
-        yield f"{_name(where)} was {then!r} and is {now!r}"
+    elif _is_signature(then) and _is_signature(now):
+        for problem in broken_calls(then, now):
+            yield Break(f"{_name(where)}: {problem}", (_full_name(where),))
+    elif type(then) is not type(now) or then != now:
+        yield Break(f"{_name(where)} was {then!r} and is {now!r}", _names(where, then))
+
+
+def _is_signature(value: Any) -> bool:
+    return isinstance(value, str) and value.startswith("(")
 
 
 def _name(where: Sequence[str]) -> str:
     return " ".join(word for word in where if word not in GROUPING)
 
 
-def _broken_object(then: Mapping[str, Any], now: Mapping[str, Any], where: tuple[str, ...]) -> Iterator[str]:
+def _names(where: Sequence[str], value: Any) -> tuple[str, ...]:
+    """Returns the names of the value at a path. A plain value is a fact about what holds it."""
+    *owner, key = where
+    if PLACE.fullmatch(key):
+        return _full_name(owner), _shown(value)
+    if isinstance(value, Mapping) or _is_signature(value):
+        return (_full_name(owner, key),)
+    return _full_name(owner), key
+
+
+def _full_name(where: Sequence[str], *more: str) -> str:
+    """Spells a path as a user would: `holdfast.Client.get`, or `holdfast get --level`."""
+    words = [word for word in where if word not in GROUPING and not PLACE.fullmatch(word)]
+    name = ""
+    for word in (*words, *more):
+        method = JAVA_METHOD.match(word)
+        if name:
+            name += " " if word.startswith("-") else "."
+        name += method[1] if method else word
+    return name
+
+
+def _broken_object(
+    then: Mapping[str, Any], now: Mapping[str, Any], where: tuple[str, ...]
+) -> Iterator[Break]:
     for key, value in then.items():
         # An argument's name is for help pages; what was required may become optional.
         if key == "required" or (key == "name" and "".join(where[-1:]).startswith("argument ")):
@@ -55,32 +91,35 @@ def _broken_object(then: Mapping[str, Any], now: Mapping[str, Any], where: tuple
         if key in now:
             yield from broken(value, now[key], (*where, key))
         elif key != "bounds":
-            yield f"{_name((*where, key))} is gone"
+            yield Break(f"{_name((*where, key))} is gone", _names((*where, key), value))
     if now.get("required") is True and then.get("required") is not True:
-        yield f"{_name(where)} is required now"
+        yield Break(f"{_name(where)} is required now", (_full_name(where), "required"))
     if "bounds" in now and "bounds" not in then:
-        yield f"{_name(where)} had no bounds and has {now['bounds']}"
+        yield Break(f"{_name(where)} had no bounds and has {now['bounds']}", (_full_name(where), "bounds"))
     for key in now.keys() - then.keys():
         if isinstance(now[key], Mapping) and now[key].get("required") is True:
-            yield f"{_name((*where, key))} is new and required"
+            yield Break(f"{_name((*where, key))} is new and required", (_full_name(where, key),))
 
 
-def _broken_list(then: list[Any], now: list[Any], where: tuple[str, ...]) -> Iterator[str]:
+def _broken_list(then: list[Any], now: list[Any], where: tuple[str, ...]) -> Iterator[Break]:
+    def of_element(value: Any, problem: str) -> Break:
+        return Break(f"{_name(where)}: {_shown(value)} {problem}", (_full_name(where[:-1]), _shown(value)))
+
     if where[-1:] == ("bounds",):
         (low, high), (new_low, new_high) = then, now
         if _is_above(new_low, low) or _is_above(high, new_high, nothing_is=float("inf")):
-            yield f"{_name(where)} were {then} and are {now}"
+            yield Break(f"{_name(where)} were {then} and are {now}", _names(where, then))
     elif where[-1:] and where[-1] in ORDERED:
         for place, value in enumerate(then):
             if place >= len(now):
-                yield f"{_name(where)}: {_shown(value)} is gone"
+                yield of_element(value, "is gone")
             else:
                 yield from broken(value, now[place], (*where[:-1], f"{where[-1][:-1]} {place + 1}"))
         for value in now[len(then) :]:
             if isinstance(value, Mapping) and value.get("required") is True:
-                yield f"{_name(where)}: {_shown(value)} is new and required"
+                yield of_element(value, "is new and required")
     else:
-        yield from (f"{_name(where)}: {_shown(value)} is gone" for value in then if value not in now)
+        yield from (of_element(value, "is gone") for value in then if value not in now)
 
 
 def _is_above(one: float | None, other: float | None, nothing_is: float = float("-inf")) -> bool:
@@ -170,34 +209,38 @@ def _facts(value: Any, place: str = "") -> Iterator[tuple[str, str]]:
         yield place.strip(), repr(value)
 
 
-def broken_output(then: Mapping[str, Any], now: Mapping[str, Any]) -> Iterator[str]:
-    """Like `broken`, for what `output.py` describes.
+def broken_output(
+    then: Mapping[str, Any], now: Mapping[str, Any], commands: Collection[str]
+) -> Iterator[Break]:
+    """Like `broken`, for what `output.py` describes. A command line is named by the command that it runs.
 
     The keys of JSON documents are data, so the rules for names do not apply.
     """
-    for name, was in then.items():
-        found = now.get(name, {})
+    for line, was in then.items():
+        found = now.get(line, {})
+        starts = (command for command in commands if re.match(rf"{command}\b(?!-)", line))
+        name = max(starts, key=len, default=line)
         for fact in sorted(was.keys() - {"json"}):
             if was[fact] != found.get(fact):
-                yield f"{name}: {fact} was {was[fact]} and is {found.get(fact)}"
+                yield Break(f"{line}: {fact} was {was[fact]} and is {found.get(fact)}", (name, fact))
         if "json" in was:
-            yield from (
-                f"{name}: {problem}" for problem in _broken_shape(was["json"], found.get("json"), ".")
-            )
+            for path, problem in _broken_shape(was["json"], found.get("json"), ""):
+                yield Break(f"{line}: {problem}", (name, path))
 
 
-def _broken_shape(then: Any, now: Any, where: str) -> Iterator[str]:
+def _broken_shape(then: Any, now: Any, path: str) -> Iterator[tuple[str, str]]:
+    """Yields the path and the problem of each key that is gone or has another type."""
     if "nothing" in (then, now):
         return  # null and an empty list do not show the type
     if isinstance(then, dict) and isinstance(now, dict):
         for key, value in then.items():
             if key in now:
-                yield from _broken_shape(value, now[key], f"{where}{key}.")
+                yield from _broken_shape(value, now[key], f"{path}.{key}")
             else:
-                yield f"the key {where}{key} is gone"
+                yield f"{path}.{key}", f"the key {path}.{key} is gone"
     elif isinstance(then, list) and isinstance(now, list):
-        yield from _broken_shape(then[0], now[0], f"{where}[].")
-    elif (then, now) == ("integer", "number") and where.startswith(".recent."):
+        yield from _broken_shape(then[0], now[0], f"{path}.[]")
+    elif (then, now) == ("integer", "number") and path.startswith(".recent."):
         return  # these rates are fractions, but the integer 0 while nothing has happened
     elif then != now and (then, now) != ("number", "integer"):
-        yield f"{where.rstrip('.') or 'the document'} was {then!r} and is {now!r}"
+        yield path or ".", f"{path or 'the document'} was {then!r} and is {now!r}"

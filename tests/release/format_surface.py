@@ -10,41 +10,7 @@ from typing import Any, Final
 from tests.release import protocol_surface
 from tests.release.comparing import differences
 
-ADDED: Final[dict[str, int]] = {
-    "messages holdfast.v1.DeviceAnswer": 8,
-    "messages holdfast.v1.DeviceRecord.Receipt outcome": 8,
-    "messages holdfast.v1.DeviceRecord.Receipt version": 8,
-    "messages holdfast.v1.Operation answer": 8,
-    "messages holdfast.v1.Delete kept_version": 8,
-    "messages holdfast.v1.DeviceRules": 8,
-    "messages holdfast.v1.OwningTable": 8,
-    "messages holdfast_node.v1.NamespaceMetadata device_rules": 8,
-    "messages holdfast_node.v1.PlacementNamespace device_rules": 8,
-    "messages holdfast_node.v1.PlacementSetNamespace device_rules": 8,
-    "messages holdfast_node.v1.Policy device_rules": 8,
-    "messages holdfast_node.v1.Report unsettled_rules": 8,
-    "messages holdfast.v1.IndexedPaths": 8,
-    "messages holdfast_node.v1.NamespaceMetadata indexed_paths": 8,
-    "messages holdfast_node.v1.PlacementNamespace indexed_paths": 8,
-    "messages holdfast_node.v1.PlacementSetNamespace indexed_paths": 8,
-    "messages holdfast.v1.DeviceSearch marks": 8,
-    "messages holdfast.v1.DeviceSearch may_use_index": 8,
-    "messages holdfast.v1.DeviceSearch only_marked": 8,
-    "messages holdfast.v1.DeviceSearch rollout": 8,
-    **{
-        f"messages holdfast.v1.DeviceRecord.Mark {name}": 8
-        for name in ("covered", "has_refused", "is_suspect", "knows_unsets", "labels", "owed_ms", "unproven")
-    },
-    "messages holdfast.v1.DeviceRecord row_deleted": 8,
-    "messages holdfast.v1.DeviceRecord row_has_labels": 8,
-    # These travel between nodes only inside DeviceSearch.rollout and its tally.
-    "messages holdfast.v1.RolloutDevice": 8,
-    "messages holdfast.v1.RolloutPlan": 8,
-    "messages holdfast_node.v1.RolloutSearch": 8,
-    "messages holdfast_node.v1.RolloutSearch.Home": 8,
-    "messages holdfast_node.v1.RolloutTally": 8,
-    **{f"messages holdfast_node.v1.RolloutTally.{name}Entry": 8 for name in ("Counts", "Ranks", "Unmarked")},
-}
+ADDED: Final[dict[str, int]] = {}
 """What was added since the latest release -> the level from which nodes store or send it.
 
 A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".
@@ -52,27 +18,30 @@ Empty this when a release is recorded.
 """
 
 WITHOUT_LEVEL: Final = {
-    # The node that a client calls converts or obeys these. It never stores them, and forwards a device's
-    # operation only to a node whose welcome has `writes_devices`.
+    # The node that a client calls converts or obeys these, and never stores them. They are part of the
+    # public protocol, which has its own record.
     *(f"holdfast.v1.Operation.{name}_text" for name in ("key", "value", "prefix", "txn")),
     *(
         f"holdfast.v1.{kind}.{act}_device"
         for kind in ("Operation", "Result")
         for act in ("get", "update", "delete", "sync", "import", "step")
     ),
-    "holdfast_node.v1.RawStreamRequest.forward",
-    "holdfast_node.v1.RawStreamRequest.text",
-    # Only a node that knows it asks for it.
-    "holdfast_node.v1.RawWatchResponse.token",
-    "holdfast_node.v1.RawStreamRequest.sent_at_ms",
-    # Hints that are never stored. An earlier release skips them, and their absence means "not known".
-    "holdfast_node.v1.MemoryReport.unpacked_kept_bytes",
-    "holdfast_node.v1.ReplicaReport.memory_bytes",
-    "holdfast_node.v1.Report.reached_nodes",
-    "holdfast_raft.v1.HeartbeatReplies.reached_nodes",
-    "holdfast_raft.v1.HeartbeatReplies.is_unfit",
 }
-"""Fields that no node of an earlier release can misread. They are left out of the description."""
+"""Fields that no node of the latest release can misread. They are left out of the description."""
+
+RETIRED: Final = (
+    "holdfast_raft.v1.Confirm",
+    "holdfast_raft.v1.ConfirmReply",
+    "holdfast_raft.v1.GroupTerm",
+    "holdfast_raft.v1.IndexReply",
+    "holdfast_node.v1.ReadableBatch",
+    "holdfast_node.v1.ReadableRun",
+)
+"""Messages that no release has stored, and that only nodes below the floor send or read.
+
+They may go, with the fields that hold them. The numbers of those fields must be reserved. Empty this when a
+release is recorded.
+"""
 
 # Every message of these packages is stored or sent to peers.
 PACKAGES: Final = ("holdfast_node.v1", "holdfast_raft.v1")
@@ -134,12 +103,40 @@ def unassigned(then: Described, now: Described, added: dict[str, int]) -> list[s
     allowed = [path for path, level in added.items() if level in later]
     allowed += [f"features {level}" for level in later]
     allowed += [f"levels {name}" for name, level in now["levels"].items() if level in later]
+    may_go = _dispensable(then)
+    found = []
+    for path, difference in differences(_as_keys(then), _as_keys(now | {"level": then["level"]})).items():
+        is_assigned = difference.startswith("stored nothing") and _is_under(path, allowed)
+        is_retired = difference.endswith("found nothing") and _is_under(path, may_go)
+        if not is_assigned and not is_retired:
+            found.append(f"{path}: {difference}")
+    return found
+
+
+def _is_under(path: str, parents: list[str]) -> bool:
+    return any(f"{path} ".startswith(f"{parent} ") for parent in parents)
+
+
+def _dispensable(then: Described) -> list[str]:
+    """The paths of a record that only nodes below the floor need.
+
+    A level's constant and its list of features are not formats. They may go, but may not change.
+    """
+    from holdfast._shared.floor import LEVEL_MIN  # not at the top, because a release's code imports this file
+
+    paths = [f"messages {name}" for name in RETIRED]
+    paths += [f"messages {message} {name}" for message, name in retired_fields(then)]
+    paths += [f"levels {name}" for name, level in then["levels"].items() if level <= LEVEL_MIN]
+    return paths + [f"features {level}" for level in range(LEVEL_MIN + 1)]
+
+
+def retired_fields(then: Described) -> list[tuple[str, str]]:
+    """The message and the name of each field by which a message that stays holds a retired one."""
     return [
-        f"{path}: {difference}"
-        for path, difference in differences(_as_keys(then), _as_keys(now | {"level": then["level"]})).items()
-        if not (
-            difference.startswith("stored nothing") and any(f"{path} ".startswith(f"{a} ") for a in allowed)
-        )
+        (message, name)
+        for message, fields in then["messages"].items()
+        for name, field in fields.items()
+        if field["type"] in RETIRED and message not in RETIRED
     ]
 
 

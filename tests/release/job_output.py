@@ -48,8 +48,10 @@ STARTS: Final = (
     Step("put user/1 --file - --wait", '{"name": "Ann"}'),
     Step("put user/2 --file - --wait", "{}"),
     Step("mirror create shop --from {other} --destination other --fence-after 1m --queue-size 1MiB"),
+    Step("follow create lamps --devices --label site --install --to fleet -n fleet"),
+    Step("follow wait lamps"),
 )
-RUNNING_JOBS: Final = ("default/users", "meters/dim", "shop/mirror")
+RUNNING_JOBS: Final = ("default/users", "meters/dim", "shop/mirror", "fleet/lamps")
 RUNNING: Final = (
     Step("job list"),
     Step("job show users"),
@@ -61,6 +63,8 @@ RUNNING: Final = (
     Step("rollout status dim --devices unknown -n meters"),
     Step("mirror status shop --max-lag 1m"),
     Step("put a 1 -n shop"),
+    Step("follow status lamps"),
+    Step("device set lamp-1 level=2 -n fleet"),
     Step("write-behind refused users"),
     Step("consumer read write-behind.users --refused"),
 )
@@ -72,6 +76,8 @@ ENDS: Final = (
     Step("job pause users --wait 30s"),
     Step("job resume users"),
     Step("job delete users --confirm users"),
+    Step("follow compare lamps"),
+    Step("follow delete lamps --uninstall"),
     Step("rollout pause dim -n meters"),
     Step("rollout resume dim -n meters"),
     Step("rollout abort dim -n meters"),
@@ -122,10 +128,14 @@ def _device_watch(endpoints: str) -> Described:
 def _with_worker(places: dict[str, str]) -> Described:
     own, folder = places["own"], Path(places["folder"])
     sql(folder / "shop.db", "CREATE TABLE users (id TEXT PRIMARY KEY, name TEXT NOT NULL, city TEXT)")
+    sql(folder / "fleet.db", "PRAGMA journal_mode = WAL")
+    sql(folder / "fleet.db", "CREATE TABLE lamps (id TEXT PRIMARY KEY, level INTEGER, site TEXT)")
+    sql(folder / "fleet.db", "INSERT INTO lamps VALUES ('lamp-1', 1, 'oslo')")
     for line in ("namespace create shop", "put a 1 -n shop"):
         _document(line, places["other"])
     destinations = '[destinations.default]\nurl = "sqlite:///shop.db"\n'
     destinations += f'[destinations.other]\nendpoints = "{places["other"]}"\nnamespaces = ["shop"]\n'
+    destinations += '[destinations.fleet]\nurl = "sqlite:///fleet.db"\nfollow.fleet = ["lamps"]\n'
     with worker(own, folder, destinations) as address:
         found = pages(address, "worker ") | run_all(STARTS, own, places)
 
@@ -133,7 +143,7 @@ def _with_worker(places: dict[str, str]) -> Described:
 
         def have_reported() -> bool:
             keys.update(_keys(own))
-            users, _, _ = statuses = [keys.get(f"v1/status/{job}", {}) for job in RUNNING_JOBS]
+            users, *_ = statuses = [keys.get(f"v1/status/{job}", {}) for job in RUNNING_JOBS]
             return (
                 all(status.get("phase") == "running" for status in statuses)
                 and users["progress"].get("set_aside") == 1

@@ -105,10 +105,6 @@ CLUSTER: Final = (
     Step("namespace show default"),
     Step("namespace set default --budget 1GiB --dry-run"),
     Step("namespace delete solo --confirm solo --dry-run"),
-    Step("op list"),
-    Step("op history"),
-    Step("op show 1"),
-    Step("op cancel 1"),
     Step("plan list"),
     Step("plan history"),
     Step("plan show 1"),
@@ -180,6 +176,9 @@ SECURED: Final = (
     Step("device set lamp level=101 -n lamps"),
     Step("device set lamp level=1 --if-revision 99 -n lamps"),
     Step("device unset lamp old -n lamps"),
+    Step("device reset lamp old -n lamps"),
+    Step("namespace set lamps --index reported/level"),
+    Step("namespace show lamps"),
     Step("device sync lamp level=40 -n lamps"),
     Step("device show lamp -n lamps"),
     Step("device show missing -n lamps"),
@@ -341,6 +340,4 @@ def _exit_code_of_unknown() -> int:
 
 def _dev(folder: Path, *options: str):
     """Runs a cluster of up to two nodes."""
-    import holdfast_cli  # its `__name__` differs in an old release
-
-    return dev(folder, free_base_port(2), *options, command=[sys.executable, "-m", holdfast_cli.__name__])
+    return dev(folder, free_base_port(2), *options, command=[sys.executable, "-m", "holdfast_cli"])

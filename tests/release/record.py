@@ -1,7 +1,7 @@
 """Records what a release offers, with that release's own code: `python -m tests.release.record VERSION`.
 
 Tests compare today's code with the record in tests/release/surfaces/VERSION. A record is never overwritten,
-because a release does not change. A later release may add its own record.
+because a release does not change. Only the latest release has one: delete the record that it replaces.
 """
 
 from __future__ import annotations
@@ -79,12 +79,11 @@ def write(release: str, part: str, described: Mapping[str, Any]) -> None:
         file.write(as_text({"about": about, part: described}) + "\n")
 
 
-def read(release: str, part: str) -> dict[str, Any]:
-    """Reads a record."""
-    found: dict[str, Any] = json.loads((SURFACES / release / f"{part}.json").read_text(encoding="utf-8"))[
-        part
-    ]
-    return found
+def read(part: str) -> dict[str, Any]:
+    """Reads a part of the latest release's record."""
+    text = path_of(releases.LATEST, part).read_text(encoding="utf-8")
+    described: dict[str, Any] = json.loads(text)[part]
+    return described
 
 
 def describe_installed(release: str) -> None:
@@ -92,7 +91,7 @@ def describe_installed(release: str) -> None:
     for part, describe in {**PARTS, OUTPUT: output.describe, FORMATS: format_surface.describe}.items():
         if path_of(release, part).exists():
             continue
-        write(release, part, sdk_surface.describe(own_names_only=True) if part == "sdk" else describe())
+        write(release, part, describe())
 
 
 def describe_packages(release: str) -> None:
@@ -103,7 +102,7 @@ def describe_packages(release: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         tree = Path(folder, release)
         releases.unpack(release, tree, ("client", "deploy", "proto"))
-        if (tree / chart_surface.CHART).exists() and not path_of(release, CHART).exists():
+        if not path_of(release, CHART).exists():
             write(release, CHART, chart_surface.describe(tree))
         for language, describe in package_surface.PACKAGES.items():
             if not path_of(release, package_part(language)).exists():

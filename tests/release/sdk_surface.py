@@ -1,8 +1,7 @@
 """Describes the SDK as plain data: the names that a program can import, call and read.
 
-It works with any installed version, so that releases can be recorded and compared with today's code.
-Only names without a leading underscore count. A parameter's default is shown as `...`: its existence is
-promised, its value is not.
+It holds the names of the API reference (docs/reference/api.md), and the types that they expose. A parameter's
+default is shown as `...`: its existence is promised, its value is not.
 """
 
 from __future__ import annotations
@@ -13,22 +12,14 @@ import enum
 import inspect
 import sys
 import textwrap
+from collections.abc import Iterable
 from importlib import import_module
 from types import ModuleType
 from typing import Any, TypeVar
 from unittest import mock
 
-PUBLIC_MODULES = (
-    "holdfast.testing",
-    "holdfast.errors",
-    "holdfast.types",
-    "holdfast.keys",
-    "holdfast.units",
-    "holdfast.shardmap",
-    "holdfast.token",
-    "holdfast.client",
-    "holdfast.blocking",
-    "holdfast.watch",
+WHOLE_MODULES = (
+    "holdfast",
     "holdfast.patterns",
     "holdfast.devices",
     "holdfast.changes",
@@ -36,44 +27,54 @@ PUBLIC_MODULES = (
     "holdfast.django",
     "holdfast.admin",
 )
+"""Every name in their `__all__` is documented."""
+PARTLY_DOCUMENTED = {"holdfast.testing": ("FakeBlockingClient", "FakeClient")}
+HOMES = ("holdfast.errors", "holdfast.types", "holdfast.client", "holdfast.blocking", "holdfast.watch")
+"""They define the names of `holdfast`, which programs may also import from there. The rest is internal."""
+IN_SIGNATURES = {"holdfast.shardmap": "Shard", "holdfast.units": "Units"}
+"""The types of `HoldfastError.shard` and `Mark.units`. Programs only read their fields."""
+INTERNAL_MODULES = ("holdfast.keys", "holdfast.token", "holdfast.v1", "holdfast.cli")
+INTERNAL_MEMBERS = {
+    "Watch": (
+        "drop_foreign", "events_in", "fail", "feed", "given", "given_point", "is_full", "keys", "over",
+        "parts", "shown", "shows_events", "units",
+    ),
+    "ChangePage": ("message",),
+    "FakeClient": ("backend",),
+}  # fmt: skip
+"""Only other modules of the SDK use these."""
+MADE_BY_THE_SDK = (
+    "AdminClient", "ChangePage", "ChangeQueues", "Client", "Devices", "DeviceWatch", "FleetWatch", "Lease",
+    "Rollouts", "Watch",
+)  # fmt: skip
+"""Programs get these and their blocking forms from calls, so their constructors are internal."""
 # Special methods for `with`, `for` and `in`, and their async versions.
 PROTOCOLS = (
     "__aenter__", "__aexit__", "__aiter__", "__anext__", "__await__", "__bool__", "__contains__", "__enter__",
     "__exit__", "__getitem__", "__iter__", "__len__", "__next__",
 )  # fmt: skip
-STAR_IMPORTS = "import * from"
 PLAIN = (bool, int, float, str, bytes, tuple, frozenset, dict)
 
 Described = dict[str, Any]
 
 
-def describe(*, own_names_only: bool = False) -> Described:
-    """Module -> name -> description.
-
-    own_names_only: leave out names that a public module only imports. A record lists a module's own names,
-    while today's code may import the same name from another module.
-    """
-    package = import_module("holdfast")
-    found: Described = {"holdfast": {name: _described(getattr(package, name)) for name in package.__all__}}
-    for name in PUBLIC_MODULES:
-        module = import_module(name)
-        names = own_names(module) if own_names_only else _all_names(module)
-        found[name] = {n: _described(getattr(module, n)) for n in sorted(names)}
-    if own_names_only:
-        _forget_private_bases(found)
-    public = {name for names in found.values() for name in names}
-    return {
-        **found,
-        STAR_IMPORTS: {name: sorted(_star_import(name) & public) for name in PUBLIC_MODULES},
-        "Django's OPTIONS": _django_options(),
-        "metrics of caches": _metrics(),
-    }
+def describe() -> Described:
+    """Module -> name -> description."""
+    documented = {name: import_module(name).__all__ for name in WHOLE_MODULES} | PARTLY_DOCUMENTED
+    found = {module_name: _described_names(module_name, names) for module_name, names in documented.items()}
+    _forget_private_bases(found)
+    for module_name, name in IN_SIGNATURES.items():
+        kind = getattr(import_module(module_name), name)
+        found[module_name] = {name: {"attributes": sorted(inspect.get_annotations(kind))}}
+    for module_name in HOMES:
+        exported = found["holdfast"].keys() & import_module(module_name).__all__
+        found[module_name] = {"exports": sorted(exported)}
+    return {**found, "OPTIONS": _django_options(), "metrics": _metrics()}
 
 
-def _star_import(module_name: str) -> set[str]:
-    """The names that `from MODULE import *` gives. Without `__all__`, the module's imports are among them."""
+def _described_names(module_name: str, names: Iterable[str]) -> Described:
     module = import_module(module_name)
-    return set(getattr(module, "__all__", vars(module)))
+    return {name: _described(getattr(module, name)) for name in sorted(names) if hasattr(module, name)}
 
 
 def _django_options() -> list[str]:
@@ -107,17 +108,6 @@ def _forget_private_bases(found: Described) -> None:
                 described["bases"] = [base for base in described["bases"] if base in known]
                 if not described["bases"]:
                     del described["bases"]
-
-
-def _all_names(module: ModuleType) -> set[str]:
-    """Public names that can be imported from a module, without names of other libraries."""
-    return {
-        name
-        for name, thing in vars(module).items()
-        if not name.startswith("_")
-        and not inspect.ismodule(thing)
-        and (not (inspect.isclass(thing) or inspect.isroutine(thing)) or _is_ours(thing))
-    }
 
 
 def _is_ours(thing: Any) -> bool:
@@ -179,14 +169,17 @@ def _class(kind: type) -> Described:
         return {**found, "members": {name: member.value for name, member in kind.__members__.items()}}
     if hasattr(kind, "_fields"):
         found["fields"] = list(kind._fields)
-    found["call"] = signature(kind)
+    if kind.__name__.removeprefix("Blocking") not in MADE_BY_THE_SDK:
+        found["call"] = signature(kind)
     ours = [base for base in kind.__mro__ if _is_ours(base)]
     names = {name for base in ours for name in vars(base) if not name.startswith("_")}
+    internal = set(INTERNAL_MEMBERS.get(kind.__name__, ()))
+    names -= internal
     methods = {name for name in names if inspect.isroutine(getattr(kind, name))}
     found["methods"] = {name: signature(getattr(kind, name)) for name in sorted(methods)}
     attributes = names - methods | {name for base in ours for name in _assigned(base)}
     attributes |= {name for base in ours for name in inspect.get_annotations(base) if name[0] != "_"}
-    found["attributes"] = sorted(attributes - set(found.get("fields", ())))
+    found["attributes"] = sorted(attributes - internal - set(found.get("fields", ())))
     found["protocols"] = [name for name in PROTOCOLS if any(name in vars(base) for base in ours)]
     return {name: value for name, value in found.items() if value or name == "call"}
 

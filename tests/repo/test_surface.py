@@ -1,129 +1,124 @@
-"""Programs that use a release keep working: nothing public is removed, renamed or newly required.
+"""Programs that follow the latest release's manual keep working, unless an upgrade step names the break.
 
-The promise is in docs/operations/upgrade.md#compatibility. tests/release/surfaces describes each release.
+Formats never break. The promise is in docs/operations/upgrade.md#compatibility, and the record of the release
+in tests/release/surfaces.
 """
 
 from __future__ import annotations
 
 import copy
-import functools
 import pkgutil
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from importlib import import_module
 from typing import Any
 
 import holdfast
 import pytest
+from google.protobuf import descriptor_pb2, descriptor_pool
 from holdfast_chaos.cluster import releases
-from holdfast_node.feature_levels import LEVEL_MAX
 
-from tests.release import chart_surface, format_surface, output, record, sdk_surface
-from tests.release.comparing import WHAT_TO_DO, broken, broken_calls, broken_output
+from tests.release import chart_surface, format_surface, output, record, sdk_surface, upgrade_steps
+from tests.release.comparing import Break, broken, broken_calls, broken_output
 from tests.repo.sources import ROOT
 
-RELEASES = list(releases.COMMITS)
 CLOSED = (
-    "Release {} has closed feature level {} (docs/internals/feature-levels.md). Keep each old form. Store or"
-    " send a new one only from a higher level of feature_levels.py on, and list it with that level in ADDED"
-    " of tests/release/format_surface.py. Differences:"
+    "Release {} has closed feature level {} (docs/internals/feature-levels.md), and no upgrade step changes"
+    " that. Keep each old form. Store or send a new one only from a higher level of feature_levels.py on, and"
+    " list it with that level in ADDED of tests/release/format_surface.py. Differences:"
 )
 
 
-@functools.cache
-def today(part: str) -> dict[str, Any]:
-    """Once for all releases, because the SDK's description takes seconds."""
-    return record.PARTS[part]()
+def breaks_of(part: str, now: dict[str, Any]) -> list[Break]:
+    """Compares a description with that part of the record."""
+    then = record.read(part)
+    if part == record.OUTPUT:
+        return list(broken_output(then, now, record.read("command_line")))
+    # Some values of the chart have the name of a node's setting.
+    return list(broken(then, now, (".Values",) if part == record.CHART else ()))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("release", "part"),
-    [(r, part) for r in RELEASES for part in record.PARTS if part != "worker" or r not in RELEASES[:2]],
-)
-def test_the_public_interface_of_a_release_still_exists(release: str, part: str) -> None:
-    """The SDK, command line, settings, metrics, holdfast.v1 and the worker (from 0.3.0 on) may only grow."""
-    then = record.read(release, part)
-    if "initial_level" in then.get("settings", ()):  # its default is the highest level, whichever that is
-        then["settings"]["initial_level"]["default"] = LEVEL_MAX
-    found = sorted(broken(then, today(part)))
-
-    assert not found, "\n".join((WHAT_TO_DO.format(release), *found))
+@pytest.mark.parametrize("part", record.PARTS)
+def test_the_upgrade_steps_name_each_break_of_an_interface(part: str) -> None:
+    """That is of the SDK, the command line, settings, metrics, holdfast.v1 and the worker."""
+    upgrade_steps.require_named(breaks_of(part, record.PARTS[part]()))
 
 
-@pytest.mark.parametrize("module_name", sdk_surface.PUBLIC_MODULES)
-def test_a_public_module_lists_all_its_public_names(module_name: str) -> None:
-    """`__all__` has what any release recorded, and each new name without a leading underscore."""
-    module = import_module(module_name)
-    released = {name for release in RELEASES for name in record.read(release, "sdk").get(module_name, ())}
-    listed = set(vars(module).get("__all__", ()))
-
-    assert sorted((released | sdk_surface.own_names(module)) - listed) == []
-    assert [name for name in listed if not hasattr(module, name)] == []
-
-
-def test_every_module_without_an_underscore_is_public() -> None:
-    """Except for the generated stubs, and for `holdfast.cli`, which only starts the command."""
-    modules = {module.name for module in pkgutil.iter_modules(holdfast.__path__, "holdfast.")}
-    public = {name for name in modules if not name.startswith("holdfast._")}
-
-    assert public - {"holdfast.v1", "holdfast.cli"} == set(sdk_surface.PUBLIC_MODULES)
+def test_the_upgrade_steps_name_each_break_of_the_chart() -> None:
+    upgrade_steps.require_named(breaks_of(record.CHART, chart_surface.describe(ROOT)))
 
 
 @pytest.mark.slow
-def test_the_output_that_scripts_read_still_exists() -> None:
-    """Real clusters show that exit codes, JSON keys and types, HTTP routes and jobs are unchanged."""
-
-    def changes() -> set[str]:
-        now = output.describe()
-        return {
-            f"{release}: {sentence}"
-            for release in RELEASES
-            for sentence in broken_output(record.read(release, record.OUTPUT), now)
-        }
-
-    found = changes()
+def test_the_upgrade_steps_name_each_break_of_the_output() -> None:
+    """Real clusters show the exit codes, JSON keys and types, HTTP routes and jobs."""
+    found = upgrade_steps.unnamed_today(breaks_of(record.OUTPUT, output.describe()))
     if found:  # a busy machine may refuse a command, but a real difference appears twice
-        found &= changes()
+        found &= set(breaks_of(record.OUTPUT, output.describe()))
 
-    assert not found, "\n".join((WHAT_TO_DO.format(" or ".join(RELEASES)), *sorted(found)))
-
-
-@pytest.mark.parametrize("release", [r for r in RELEASES if record.path_of(r, record.FORMATS).exists()])
-def test_the_formats_of_a_release_still_exist(release: str) -> None:
-    """Its data and its nodes use them, so no kind of entry, field or layout may go or change."""
-    then = record.read(release, record.FORMATS)
-    del then["level"]
-
-    assert sorted(broken(then, format_surface.describe())) == []
+    upgrade_steps.require_named(found)
 
 
-@pytest.mark.parametrize("release", [r for r in RELEASES if record.path_of(r, record.CHART).exists()])
-def test_the_chart_takes_the_values_of_a_release(release: str) -> None:
-    """With the same types and defaults, and at least the same range."""
-    found = sorted(broken(record.read(release, record.CHART), chart_surface.describe(ROOT)))
+@pytest.mark.parametrize("module_name", sdk_surface.WHOLE_MODULES)
+def test_a_public_module_lists_all_its_public_names(module_name: str) -> None:
+    module = import_module(module_name)
 
-    assert not found, "\n".join((WHAT_TO_DO.format(release), *found))
+    assert sorted(sdk_surface.own_names(module) - set(module.__all__)) == []
+    assert [name for name in module.__all__ if not hasattr(module, name)] == []
+
+
+def test_every_module_without_an_underscore_is_described_or_known_as_internal() -> None:
+    modules = {module.name for module in pkgutil.iter_modules(holdfast.__path__, "holdfast.")}
+    visible = {name for name in modules if not name.startswith("holdfast._")}
+    described = {*sdk_surface.WHOLE_MODULES, *sdk_surface.PARTLY_DOCUMENTED}
+    described |= {*sdk_surface.HOMES, *sdk_surface.IN_SIGNATURES}
+
+    assert visible - described - set(sdk_surface.INTERNAL_MODULES) == set()
 
 
 def test_the_feature_level_of_the_latest_release_is_closed() -> None:
-    """Its nodes would misread a new kind of entry, field or layout, so each must belong to a higher level."""
-    then = record.read(releases.LATEST, record.FORMATS)
+    """No kind of entry, field or layout may go or change, and a new one must belong to a higher level.
+
+    Each release has passed this test, so the latest record includes the formats of all earlier ones.
+    """
+    then = record.read(record.FORMATS)
 
     found = format_surface.unassigned(then, format_surface.describe(), format_surface.ADDED)
 
     assert not found, "\n".join((CLOSED.format(releases.LATEST, then["level"]), *found))
 
 
-def test_each_release_is_recorded_and_in_the_manual() -> None:
-    """The table in upgrade.md has the same versions, commits and levels."""
+def test_the_field_of_a_retired_message_keeps_its_number() -> None:
+    """The latest release would read a new field with that number as the retired message."""
+    then, now = record.read(record.FORMATS), format_surface.describe()
+    for message, name in format_surface.retired_fields(then):
+        if name in now["messages"][message]:
+            continue
+        declared = descriptor_pb2.DescriptorProto()
+        descriptor_pool.Default().FindMessageTypeByName(message).CopyToProto(declared)
+        number = then["messages"][message][name]["number"]
+
+        assert any(each.start <= number < each.end for each in declared.reserved_range), (message, name)
+
+
+def test_no_stored_message_holds_a_retired_one() -> None:
+    holders = {message for message, _ in format_surface.retired_fields(record.read(record.FORMATS))}
+
+    assert holders <= {"holdfast_raft.v1.Message"}
+
+
+def test_only_the_latest_release_is_recorded() -> None:
+    assert [path.name for path in record.SURFACES.iterdir()] == [releases.LATEST]
+
+
+def test_each_release_is_in_the_manual() -> None:
+    """The table in upgrade.md has the same versions and commits, and the recorded level."""
     page = (ROOT / "docs/operations/upgrade.md").read_text()
     rows = re.findall(r"^\| ([\d.]+) \| `(\w+)` \| (\d+) \|", page, re.MULTILINE)
+    levels = {version: int(level) for version, _, level in rows}
 
     assert {version: commit for version, commit, _ in rows} == releases.COMMITS
-    assert {path.name for path in record.SURFACES.iterdir()} == releases.COMMITS.keys()
-    for version, _, level in rows[1:]:  # the first release had no levels
-        assert record.read(version, record.FORMATS)["level"] == int(level)
+    assert levels[releases.LATEST] == record.read(record.FORMATS)["level"]
 
 
 def drop(*path: str | int) -> Callable[[Any], None]:
@@ -148,6 +143,24 @@ def put(value: Any, *path: str | int) -> Callable[[Any], None]:
     return act
 
 
+def breaks_after(part: str, change: Callable[[Any], None]) -> list[Break]:
+    """Returns the breaks that a change makes in a part of the record."""
+    now = record.read(part)
+    change(now)
+    assert now != record.read(part)
+    return breaks_of(part, now)
+
+
+def assert_found(says: str, breaks: Iterable[Break]) -> None:
+    sentences = [each.sentence for each in breaks]
+    assert any(says in sentence for sentence in sentences), sentences
+
+
+@pytest.mark.parametrize("part", sorted(path.stem for path in record.SURFACES.glob("*/*.json")))
+def test_a_record_does_not_break_itself(part: str) -> None:
+    assert breaks_of(part, record.read(part)) == []
+
+
 CLIENT = ("holdfast", "Client")
 PUT_FIELDS = ("messages", "holdfast.v1.Put")
 
@@ -163,7 +176,7 @@ PUT_FIELDS = ("messages", "holdfast.v1.Put")
         ("sdk", drop("holdfast", "Item", "fields", 1), "holdfast Item field 2 was 'value' and is 'revision'"),
         ("sdk", put(9, "holdfast", "Reason", "members", "BUSY"), "holdfast Reason BUSY was 4 and is 9"),
         ("sdk", drop("holdfast", "BusyError", "bases", 2), "holdfast BusyError bases: HoldfastError is gone"),
-        ("command_line", drop("holdfast op list"), "holdfast op list is gone"),
+        ("command_line", drop("holdfast plan list"), "holdfast plan list is gone"),
         ("command_line", drop("holdfast put", "options", "--ttl"), "holdfast put --ttl is gone"),
         ("command_line", drop("holdfast cas", "arguments", 2), "holdfast cas arguments: VALUE is gone"),
         (
@@ -197,14 +210,7 @@ PUT_FIELDS = ("messages", "holdfast.v1.Put")
 )
 def test_every_removal_is_found(part: str, change: Callable[[Any], None], says: str) -> None:
     """The message names what was removed, renamed, changed or newly required."""
-    then = record.read(RELEASES[0], part)
-    now = copy.deepcopy(then)
-    assert list(broken(then, now)) == []
-    change(now)
-
-    found = list(broken(then, now))
-
-    assert any(says in sentence for sentence in found), found
+    assert_found(says, breaks_after(part, change))
 
 
 GO, NPM = "holdfast.invalid/holdfast", "holdfast-client"
@@ -228,14 +234,7 @@ REQUIRED = {"required": True}
 )
 def test_every_break_of_a_package_is_found(language: str, change: Callable[[Any], None], says: str) -> None:
     """tests/clients compares these records with today's packages, because that needs their compilers."""
-    then = record.read("0.4.0", record.package_part(language))
-    now = copy.deepcopy(then)
-    assert list(broken(then, now)) == []
-    change(now)
-
-    found = list(broken(then, now))
-
-    assert any(says in sentence for sentence in found), found
+    assert_found(says, breaks_after(record.package_part(language), change))
 
 
 KEYV = (f"{NPM}/keyv", "KeyvHoldfast", "members")
@@ -249,20 +248,14 @@ SPRING_CACHE = ("holdfast.spring.HoldfastProperties$Cache", "members")
         ("java_package", drop(*SPRING_CACHE, "public java.time.Duration ttl()"), "ttl() is gone"),
         ("chart", drop("extraEnv[].valueFrom"), "extraEnv[].valueFrom is gone"),
         ("chart", put("7", "backup.keep", "default"), "backup.keep default was '14' and is '7'"),
-        ("chart", drop("userId", "takes", 1), "userId takes: null is gone"),
+        ("chart", drop("userId", "takes", 1), "userId takes: integer is gone"),
         ("chart", put([1, 8], "processes", "bounds"), "processes bounds were [1, 16]"),
     ],
 )
 def test_every_break_of_an_adapter_or_the_chart_is_found(
     part: str, change: Callable[[Any], None], says: str
 ) -> None:
-    then = record.read("0.6.0", part)
-    now = copy.deepcopy(then)
-    change(now)
-
-    found = list(broken(then, now))
-
-    assert any(says in sentence for sentence in found), found
+    assert_found(says, breaks_after(part, change))
 
 
 GET = "holdfast get a/1"
@@ -282,16 +275,7 @@ GET = "holdfast get a/1"
 )
 def test_every_change_of_the_output_is_found(change: Callable[[Any], None], says: str) -> None:
     """The message names the removed key, changed type, changed exit code or missing path."""
-    then = record.read(RELEASES[0], record.OUTPUT)
-    now = copy.deepcopy(then)
-    assert list(broken_output(then, now)) == []
-    put("text", GET, "json", "new")(now)
-    assert list(broken_output(then, now)) == []
-    change(now)
-
-    found = list(broken_output(then, now))
-
-    assert any(says in sentence for sentence in found), found
+    assert_found(says, breaks_after(record.OUTPUT, change))
 
 
 @pytest.mark.parametrize(
@@ -303,6 +287,7 @@ def test_every_change_of_the_output_is_found(change: Callable[[Any], None], says
                     "holdfast", "BusyError", "bases")),
         ("command_line", put({"takes": "text"}, "holdfast put", "options", "--new")),
         ("command_line", put({"arguments": [{"name": "KEY", "required": True}]}, "holdfast new")),
+        ("output", put("text", GET, "json", "new")),
         ("node", put([1, 30_000], "settings", "raft.heartbeat_ms", "bounds")),
         ("node", put({"type": "gauge", "labels": []}, "metrics", "holdfast_new")),
         ("protocol", put({"number": 99, "type": "bytes", "cardinality": "singular"}, *PUT_FIELDS, "new")),
@@ -310,12 +295,7 @@ def test_every_change_of_the_output_is_found(change: Callable[[Any], None], says
 )  # fmt: skip
 def test_additions_are_allowed(part: str, change: Callable[[Any], None]) -> None:
     """New names, fields, optional arguments and base classes, and wider bounds."""
-    then = record.read(RELEASES[0], part)
-    now = copy.deepcopy(then)
-    change(now)
-
-    assert now != then
-    assert list(broken(then, now)) == []
+    assert breaks_after(part, change) == []
 
 
 @pytest.mark.parametrize(
@@ -339,7 +319,91 @@ def test_every_call_that_worked_still_works(then: str, now: str, breaks: bool) -
     assert bool(list(broken_calls(then, now))) == breaks
 
 
+def changelog_with(*rows: str) -> str:
+    table = "\n".join(("| if you | then |", "| --- | --- |", *rows))
+    return f"# Changelog\n\n## [Unreleased]\n\n### Upgrade steps\n\n{table}\n"
+
+
+def step_naming(names: Iterable[str]) -> str:
+    return f"| use `{'` with `'.join(names)}` | Stop that. |"
+
+
+NAMED_BREAKS = [
+    ("sdk", drop(*CLIENT), ["holdfast.Client"]),
+    ("sdk", drop(*CLIENT, "methods", "touch"), ["holdfast.Client.touch"]),
+    ("sdk", put("(key, by=...)", *CLIENT, "methods", "increment"), ["holdfast.Client.increment"]),
+    ("sdk", drop("holdfast", "Reason", "members", "BUSY"), ["holdfast.Reason", "BUSY"]),
+    ("sdk", put("data", "holdfast", "Item", "fields", 1), ["holdfast.Item", "value"]),
+    ("command_line", drop("holdfast put"), ["holdfast put"]),
+    ("command_line", drop("holdfast put", "options", "--ttl"), ["holdfast put --ttl"]),
+    ("command_line", drop("holdfast cas", "arguments", 2), ["holdfast cas", "VALUE"]),
+    ("node", drop("settings", "zone"), ["zone"]),
+    ("node", drop("settings", "raft.heartbeat_ms"), ["raft.heartbeat_ms"]),
+    ("node", put(76, "settings", "raft.heartbeat_ms", "default"), ["raft.heartbeat_ms", "default"]),
+    ("node", put([9, 20], "settings", "raft.heartbeat_ms", "bounds"), ["raft.heartbeat_ms", "bounds"]),
+    ("node", drop("metrics", "holdfast_shard_keys", "labels", 0), ["holdfast_shard_keys", "shard"]),
+    ("protocol", drop(*PUT_FIELDS, "value"), ["holdfast.v1.Put.value"]),
+    ("output", drop(GET, "json", "revision"), ["holdfast get", ".revision"]),
+    ("output", put(0, "holdfast get a/missing", "exit"), ["holdfast get", "exit"]),
+    ("output", drop("holdfast shard list", "json", 0, "leader"), ["holdfast shard list", ".[].leader"]),
+    ("chart", drop("processes"), [".Values.processes"]),
+    ("java_package", drop(*JAVA_CLIENT, "public boolean delete(K)"), ["holdfast.client.Holdfast.delete(K)"]),
+    ("node_package", drop(*NPM_PUT), ["holdfast-client.Holdfast.put"]),
+]
+
+
+@pytest.mark.parametrize(("part", "change", "names"), NAMED_BREAKS)
+def test_a_break_is_accepted_only_with_a_step_that_has_all_its_names(
+    part: str, change: Callable[[Any], None], names: list[str]
+) -> None:
+    breaks = breaks_after(part, change)
+    apart = [step_naming([name]) for name in names if [name] != names]
+    longer = step_naming(f"{name}s" for name in names)
+
+    assert upgrade_steps.unnamed(breaks, changelog_with(step_naming(names))) == set()
+    assert upgrade_steps.unnamed(breaks, changelog_with(*apart, longer)) == set(breaks) != set()
+
+
+@pytest.mark.parametrize(
+    ("part", "change", "owner"),
+    [
+        ("sdk", drop(*CLIENT), "holdfast"),
+        ("sdk", drop(*CLIENT, "methods", "touch"), "holdfast.Client"),
+        ("command_line", drop("holdfast plan list"), "holdfast plan"),
+        ("command_line", drop("holdfast put", "options", "--ttl"), "holdfast put"),
+        ("command_line", drop("holdfast put", "options", "--ttl"), "--ttl"),
+        ("protocol", drop(*PUT_FIELDS, "value"), "holdfast.v1.Put"),
+        ("chart", drop("processes"), "processes"),
+    ],
+)
+def test_a_part_of_a_name_excuses_no_break(part: str, change: Callable[[Any], None], owner: str) -> None:
+    assert upgrade_steps.unnamed(breaks_after(part, change), changelog_with(step_naming([owner])))
+
+
+@pytest.mark.parametrize(
+    "changelog",
+    [
+        "# Changelog\n",
+        changelog_with("| set zone | Remove it. |"),
+        changelog_with("| set `rack` | Use `zone`. |"),
+        changelog_with("", "Remove `zone`."),
+        changelog_with("", "### Changed", "", step_naming(["zone"])),
+        changelog_with("", "## [0.7.0]", "", "### Upgrade steps", "", step_naming(["zone"])),
+        changelog_with(step_naming(["zone"])).replace("[Unreleased]", "[Unreleased]\n\n## [0.7.0]"),
+    ],
+    ids=["none", "plain", "remedy", "prose", "other section", "also released", "only released"],
+)
+def test_only_the_first_cell_of_an_unreleased_step_names_a_break(changelog: str) -> None:
+    assert upgrade_steps.unnamed(breaks_after("node", drop("settings", "zone")), changelog)
+
+
+def test_an_unnamed_break_fails_with_the_names_that_its_step_needs() -> None:
+    with pytest.raises(AssertionError, match=r"`holdfast\.Client\.touch`: holdfast Client touch is gone"):
+        upgrade_steps.require_named(breaks_after("sdk", drop(*CLIENT, "methods", "touch")))
+
+
 PLAN = ("messages", "holdfast_node.v1.PlacementPlan")
+PEER = ("messages", "holdfast_raft.v1.Message")
 FIELD = {"number": 99, "type": "bytes", "cardinality": "singular"}
 
 
@@ -355,13 +419,18 @@ FIELD = {"number": 99, "type": "bytes", "cardinality": "singular"}
         (drop(*PLAN, "id"), "messages holdfast_node.v1.PlacementPlan id", False),
         (put(99, "features", "4"), "features 4", False),
         (put(5, "levels", "QUEUES_LEVEL"), "levels QUEUES_LEVEL", False),
+        (drop("messages", "holdfast_node.v1.Batch"), "messages holdfast_node.v1.Batch", False),
+        (drop(*PEER, "vote"), "messages holdfast_raft.v1.Message vote", False),
+        (put(99, *PEER, "confirm", "number"), "messages holdfast_raft.v1.Message confirm", False),
+        (drop("shard entries", 0), "shard entries kind 1, version 1", False),
+        (drop("layouts", 0), "layouts", False),
     ],
 )
 def test_a_format_grows_only_in_a_higher_level(
     change: Callable[[Any], None], path: str, is_growth: bool
 ) -> None:
     """A higher LEVEL_MAX alone allows nothing: the addition must name that level. Nothing allows a change."""
-    then = record.read(releases.LATEST, record.FORMATS)
+    then = record.read(record.FORMATS)
     now, closed = copy.deepcopy(then), then["level"]
     change(now)
     higher = now | {"level": closed + 1}
@@ -371,3 +440,12 @@ def test_a_format_grows_only_in_a_higher_level(
     assert format_surface.unassigned(then, higher, {})
     assert format_surface.unassigned(then, higher, {path: closed})
     assert (format_surface.unassigned(then, higher, {path: closed + 1}) == []) == is_growth
+
+
+def test_what_only_nodes_below_the_floor_use_may_go() -> None:
+    then, now = record.read(record.FORMATS), record.read(record.FORMATS)
+    drop("messages", "holdfast_raft.v1.Confirm")(now)
+    drop(*PEER, "confirm")(now)
+    drop("levels", "QUEUES_LEVEL")(now)
+
+    assert format_surface.unassigned(then, now, {}) == []
