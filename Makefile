@@ -132,7 +132,7 @@ chaos.all = $(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECON
 chaos.hosts = $(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
   --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --in-flight 60 \
   $(if $(OUT),--out $(OUT)) $(ARGS)
-#- SCENARIO=upgrade: upgrade from the latest release (or RELEASE=0.2.0), roll back, upgrade and finalize; no call may fail: WORKLOAD=counter
+#- SCENARIO=upgrade: upgrade from the latest release (or RELEASE=a later commit), roll back, upgrade and finalize; no call may fail: WORKLOAD=counter
 chaos.upgrade = $(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
   --in-order --no-errors --deadline 5 --workload $(or $(WORKLOAD),counter) --rate 300 --leases $(if $(OUT),--out $(OUT)) $(ARGS)
 #- SCENARIO=cache: test Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
@@ -181,7 +181,7 @@ example.regions = $(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(AR
 
 bench: setup #: run benchmarks; the default is SUITE=speed
 	$(call variant,SUITE,speed)
-#- SUITE=speed: benchmark against PostgreSQL, etcd and Redis (needs Go); or compare with BEFORE=a version or commit (ROWS=standard,secured,...; ARGS=--help)
+#- SUITE=speed: benchmark against PostgreSQL, etcd and Redis (needs Go); or compare with BEFORE=latest or a later commit (ROWS=standard,secured,...; ARGS=--help)
 bench.speed = $(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 #- SUITE=fleet: import, search, export and back up a whole fleet of devices, beside PostgreSQL (ARGS="--devices 100000 import export"; ARGS=--help)
 bench.fleet = $(PY) -m bench.whole_fleet $(ARGS)

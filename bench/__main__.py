@@ -3,7 +3,7 @@
     python -m bench                           all rows, those of devices first
     python -m bench --rows standard,put-256   some rows. `standard`: all rows that start with it
     python -m bench --smoke                   all rows for a moment each: tests the program, not the speed
-    python -m bench --before 0.5.0            compares with a version or commit instead of the peers
+    python -m bench --before latest           compares with a version or commit instead of the peers
 
 Three nodes run as processes with fsync on and the default configuration, except that policies which split
 shards are paused (for devices, all but `split-by-size`, whose pause would change their stored form). This
@@ -108,8 +108,8 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     unknown = set(options.rows) - set(available)
     if unknown:
         parser.error(f"unknown row: {', '.join(sorted(unknown))}; available are {', '.join(available)}")
-    if options.before and not releases.exists(options.before):
-        parser.error(releases.why_missing(options.before))
+    if options.before and (obstacle := releases.obstacle(options.before)):
+        parser.error(obstacle)
     return options
 
 

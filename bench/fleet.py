@@ -35,7 +35,7 @@ from holdfast_cli.tools.fleet.fleet import SETTINGS
 from bench import driving, go_driver, percentiles, spread
 from bench.bench import exit_on_sigterm
 from bench.holdfast_side import Holdfast
-from bench.processes import CpuMeter, StealMeter, children, peak_rss_bytes, rss_bytes
+from bench.processes import CpuMeter, StealMeter, peak_rss_bytes, rss_bytes
 from bench.quiet import wait
 from bench.turns import elections
 from tests.integration.process_cluster import ProcessCluster
@@ -63,9 +63,8 @@ class Fleet(NamedTuple):
     tls: dict[str, str]
 
     def pids(self) -> dict[str, int]:
-        """Returns the process ids by name. In older commits, a node's device port is a child process."""
-        nodes = {f"node {node.number}": node.pid for node in self.side.nodes}
-        return nodes | {f"{name}'s port": child for name, pid in nodes.items() for child in children(pid)}
+        """Returns the process ids by name."""
+        return {f"node {node.number}": node.pid for node in self.side.nodes}
 
     def goload(self, load: str, **flags: object) -> list[str]:
         return go_driver.command(load, self.ports, deadline=DEADLINE_S, **self.tls, **flags)
@@ -95,10 +94,8 @@ def patched(document: Document, **given) -> Document:
     return document
 
 
-def home_in(device: str, value: bytes) -> Home | None:
-    """Returns the home that sealed a document, or None for the unsealed documents of older commits."""
-    if not Document(device, value, 1 << 62, 0).version:
-        return None
+def home_in(device: str, value: bytes) -> Home:
+    """Returns the home that sealed a document."""
     return Home(SEAL.unpack(value[-SEAL.size :])[1] ^ zlib.crc32(device.encode()))
 
 
@@ -271,8 +268,8 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
     group.add_argument("--jitter", type=int, nargs="*", default=[0], help="seconds; a run for each")
     group.add_argument("--peak", action="store_true", help="compare each return with 256 devices at a time")
     options = parser.parse_args(arguments)
-    if options.before and not releases.exists(options.before):
-        parser.error(releases.why_missing(options.before))
+    if options.before and (obstacle := releases.obstacle(options.before)):
+        parser.error(obstacle)
     return options
 
 

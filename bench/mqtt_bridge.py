@@ -93,6 +93,8 @@ def main() -> None:
     parser.add_argument("--reports", type=int, default=6000, help="of each side in a round")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
+    if options.before and (obstacle := releases.obstacle(options.before)):
+        parser.error(obstacle)
     with ExitStack() as stack:
         bench = Bench(Path(stack.enter_context(tempfile.TemporaryDirectory())))
         sides = [Side(stack, bench, each, options.nodes) for each in ("", options.before) if each is not None]

@@ -102,8 +102,7 @@ def next_seed(known: Iterable[Mapping[str, Any]], first: int) -> int:
 def summary(known: Iterable[Mapping[str, Any]]) -> str:
     """Summarises a campaign in a few lines of text."""
     every = list(known)
-    # Older lines have no `faults_s`. For them the planned time is the best estimate.
-    hours = sum(line.get("faults_s", line["seconds"]) for line in every) / 3600
+    hours = sum(line["faults_s"] for line in every) / 3600
     verdicts = Counter(line["verdict"] for line in every)
     faults: Counter[str] = Counter()
     for line in every:

@@ -103,10 +103,6 @@ def _clocks(case: Case) -> ttl.Clocks:
     return ttl.Clocks(ttl.Span(f.begin_ns, f.healed_ns) for f in faults if f.name in WRONG_CLOCKS)
 
 
-def _level_8_since(case: Case) -> float:
-    return device_writes.level_8_since(case.notes, began_with_release=bool(case.setting("release", "")))
-
-
 def _availability(case: Case) -> CheckResult:
     wanted = availability.Demands(**{"nemeses": case.header.nemeses, **case.setting("demands", {})})
     return availability.check(case.operations, case.notes, wanted)
@@ -150,12 +146,9 @@ CHECKERS: Final[dict[str, Checker]] = {
     "availability": Checker(
         _availability, "Each fault takes effect, enough is answered, and the cluster recovers in time."
     ),
-    "fleet": Checker(
-        lambda case: fleet.check(case.notes, _level_8_since(case)),
-        "Devices get exactly the changes they missed.",
-    ),
+    "fleet": Checker(lambda case: fleet.check(case.notes), "Devices get exactly the changes they missed."),
     "device writes": Checker(
-        lambda case: device_writes.check(case.notes, _level_8_since(case)),
+        lambda case: device_writes.check(case.notes),
         "A device's write counts once and returns its own version, also across deletes.",
     ),
     "cache": Checker(lambda case: cache.check(case.notes), "No read returns a row that was invalidated."),

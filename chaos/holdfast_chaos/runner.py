@@ -104,8 +104,7 @@ class RunOptions(NamedTuple):
             deadline, so `p99_ms` is not enforced.
         max_mib: A size limit for the namespace, which then uses the default eviction policy. If None, it uses
             CLOCK and has no limit.
-        leases: Whether the namespace uses read leases. With `release`, they are enabled once the upgrade is
-            finalized.
+        leases: Whether the namespace uses read leases.
         operations_min: The minimum total of answered operations. If None, it is `rate_min` times `seconds`.
     """
 
@@ -235,8 +234,7 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
         await cluster.admin.pause_planner()
         if options.max_mib:
             await cluster.admin.limit_bytes(options.max_mib << 20)
-        cluster.wants_leases = options.leases
-        if options.leases and not options.release:
+        if options.leases:
             await cluster.admin.use_leases()
         if options.workload in ("fleet", "ttl"):
             await cluster.admin.stop_eviction()

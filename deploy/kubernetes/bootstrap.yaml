@@ -31,8 +31,7 @@ data:
     def find_new_claims() -> list[str]:
         """Returns the UIDs of the seeds' claims, or an empty list if one may belong to an earlier cluster.
 
-        That is so if it is a copy, or is older than this installation and unknown to the record. Release 0.5.0
-        kept no record.
+        That is so if it is a copy, or is older than this installation and unknown to the record.
         """
         installed = cluster.get("configmaps", "holdfast-bootstrap")["metadata"]["creationTimestamp"]
         uids = []
@@ -105,8 +104,8 @@ data:
   cluster.py: |
     """How the chart's Jobs talk to Kubernetes and to the nodes.
 
-    The Jobs run in the nodes' image, which has no kubectl and may be as old as 0.5.0 after a rollback. They
-    therefore use only the standard library and the commands of that release.
+    The Jobs run in the nodes' image, which has no kubectl and may be the previous release after a rollback.
+    They therefore use only the standard library and the commands of that release.
     """
 
     import http.client

@@ -11,6 +11,8 @@ import traceback
 from contextlib import AsyncExitStack, ExitStack, closing
 from pathlib import Path
 
+from holdfast_chaos.cluster import releases
+
 from tests.certificates import Certificates, variables
 from tests.conformance import cases
 from tests.conformance.clients import Route, Unable
@@ -131,6 +133,8 @@ def main() -> int:
         parser.add_argument(flag, nargs="+", choices=list(names), default=list(names))
     parser.add_argument("--release", metavar="VERSION", help="run the nodes of this version or commit")
     wanted, matrix = parser.parse_args(), Matrix()
+    if wanted.release and (obstacle := releases.obstacle(wanted.release)):
+        parser.error(obstacle)
     home = Path(tempfile.mkdtemp(prefix="conformance-"))
     try:
         with ExitStack() as stack:

@@ -94,9 +94,9 @@ def test_the_plain_manifests_are_rendered_from_the_chart():
     assert set(folder.glob("*.yaml")) - set(rendered) == {folder / "kustomization.yaml"}
 
 
-def test_the_immutable_fields_are_those_of_the_manifests_before_the_chart(tmp_path):
-    released.require("0.5.0")
-    releases.unpack("0.5.0", tmp_path / "old", ["deploy"])
+def test_the_immutable_fields_are_those_of_the_latest_releases_manifests(tmp_path):
+    released.require(releases.LATEST)
+    releases.unpack(releases.LATEST, tmp_path / "old", ["deploy"])
     files = set(tmp_path.glob("old/deploy/kubernetes/*.yaml")) - set(tmp_path.rglob("kustomization.yaml"))
 
     assert files
@@ -108,8 +108,8 @@ def test_the_immutable_fields_are_those_of_the_manifests_before_the_chart(tmp_pa
 
 def test_the_chart_upgrades_a_release_with_that_releases_values(tmp_path):
     """Users copy the whole file of values. No object goes, and Kubernetes would accept each change."""
-    released.require("0.6.0")
-    releases.unpack("0.6.0", tmp_path / "old", ["deploy"])
+    released.require(releases.LATEST)
+    releases.unpack(releases.LATEST, tmp_path / "old", ["deploy"])
     old_chart = tmp_path / "old" / chart_surface.CHART
     (tmp_path / "options.json").write_text(json.dumps(chart.EVERY_OPTION))
     values = (f"--values={old_chart}/values.yaml", f"--values={tmp_path}/options.json", "--no-hooks")
@@ -122,8 +122,8 @@ def test_the_chart_upgrades_a_release_with_that_releases_values(tmp_path):
 
 def test_the_chart_needs_none_of_the_values_that_a_release_lacked(tmp_path):
     """With --reuse-values, the defaults of the installed chart replace those of the new one."""
-    released.require("0.6.0")
-    releases.unpack("0.6.0", tmp_path / "old", ["deploy"])
+    released.require(releases.LATEST)
+    releases.unpack(releases.LATEST, tmp_path / "old", ["deploy"])
     shutil.copytree(chart.CHART, tmp_path / "new")
     shutil.copy(tmp_path / "old" / chart_surface.CHART / "values.yaml", tmp_path / "new")
 

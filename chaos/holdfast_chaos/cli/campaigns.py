@@ -255,7 +255,7 @@ def rollout_command(out: Path | None, program: str, worker_program: str, **facts
     "--release",
     default="",
     metavar="VERSION",
-    help="Begin with this version or commit, then upgrade the nodes, but not the bridge, and finalize.",
+    help="Begin with `latest` or a later commit, then upgrade the nodes, but not the bridge, and finalize.",
 )
 @_job_options
 def mqtt_command(out: Path | None, program: str, worker_program: str, patient: bool, **facts: Any) -> None:
@@ -272,8 +272,8 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
     """  # noqa: D301 - \b is click's, not Python's
     if mosquitto.PROGRAM is None:
         raise click.UsageError(mosquitto.MISSING)
-    if facts["release"] and not releases.exists(facts["release"]):
-        raise click.UsageError(releases.why_missing(facts["release"]))
+    if facts["release"] and (obstacle := releases.obstacle(facts["release"])):
+        raise click.UsageError(obstacle)
     folder = new_folder(out)
     seen = _run_fleet(mqtt_run.run, mqtt_run.Options(**facts), folder, program, worker_program)
     _end_with(mqtt_judge.judge(seen, math.inf if patient else mqtt_judge.P99_MS), folder)

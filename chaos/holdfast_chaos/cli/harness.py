@@ -138,7 +138,6 @@ def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
     show_default=True,
     help="Concurrent operations per client.",
 )
-@click.option("--hands", type=click.IntRange(1), hidden=True, help="The earlier name of --in-flight.")
 @click.option("--seed", type=int, help="Random seed for requests and faults. [default: from the clock]")
 @click.option(
     "--interval",
@@ -191,7 +190,7 @@ def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
     "--release",
     default="",
     metavar="VERSION",
-    help=f"The release that the nodes start with: {', '.join(releases.COMMITS)}, latest, or a commit.",
+    help=f"The release that the nodes start with: {releases.LATEST}, latest, or a later commit.",
 )
 @click.option(
     "--program", default="", help="The program that runs a node, as the arguments after `python -m`."
@@ -231,9 +230,8 @@ def run_command(
     started = ("-m", *program.split()) if program else ()
     limits = Limits(*(facts.pop(name) for name in Limits._fields))
     facts["hosts"] = facts["hosts"] or ""
-    facts["hands"] = facts["hands"] or in_flight
     nemeses = nemeses_named(nemesis, facts["nodes"], on_hosts=bool(facts["hosts"]))
-    base = RunOptions(nemeses=nemeses, seed=seed, program=started, **facts)
+    base = RunOptions(nemeses=nemeses, seed=seed, program=started, hands=in_flight, **facts)
     _check_needs(base)
     planned = scenario_runs(scenario, base._replace(rate_min=MIXED_RATE_MIN)) if scenario else [("", base)]
     parts = [(name, _with_limits(options, limits)) for name, options in planned]
@@ -269,12 +267,8 @@ def _check_needs(options: RunOptions) -> None:
     ):
         if not is_met and (unfit := names.intersection(options.nemeses)):
             raise click.UsageError(f"{min(unfit)} needs {need}")
-    if options.release and options.max_mib:
-        raise click.UsageError("--max-mib needs today's feature level: leave out --release")
-    if options.release and options.leases and "finalize" not in options.nemeses:
-        raise click.UsageError("--leases needs today's feature level: add the nemesis finalize")
-    if options.release and not releases.exists(options.release):
-        raise click.UsageError(releases.why_missing(options.release))
+    if options.release and (obstacle := releases.obstacle(options.release)):
+        raise click.UsageError(obstacle)
     if options.hosts and (obstacle := host_network.obstacle()):
         raise click.UsageError(obstacle)
 

@@ -60,8 +60,6 @@ class Cluster:
         self.links = Links()
         self.specs = self._node_specs(nodes)
         self.release = releases.environment(release) if release else {}
-        self.wants_leases = False
-        """Whether to switch leases on when an upgrade has been finalized."""
         self._settings = settings
         self._socket_owners = SocketOwners()
         rng = random.Random(seed)

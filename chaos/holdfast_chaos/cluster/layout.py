@@ -1,8 +1,7 @@
 """The ports, directories and configuration files of the nodes.
 
 Each node has three ports: one of its proxy, which everyone else uses, one for gRPC, and one for HTTP. Peers
-connect `PEERS_ABOVE` the gRPC port. Nodes of release 0.2.0 serve the direct path `DIRECT_ABOVE` it. So
-these ports are also reserved, for the node and for its proxy.
+connect `PEERS_ABOVE` the gRPC port, so that port is also reserved, for the node and for its proxy.
 """
 
 from __future__ import annotations
@@ -28,7 +27,6 @@ FROZEN: Final = "frozen"
 FIRST_PORT: Final = 12_000
 """The lowest port that the harness uses, well below the ephemeral ports (32768 and up)."""
 PORTS: Final = 5_000
-DIRECT_ABOVE: Final = 5_000
 PEERS_ABOVE: Final = 10_000
 """The offset from a node's gRPC port to its peer port, which also stays below 32768."""
 RESERVATIONS_MAX: Final = 100
@@ -37,7 +35,7 @@ RESERVATIONS_MAX: Final = 100
 Older ones are released, so that a long run does not use up all ports.
 """
 
-assert PORTS <= DIRECT_ABOVE <= PEERS_ABOVE - PORTS, "the three kinds of ports never collide"
+assert PORTS <= PEERS_ABOVE, "peer ports never collide with the others"
 assert FIRST_PORT + PORTS + PEERS_ABOVE <= 32_768
 
 
@@ -112,7 +110,7 @@ _reservations: deque[int] = deque()
 
 
 def reserve(port: int) -> bool:
-    """Reserves a port of 127.0.0.1 with its peer and direct ports, or returns False if any is taken.
+    """Reserves a port of 127.0.0.1 with its peer port, or returns False if either is taken.
 
     A port is unbound until its node starts, and again while the node is down. The reservation keeps parallel
     runs from taking it then. It is an abstract socket, which ends with the process and leaves no file.
@@ -120,7 +118,7 @@ def reserve(port: int) -> bool:
     with socket.socket(socket.AF_UNIX) as reservation:
         try:
             reservation.bind(f"\0holdfast-port-{port}")
-            for above in (PEERS_ABOVE, DIRECT_ABOVE, 0):
+            for above in (PEERS_ABOVE, 0):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port + above))
         except OSError:

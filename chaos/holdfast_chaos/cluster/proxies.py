@@ -7,8 +7,8 @@ Invariants: the bytes of a direction keep their order, and none is dropped befor
 of a connection also travels over the link, so a cut hides it. Memory is bounded, because a link that does not
 deliver stops reading from its sender.
 
-A proxy does not look into the bytes, so TLS works. It listens for clients, for peers, and for the direct
-path of older nodes. All lead to the node over the same links, so a cut affects every protocol.
+A proxy does not look into the bytes, so TLS works. It listens for clients and for peers. Both ports
+lead to the node over the same links, so a cut affects every protocol.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from holdfast_chaos.cluster.delayed_stream import DelayedStream
-from holdfast_chaos.cluster.layout import DIRECT_ABOVE, PEERS_ABOVE
+from holdfast_chaos.cluster.layout import PEERS_ABOVE
 from holdfast_chaos.cluster.links import Link, Links
 
 _RESET: Final = struct.pack("ii", 1, 0)  # l_onoff, l_linger: close sends RST
@@ -191,8 +191,8 @@ class Proxy:
         self._servers: list[asyncio.Server] = []
 
     async def open(self) -> None:
-        """Starts listening on the main, direct and peer ports."""
-        for above in (0, DIRECT_ABOVE, PEERS_ABOVE):
+        """Starts listening on the main and peer ports."""
+        for above in (0, PEERS_ABOVE):
             await self._listen(above)
 
     async def _listen(self, above: int) -> None:

@@ -48,7 +48,25 @@ def why_missing(release: str) -> str:
     """Returns the error message for a version or commit that the checkout does not have."""
     if (commit := commit_of(release)) != release:
         return f"this checkout does not have the commit {commit} of {release}: run `git fetch --unshallow`"
-    return f"this checkout does not have the commit {release}; the releases are {', '.join(COMMITS)}"
+    return f"this checkout does not have the commit {release}; the latest release is {LATEST}"
+
+
+def obstacle(release: str) -> str:
+    """Returns why a version or commit cannot run beside this checkout, or '' if it can."""
+    if not exists(release):
+        return why_missing(release)
+    if _is_ancestor(release, LATEST) and not _is_ancestor(LATEST, release):
+        return (
+            f"{release} is older than {LATEST}, the oldest release that can run beside this checkout:"
+            f" name {LATEST} or a later commit"
+        )
+    return ""
+
+
+def _is_ancestor(release: str, other: str) -> bool:
+    """Returns whether a version or commit is `other` itself, or is part of its history."""
+    command = (*_GIT, "merge-base", "--is-ancestor", commit_of(release), commit_of(other))
+    return not subprocess.run(command, check=False, capture_output=True).returncode
 
 
 def environment(release: str) -> dict[str, str]:

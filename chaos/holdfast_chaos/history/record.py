@@ -3,7 +3,7 @@
 Line 1 is the header, which describes the run. Every other line is one event: a JSON object with the fields
 of `Event`, without those that do not apply. Times are in ns, from the recorder's clock, and never decrease.
 
-    {"record":1,"version":"0.1.0","seed":7,"workload":"register","nemeses":["kill-leader"],"nodes":3,"command":"..."}
+    {"record":1,"version":"0.8.0","seed":7,"workload":"register","nemeses":["kill-leader"],"nodes":3,"command":"..."}
     {"process":4,"type":"invoke","f":"put","time_ns":1200,"key":"k1","value":"v17","session":"s4"}
     {"process":4,"type":"ok","f":"put","time_ns":5100,"key":"k1","node":2,"revision":12,"applied_index":40}
 

@@ -57,19 +57,8 @@ class ReplicaMonitor:
             replicas = await self._cluster.admin.all_replicas(timeout_s=0.5, digests=with_digests)
             self._record_leaders(replicas)
             if with_digests:
-                self._record_digests(await self._trusted(replicas), final=False)
+                self._record_digests(replicas, final=False)
             await asyncio.sleep(self._poll_s)
-
-    async def _trusted(self, replicas: tuple[Replica, ...]) -> tuple[Replica, ...]:
-        """Filters out the replicas that a node on an earlier release has just removed.
-
-        Release 0.2.0 reports the digest of an emptied state if it removes the replica during the call.
-        """
-        released = {node.id for node in self._cluster.nodes.values() if node.release}
-        if not released:
-            return replicas
-        kept = {(each.node, each.group) for each in await self._cluster.admin.all_replicas(timeout_s=0.5)}
-        return tuple(r for r in replicas if r.node not in released or (r.node, r.group) in kept)
 
     def _record_leaders(self, replicas: tuple[Replica, ...]) -> None:
         for replica in replicas:

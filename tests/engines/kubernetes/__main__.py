@@ -20,7 +20,7 @@ from tests.engines.kubernetes import control_plane, operators
 from tests.engines.kubernetes.kubelet import Kubelet
 from tests.engines.kubernetes.site import CHART, DOMAIN, Site
 from tests.engines.kubernetes.with_helm import members, restores, retries, upgrades
-from tests.engines.kubernetes.with_kubectl import BEFORE_THE_CHART, adoption, manifests
+from tests.engines.kubernetes.with_kubectl import adoption, manifests
 from tests.engines.kubernetes.with_options import options
 from tests.engines.steps import Steps, from_conda_forge, require, run
 from tests.repo import chart
@@ -35,7 +35,7 @@ def build_images() -> dict[str, dict[str, str]]:
     """In the image `crashing`, the command line works but a node exits at once."""
     current = yaml.safe_load((chart.CHART / "Chart.yaml").read_text())["appVersion"]
     images = {}
-    for tag, commit in ((BEFORE_THE_CHART, BEFORE_THE_CHART), (current, "HEAD")):
+    for tag, commit in ((releases.LATEST, releases.LATEST), (current, "HEAD")):
         releases.unpack(commit, Path("images", tag), releases.PACKAGE_FOLDERS)
         images[tag] = releases.importing_from(Path("images", tag))
         # A node takes its version from the metadata of the installed package.

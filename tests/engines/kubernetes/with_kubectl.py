@@ -11,7 +11,6 @@ from tests.engines.kubernetes.site import (
     INSTALL,
     PODS,
     ROLLBACK,
-    SOCKET,
     STRICT,
     UPGRADE,
     Site,
@@ -20,21 +19,19 @@ from tests.engines.kubernetes.site import (
 )
 from tests.engines.steps import DEPLOY, run
 
-BEFORE_THE_CHART = "0.5.0"
 MANIFESTS = DEPLOY / "kubernetes"
 
 
-def _apply() -> None:
-    kubectl("apply", *STRICT, "-k", MANIFESTS)
+def _apply(folder: Path = MANIFESTS) -> None:
+    kubectl("apply", *STRICT, "-k", folder)
     kubectl("wait", "--for=delete", "--timeout=10m", "job/holdfast-bootstrap")
 
 
 def _install_old_manifests(site: Site, folder: Path) -> None:
     create_tls_secret("tls")
-    releases.unpack(BEFORE_THE_CHART, folder, ["deploy"])
-    kubectl("apply", "-k", folder / "deploy/kubernetes")
-    site.expect_empty_nodes()
-    site.holdfast("cluster", "init", SOCKET)
+    create_tls_secret("admin")
+    releases.unpack(releases.LATEST, folder, ["deploy"])
+    _apply(folder / "deploy/kubernetes")
     site.wait_until_ready()
 
 
@@ -43,11 +40,11 @@ def _versions(site: Site) -> set[str]:
 
 
 def manifests(site: Site) -> None:
-    """Upgrades 0.5.0 with apply and roll.sh, installs anew, and applies again."""
+    """Upgrades the latest release with apply and roll.sh, installs anew, and applies again."""
     _install_old_manifests(site, Path("applied"))
     old = _versions(site)
     with site.writing():
-        with site.step("the manifests apply over those of 0.5.0, and restart nothing"), site.stopping():
+        with site.step("the manifests apply over those of the release, and restart nothing"), site.stopping():
             _apply()
             assert get("configmap/holdfast-record")["data"]["bootstrap"] == "done"
             for file in ("kubernetes/worker.yaml", "backup/cronjob.yaml"):
@@ -57,7 +54,7 @@ def manifests(site: Site) -> None:
             kubectl("delete", "pdb", "holdfast")
             expect_refusal("poddisruptionbudgets/holdfast", "env", "WAIT_S=20", MANIFESTS / "roll.sh")
             _apply()
-        with site.step("roll.sh replaces the pods of 0.5.0 one at a time"), site.stopping(3, 2, 1):
+        with site.step("roll.sh replaces the pods of the release one at a time"), site.stopping(3, 2, 1):
             assert run(MANIFESTS / "roll.sh").count("Replacing") == len(PODS)
             assert _versions(site).isdisjoint(old)
     site.reset()
@@ -74,19 +71,19 @@ def manifests(site: Site) -> None:
 
 
 def adoption(site: Site) -> None:
-    """Lets Helm take over the manifests of 0.5.0, upgrades, rolls back to 0.5.0, and enlarges the volumes."""
+    """Lets Helm take over the latest release's manifests, upgrades, rolls back, and enlarges the volumes."""
     _install_old_manifests(site, Path("adopted"))
     old = _versions(site)
-    old_image = f"--set=image.tag={BEFORE_THE_CHART}"
+    old_image = f"--set=image.tag={releases.LATEST}"
     is_helm_3 = run("helm", "version", "--short").startswith("v3")
     with site.writing():
-        with site.step("Helm adopts the objects of 0.5.0, and restarts nothing"), site.stopping():
+        with site.step("Helm adopts the objects of the release, and restarts nothing"), site.stopping():
             run(*INSTALL, old_image, "--take-ownership", *([] if is_helm_3 else ["--server-side=false"]))
-        with site.step("helm upgrade replaces the pods of 0.5.0 one at a time"), site.stopping(3, 2, 1):
+        with site.step("helm upgrade replaces the pods of the release one at a time"), site.stopping(3, 2, 1):
             run(*UPGRADE, "--reset-values")
             assert _versions(site).isdisjoint(old)
         with (
-            site.step("helm rollback returns to 0.5.0, in whose image the hooks run"),
+            site.step("helm rollback returns to the release, in whose image the hooks run"),
             site.stopping(3, 2, 1),
         ):
             run(*ROLLBACK)

@@ -28,6 +28,7 @@ LINE = {
     "operations": 10,
     "succeeded": 9,
     "seconds": 120.0,
+    "faults_s": 100.0,
     "faults": {"delay": 2},
     "recovery_ms_worst": 5.0,
 }
@@ -75,7 +76,7 @@ def test_a_summary_names_the_runs_that_are_not_valid():
     bad = {**LINE, "seed": 9, "verdict": "invalid", "broken": ["set: lost"], "recovery_ms_worst": 700.0}
     text = summary([LINE] * 29 + [bad])
 
-    assert f"30 runs, {30 * LINE['seconds'] / 3600:.1f} h" in text
+    assert f"30 runs, {30 * LINE['faults_s'] / 3600:.1f} h" in text
     assert "invalid 1, valid 29" in text
     assert "300 operations, 270 succeeded" in text
     assert "60 faults: delay 60" in text

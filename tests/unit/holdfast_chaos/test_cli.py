@@ -11,11 +11,14 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
+from holdfast._shared.floor import RELEASE_MIN
 from holdfast_chaos.cli import command_of, nemeses_named, root
+from holdfast_chaos.cluster import releases
 from holdfast_chaos.history.record import Record
 from holdfast_chaos.history.record_file import RecordFile
 from holdfast_chaos.runner import RunOptions, header_of
 
+from tests.release import released
 from tests.unit.holdfast_chaos.records import Script
 
 pytestmark = pytest.mark.extended
@@ -226,7 +229,7 @@ def test_nodes_that_do_not_start_are_reported_with_their_output(tmp_path):
         ("--nemesis delay --hosts", "leave out --hosts"),
         ("--nemesis replace-ca --hosts --side-by-side 2", "leave out --side-by-side"),
         ("--nemesis upgrade", "needs --release VERSION and --in-order"),
-        ("--release no-such-commit", "does not have the commit no-such-commit; the releases are 0.1.0, "),
+        ("--release no-such-commit", "does not have the commit no-such-commit; the latest release is "),
     ],
 )
 def test_options_that_do_not_fit_are_refused(tmp_path, monkeypatch, words, remedy):
@@ -285,17 +288,32 @@ def test_a_run_that_is_too_small_to_count_is_refused(tmp_path, planned):
 
 
 def test_a_minimum_above_the_rate_gets_a_warning(tmp_path, planned):
-    """The commands in the reports of earlier releases have one."""
     assert "expect a void run" in started(tmp_path, "--rate 60 --rate-min 100").stderr
     assert planned
 
 
-@pytest.mark.parametrize("flag", ["--in-flight", "--hands"])
-def test_hands_is_a_hidden_alias_of_in_flight(tmp_path, planned, flag):
-    started(tmp_path, f"{flag} 7")
+def test_the_command_of_a_run_repeats_its_operations_in_flight(tmp_path, planned):
+    started(tmp_path, "--in-flight 7")
 
     assert "--in-flight 7" in command_of(planned[0])
-    assert "hands" not in command_of(planned[0]) + started(tmp_path, "--help").output
+    assert "hands" not in command_of(planned[0])
+
+
+@pytest.mark.parametrize("release", ["0.6.0", f"{releases.commit_of('latest')}~1"])
+def test_a_release_below_the_floor_is_refused_with_the_oldest_that_fits(tmp_path, planned, release):
+    released.require(release)
+    told = started(tmp_path, f"--release {release}")
+
+    assert (told.exit_code, planned) == (2, [])
+    assert f"{release} is older than {RELEASE_MIN}" in told.output
+
+
+@pytest.mark.parametrize("release", [RELEASE_MIN, "latest", "HEAD"])
+def test_a_release_from_the_floor_on_runs_with_leases_and_a_size_limit(tmp_path, planned, release):
+    released.require(release)
+    started(tmp_path, f"--release {release} --leases --max-mib 8")
+
+    assert [options.release for options in planned] == [release]
 
 
 def test_a_run_says_beforehand_that_it_will_exceed_its_time(tmp_path):

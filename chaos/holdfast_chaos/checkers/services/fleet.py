@@ -3,8 +3,7 @@
 The acknowledged updates of a device, in the order of their revisions, give each version of its document.
 Every value is written once, so a patch shows which updates it carries. Rules:
 - *lost update*: two updates share a revision, or their order contradicts real time;
-- *wrong version*: an update has no version, or one that is not above that of an earlier update. Below feature
-  level 8 a retry may get a later version or none, so there only updates that do not overlap are compared;
+- *wrong version*: an update has no version, or one that is not above that of an earlier update;
 - *wrong document*: the settings after a sync or a watch's change are not the version at its revision;
 - *missed*: a sync lacks an update that ended before it began, or a device goes back;
 - *inexact*: a patch has a field that did not change, or is the whole document after the first settings;
@@ -61,11 +60,8 @@ def _at(value: Any, path: tuple[str, ...]) -> Any:
     return value
 
 
-def check(notes: Iterable[Event], strict_since_ns: float = 0) -> CheckResult:
-    """Checks the updates, syncs, watches and reports of each device.
-
-    `strict_since_ns` is the time from which the promises of feature level 8 hold.
-    """
+def check(notes: Iterable[Event]) -> CheckResult:
+    """Checks the updates, syncs, watches and reports of each device."""
     by_device: dict[str, list[Event]] = defaultdict(list)
     for note in notes:
         if note.f in (UPDATE, CHANGES, IDLE, READ):
@@ -74,7 +70,7 @@ def check(notes: Iterable[Event], strict_since_ns: float = 0) -> CheckResult:
     violations = [
         Finding(rule, text, device)
         for device, own in by_device.items()
-        for rule, text in _Device(own, stats).faults(strict_since_ns)
+        for rule, text in _Device(own, stats).faults()
     ]
     missing = [
         Finding("too little", f"no {label_of(name)}")
@@ -102,11 +98,11 @@ class _Device:
     def _ended_before(self, time_ns: int) -> int:
         return int(max((n.value["revision"] for n in self._updates if n.time_ns < time_ns), default=0))
 
-    def faults(self, strict_since_ns: float) -> Iterator[tuple[str, str]]:
+    def faults(self) -> Iterator[tuple[str, str]]:
         for one, later in pairwise(self._updates):
             if one.value["revision"] == later.value["revision"] or later.time_ns < one.value["began_ns"]:
                 yield "lost update", f"{one.value} cannot come before {later.value}"
-        yield from (("wrong version", text) for text in self._wrong_versions(strict_since_ns))
+        yield from (("wrong version", text) for text in self._wrong_versions())
         reports = [
             (n.time_ns, n.value["report"]) for n in self._judged if n.f == CHANGES and n.value["report"]
         ]
@@ -125,13 +121,12 @@ class _Device:
             ):
                 yield "lost report", str(seen)
 
-    def _wrong_versions(self, strict_since_ns: float) -> Iterator[str]:
+    def _wrong_versions(self) -> Iterator[str]:
         for update in self._updates:
-            if update.value["began_ns"] >= strict_since_ns and update.value.get("version") == 0:
+            if update.value.get("version") == 0:
                 yield f"{update.value} has no version"
         for one, later in pairwise(n for n in self._updates if n.value.get("version")):
-            is_its_own = one.value["began_ns"] >= strict_since_ns or one.time_ns < later.value["began_ns"]
-            if is_its_own and later.value["version"] <= one.value["version"]:
+            if later.value["version"] <= one.value["version"]:
                 yield f"{one.value} came before {later.value}"
 
     def _of_changes(self, seen: dict[str, Any]) -> Iterator[tuple[str, str]]:

@@ -13,7 +13,6 @@ from typing import Any
 
 from holdfast.errors import HoldfastError
 
-from holdfast_chaos.checkers.services.device_writes import FINALIZED
 from holdfast_chaos.cluster.admin import is_invalid
 from holdfast_chaos.cluster.holdfast_cli import run_cli
 from holdfast_chaos.cluster.node_process import START_WITHIN_S, NodeProcess
@@ -72,11 +71,8 @@ async def finalize(fault: FaultContext) -> None:
     if (await _cluster_upgrade(node, "--finalize"))["changed"]:
         await _until_none(node, "groups_behind")
         fault.prove("the upgrade is finalized in all groups")
-        fault.note(FINALIZED, None)
     elif not any(each.release for each in fault.cluster.nodes.values()):
         fault.prove("all nodes run this checkout, which has no higher level to finalize")
-    if fault.cluster.wants_leases:
-        await fault.cluster.admin.use_leases()
 
 
 async def _until_none(node: NodeProcess, field: str) -> None:

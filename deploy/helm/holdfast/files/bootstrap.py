@@ -17,8 +17,7 @@ from cluster import NotYetError, log
 def find_new_claims() -> list[str]:
     """Returns the UIDs of the seeds' claims, or an empty list if one may belong to an earlier cluster.
 
-    That is so if it is a copy, or is older than this installation and unknown to the record. Release 0.5.0
-    kept no record.
+    That is so if it is a copy, or is older than this installation and unknown to the record.
     """
     installed = cluster.get("configmaps", "holdfast-bootstrap")["metadata"]["creationTimestamp"]
     uids = []

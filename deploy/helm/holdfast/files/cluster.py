@@ -1,7 +1,7 @@
 """How the chart's Jobs talk to Kubernetes and to the nodes.
 
-The Jobs run in the nodes' image, which has no kubectl and may be as old as 0.5.0 after a rollback. They
-therefore use only the standard library and the commands of that release.
+The Jobs run in the nodes' image, which has no kubectl and may be the previous release after a rollback.
+They therefore use only the standard library and the commands of that release.
 """
 
 import http.client

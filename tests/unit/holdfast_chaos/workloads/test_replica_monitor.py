@@ -61,17 +61,6 @@ def test_final_digests_wait_until_replicas_agree(tmp_path: Path) -> None:
     assert all(event.value["final"] for event in told)
 
 
-def test_only_a_release_is_excused_for_a_replica_that_it_removes(tmp_path: Path) -> None:
-    """Its other digests count, and so do all of this checkout."""
-    nodes = {1: SimpleNamespace(id=1, release={"PYTHONPATH": "0.2.0"}), 2: SimpleNamespace(id=2, release={})}
-    removed, others = replica(1, 5), (replica(2, 5), replica(1, 9, group=3))
-    cluster: Any = SimpleNamespace(admin=Eyes(others[1:]), nodes=nodes)
-    desk = Desk(tmp_path)
-    monitor = ReplicaMonitor(cluster, desk.recorder)
-    monitor._record_digests(asyncio.run(monitor._trusted((removed, *others))), final=False)
-    assert [(event.node, event.group) for event in desk.events()] == [(2, 2), (1, 3)]
-
-
 def test_replicas_are_compared_by_group():
     """Each group has its own index. Without any replica the result is False."""
     assert at_same_index([replica(1, 5), replica(2, 5), replica(1, 9, group=3)])

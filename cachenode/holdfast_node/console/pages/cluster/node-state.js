@@ -8,7 +8,7 @@ export const isDrained = (node) => node.draining && !node.replicas;
 /** A node that was added but has not started yet is not down. */
 export const membersOf = (status) => status.nodes.filter((node) => !node.expected);
 
-/** A dash: it has not answered, or runs an earlier release. */
+/** A dash: it has not answered. */
 export const uptimeOf = ({ runs }) =>
   format.duration(runs ? 1000 * Math.ceil(format.number(runs.uptimeMs) / 1000) : null);
 

@@ -74,7 +74,7 @@ function Summary({ found }) {
     ["Connection", html`<${Connection} connection=${{ state }} />${since}`],
     ["Last contact", html`<${Heard} ms=${found.heardMs} />`],
     ["Created", html`<${Time} ms=${found.createdMs} />`],
-    found.version && ["Version", format.count(found.version)],
+    ["Version", format.count(found.version)],
     ["Labels", html`<${Labels} json=${found.labels?.json} />`],
   ];
   const title = found.connection?.rejected ? "Its last request was rejected" : "An earlier request was rejected";

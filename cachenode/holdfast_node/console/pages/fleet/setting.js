@@ -111,8 +111,7 @@ export function SettingDialog({ namespace, device, found, pointer: given, onChan
 
   const save = async () => {
     const replacePaths = json.startsWith("{") ? [`desired${pointer}`] : [];
-    // Documents have no version while the cluster is too old to send a value again.
-    const resend = fields.get(pointer) === json && Boolean(found.version);
+    const resend = fields.get(pointer) === json;
     try {
       await update({ namespace, device, desired: patch, replacePaths, resend, ifRevision: seen?.revision ?? "0" });
     } catch (error) {

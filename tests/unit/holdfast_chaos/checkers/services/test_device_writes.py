@@ -1,6 +1,4 @@
-"""The checker of device writes, on histories that it must reject, and on those that release 0.6.0 allows."""
-
-import math
+"""The checker of device writes, on histories that it must accept or reject."""
 
 import pytest
 from holdfast_chaos.checkers.services import device_writes
@@ -24,8 +22,8 @@ def get(at, fields, version=None):
     return call("get", at, at, fields=list(fields), version=version)
 
 
-def is_rejected(history, strict_since_ns=0):
-    return device_writes.check([CREATED, *history], strict_since_ns).verdict == "invalid"
+def is_rejected(history):
+    return device_writes.check([CREATED, *history]).verdict == "invalid"
 
 
 CREATED = update("a", 0, 1, 1, created=True)
@@ -48,7 +46,7 @@ VALID = {
         get(10, ""),
     ],
 }
-ONLY_BELOW_LEVEL_8 = {
+INVALID = {
     "a later write's version": [update("b", 2, 9, 3), update("c", 3, 4, 3)],
     "no version": [update("b", 2, 3, 0)],
     "a version that starts again": [delete(2, 3), update("b", 4, 5, 1, created=True)],
@@ -63,8 +61,6 @@ ONLY_BELOW_LEVEL_8 = {
         call("report", 5, 6, field="b"),
         get(10, ""),
     ],
-}
-NEVER = {
     "a lost update": [update("b", 2, 3, 2), get(4, "a", 1)],
     "a lost delete": [delete(2, 3), get(4, "a", 1)],
     "a delete twice": [
@@ -80,24 +76,15 @@ NEVER = {
 }
 
 
-@pytest.mark.parametrize("name", [*VALID, *ONLY_BELOW_LEVEL_8, *NEVER])
-def test_a_history_is_judged_by_the_promises_of_its_feature_level(name):
-    history = (VALID | ONLY_BELOW_LEVEL_8 | NEVER)[name]
+@pytest.mark.parametrize("name", [*VALID, *INVALID])
+def test_a_history_is_rejected_unless_an_order_explains_its_answers(name):
+    history = (VALID | INVALID)[name]
 
-    assert (is_rejected(history), is_rejected(history, math.inf)) == (name not in VALID, name in NEVER)
-
-
-def test_the_promises_of_level_8_begin_with_a_new_cluster_or_with_the_finalization():
-    finalized = [Event(0, Type.NOTE, device_writes.FINALIZED, 7)]
-
-    assert device_writes.level_8_since([], began_with_release=False) == 0
-    assert device_writes.level_8_since([], began_with_release=True) == math.inf
-    assert device_writes.level_8_since(finalized, began_with_release=True) == 7
+    assert is_rejected(history) == (name in INVALID)
 
 
-def test_a_run_is_void_without_a_recreated_document_or_without_calls_after_its_finalization():
+def test_a_run_is_void_without_a_recreated_document():
     history = [CREATED, *VALID["a late answer"]]
 
     assert device_writes.check(history).verdict == "valid"
     assert device_writes.check([CREATED, *VALID["racing deletes"]]).verdict == "void"
-    assert device_writes.check(history, strict_since_ns=20).verdict == "void"
