@@ -10,7 +10,6 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 
 from holdfast_node.config.node_config import Config
-from holdfast_node.feature_levels import SPREAD_FIRST_MAP_LEVEL
 
 REPLICAS_PER_SHARD = 3
 # Group 1 is the placement group. Group ids are never reused.
@@ -51,7 +50,7 @@ def addresses_to_spread_over(config: Config) -> tuple[str, ...]:
     addresses = dict(sorted((entry.id, entry.address) for entry in config.nodes))
     hosts = HostRule(addresses, addresses)
     is_crowded = any(hosts.excess(order[:REPLICAS_PER_SHARD]) for order in _rotations(list(addresses)))
-    return tuple(addresses.values()) if is_crowded and config.initial_level >= SPREAD_FIRST_MAP_LEVEL else ()
+    return tuple(addresses.values()) if is_crowded else ()
 
 
 def _rotation(config: Config) -> list[tuple[int, ...]]:

@@ -13,6 +13,8 @@ TABLES = ("raft", "wal", "tls", "auth", "audit", "web")
 LISTS = ("nodes", "namespaces")
 
 BY_VARIABLE = {environment_name(s.name): s.name for s in SETTINGS if "[]" not in s.name}
+_REMOVED = {"initial_level": "a new cluster always starts at the highest feature level"}
+"""Why the settings of the previous release that no longer exist are not needed."""
 _HEADINGS = {**{name: f"[{name}]" for name in TABLES}, **{name: f"[[{name}]]" for name in LISTS}}
 
 
@@ -33,6 +35,8 @@ def is_table(value: Any) -> bool:
 def unknown_key(where: str, name: str, value: Any, known: Collection[str]) -> ConfigError:
     """Builds the error for an unknown key in the table with the prefix `where`, such as "raft."."""
     key = f"{where}{name}"
+    if key in _REMOVED:
+        return _removed(key, key)
     if is_table(value):
         table = nearest(name, _HEADINGS)
         return ConfigError(key, f"no such table{f'; did you mean {_HEADINGS[table]}?' if table else ''}")
@@ -44,16 +48,23 @@ def unknown_key(where: str, name: str, value: Any, known: Collection[str]) -> Co
 
 
 def unknown_variable(name: str) -> ConfigError | None:
-    """Returns an error if an unknown HOLDFAST_* variable resembles a known one.
+    """Returns an error if an unknown HOLDFAST_* variable was removed, or resembles a known one.
 
     Other variables are assumed to belong to another program.
     """
+    for key in _REMOVED:
+        if name == environment_name(key):
+            return _removed(name, key)
     suggestion = nearest(name, BY_VARIABLE, 0.9)
     return (
         ConfigError(name, f"no such environment variable; did you mean {suggestion!r}?")
         if suggestion
         else None
     )
+
+
+def _removed(name: str, key: str) -> ConfigError:
+    return ConfigError(name, f"no longer exists, because {_REMOVED[key]}: remove it")
 
 
 def _heading_with(name: str) -> str | None:

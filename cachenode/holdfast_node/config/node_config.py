@@ -30,7 +30,6 @@ from holdfast_node.config.errors import ConfigError, ErrorCollector
 from holdfast_node.config.names import LISTS, TABLES, is_table, unknown_key
 from holdfast_node.config.settings import settings_of
 from holdfast_node.config.values import checked
-from holdfast_node.feature_levels import ACCESS_LEVEL, LEASES_LEVEL, LIMITS_LEVEL
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
 
 NODES_MAX = 64
@@ -117,7 +116,6 @@ class Config:
     zone: str
     data_dir: Path
     init: bool
-    initial_level: int
     connections_max: int
     tls: TlsConfig | None
     compare_interval_ms: int
@@ -233,7 +231,6 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         web_mode=web["mode"],
         web_hosts=_web_hosts(web["hosts"], errors),
         audit=_audit(audit, top["data_dir"]),
-        initial_level=top["initial_level"],
         connections_max=top["connections_max"],
         tls=_tls(tls, errors) if raw.get("tls") else None,
         log_level=top["log_level"],
@@ -467,10 +464,8 @@ def _check_whole(config: Config, errors: ErrorCollector) -> None:
     with errors:
         _check_timing(config)
     with errors:
-        if config.restore and (config.join or config.initial_level < ACCESS_LEVEL):
-            raise ConfigError(
-                "restore", "is for the first nodes of a cluster, without `join` and `initial_level`"
-            )
+        if config.restore and config.join:
+            raise ConfigError("restore", "is for the first nodes of a cluster, without `join`")
     with errors:
         if config.wal_segment_bytes * 4 > config.wal_total_bytes_max:
             raise ConfigError("wal.total_bytes_max", "must hold at least four segments of wal.segment_bytes")
@@ -511,12 +506,6 @@ def _check_namespaces(config: Config) -> None:
     for i, name in enumerate(names):
         if names.index(name) != i:
             raise ConfigError(f"namespaces[{i}].name", f"{name!r} is listed twice")
-        if any(config.namespaces[i].limits) and config.initial_level < LIMITS_LEVEL:
-            raise ConfigError(
-                f"namespaces[{i}]", f"has limits, which need an initial_level of {LIMITS_LEVEL}"
-            )
-        if config.namespaces[i].leases and config.initial_level < LEASES_LEVEL:
-            raise ConfigError(f"namespaces[{i}].leases", f"needs an initial_level of {LEASES_LEVEL}")
     shards = sum(len(entry.splits) + 1 for entry in config.namespaces)
     if shards > SHARDS_MAX:
         raise ConfigError("namespaces", f"make {shards} shards; at most {SHARDS_MAX}")

@@ -8,7 +8,6 @@ from __future__ import annotations
 from typing import Literal, NamedTuple
 
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import NODE_MEMORY_BYTES_MIN
 from holdfast_node.namespace_limits import LIMIT_MAX, LIMITS_MIN
 
@@ -156,15 +155,6 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     Setting("zone", str, "", "Failure domain of this node. Default: nodes[].zone of this node."),
     Setting("init", bool, False, "Whether to initialise an empty data directory as a new node."),
-    Setting(
-        "initial_level",
-        int,
-        LEVEL_MAX,
-        "Feature level of a new cluster, used only with `init`. Lower it if the cluster must be able to run"
-        " older releases.",
-        0,
-        LEVEL_MAX,
-    ),
     Setting(
         "insecure",
         bool,
@@ -386,8 +376,7 @@ SETTINGS: tuple[Setting, ...] = (
         "namespaces[].eviction",
         str,
         "clock",
-        "Eviction policy of a full shard, or `noevict` to refuse writes instead. A cluster that starts below"
-        " feature level 4 uses `clock` in place of the other policies.",
+        "Eviction policy of a full shard, or `noevict` to refuse writes instead.",
         choices=("clock", "noevict", *POLICIES),
     ),
     Setting(

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from holdfast._shared.http.pages import Page
@@ -63,6 +63,7 @@ class NodeCondition(NamedTuple):
         warnings: Problems that do not prevent serving.
         knows_permissions: Whether the node has a copy of the access table. Without one it serves no calls.
         doubts_permissions: Whether calls wait until the placement leader has confirmed that copy.
+        is_migrating: Whether the cluster is still below the floor, so that the node serves no calls.
         disk_fault: Why the disk is unusable, or empty if it works.
     """
 
@@ -76,6 +77,7 @@ class NodeCondition(NamedTuple):
     knows_permissions: bool = True
     doubts_permissions: bool = False
     disk_fault: str = ""
+    is_migrating: bool = False
 
 
 class Health(NamedTuple):
@@ -114,15 +116,22 @@ def assess(condition: NodeCondition) -> Health:
         elif replica.catching_up:
             ready = False
             problems.append(f"shard/{replica.group} is still applying its log")
-    if condition.doubts_permissions:
-        ready = False
-        problems.append("calls wait until the placement leader has confirmed this node's permissions")
-    if not condition.replicas and not condition.in_cluster:
-        ready = False
-        problems.append("the node has no shards, and its cluster has not contacted it yet")
+    waits = list(_waits_for_cluster(condition))
+    ready &= not waits
+    problems += waits
     if abs(condition.clock_offset_ms) > CLOCK_OFFSET_MS_MAX:
         problems.append(f"the wall clock is {condition.clock_offset_ms} ms off the nodes' median")
     return Health(True, ready, (*problems, *condition.warnings))
+
+
+def _waits_for_cluster(condition: NodeCondition) -> Iterator[str]:
+    """Yields what the node still needs from the other nodes before it can serve."""
+    if condition.doubts_permissions:
+        yield "calls wait until the placement leader has confirmed this node's permissions"
+    if condition.is_migrating:
+        yield "the data is being migrated, which needs a majority of the nodes on this version"
+    if not condition.replicas and not condition.in_cluster:
+        yield "the node has no shards, and its cluster has not contacted it yet"
 
 
 def serving(condition: NodeCondition) -> dict[str, bool]:

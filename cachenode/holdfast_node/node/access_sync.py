@@ -24,7 +24,6 @@ from holdfast_raft.errors import RaftError
 
 from holdfast_node.access.authorizer import STALE_S, Authorizer
 from holdfast_node.access.table import AccessTable
-from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
@@ -51,11 +50,11 @@ _NO_POLL = AccessPoll(0, 0, asked_us=1)
 def stored_table(directory: DataDirectory) -> AccessTable | None:
     """Loads the access table that the last run stored.
 
-    Returns None if access control may be on but the table is missing or damaged.
+    Returns None if the table is missing or damaged, so that the permissions are unknown.
     """
     data = directory.saved_access()
     if data is None:
-        return AccessTable() if directory.stored_level < ACCESS_LEVEL else None
+        return None
     with contextlib.suppress(zlib.error, node_messages.UnreadableMessage):
         message = node_messages.decode(zlib.decompress(data))  # zlib also verifies a checksum
         if isinstance(message, AccessUpdate):
@@ -132,7 +131,7 @@ class AccessSync:
 
         A node without a copy of the table serves no calls anyway.
         """
-        return self._has_tls and self._directory.stored_level >= ACCESS_LEVEL and bool(self._version)
+        return self._has_tls and bool(self._version)
 
     def _doubt(self) -> None:
         if self._can_miss and not self._authorizer.awaits_leader:
@@ -209,17 +208,10 @@ class AccessSync:
 
     def _poll(self) -> None:
         core = self._core
-        if core.level >= ACCESS_LEVEL:
-            poll = AccessPoll(
-                self._version, self._stored, math.ceil(1e6 * system.monotonic()), self._is_unheard
-            )
-            others = (node.id for node in core.addresses.nodes() if poll.is_unheard)
-            for node in {*core.addresses.placement, *others}:
-                core.send(node, poll)
-        elif core.epoch:  # the placement leader reports that there can be no access control yet
-            if not self._version:
-                self._authorizer.use(AccessTable())
-            self._trust()
+        poll = AccessPoll(self._version, self._stored, math.ceil(1e6 * system.monotonic()), self._is_unheard)
+        others = (node.id for node in core.addresses.nodes() if poll.is_unheard)
+        for node in {*core.addresses.placement, *others}:
+            core.send(node, poll)
 
     def _receive(self, sender: int, message: AccessPoll | AccessUpdate) -> None:
         if isinstance(message, AccessPoll):
@@ -233,9 +225,8 @@ class AccessSync:
             if is_new:
                 before = authorizer.table if message.base else AccessTable()
                 authorizer.use(AccessTable(message.version, before.changed(message.rows).rows))
-            # A leader of an earlier release echoes no poll time. A time from before a reboot may lie in the
-            # future.
-            self._confirmed(min(now, message.asked_us / 1e6 or now) - message.age_ms / 1000)
+            # A time from before a reboot may lie in the future.
+            self._confirmed(min(now, message.asked_us / 1e6) - message.age_ms / 1000)
             if is_new:
                 self._tell_others(sender, message)
             if self._stored != message.version:

@@ -40,6 +40,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Self
 
 from holdfast._shared import system
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.node.intact_log import check_log
@@ -64,7 +65,7 @@ ACCESS = "access.table"
 RECOVERY = "recovery"
 REMOVED = "removed"
 FORMAT = 1
-"""The format version of members.json, and of node.json at feature level 0."""
+"""The format version of members.json. That of node.json adds the stored feature level to it."""
 RESTORE_OR_RESET = (
     "restore it from a backup of this directory. If there is none, `holdfast node reset` sets the directory"
     " aside, and the node can join again as a new one"
@@ -73,6 +74,7 @@ _AFTER_RESET = (
     "If the data is lost or was reset, join as a new node: replace `node`, [[nodes]] and [[namespaces]] by"
     " `seeds`, `address` and `advertise`"
 )
+_NO_LOCK = -1
 # What an interrupted first start may leave behind.
 _HARMLESS = frozenset({LOCK, NODE + TEMPORARY, "lost+found", "admin.sock"})
 
@@ -148,7 +150,7 @@ class BootstrapOptions(NamedTuple):
 
     for_restore: bool = False
     with_rights: bool = False
-    spread_over: Sequence[str] = ()  # feature level 6: see config/first_map.py
+    spread_over: Sequence[str] = ()  # see config/first_map.py
 
 
 class DataDirectory:
@@ -243,6 +245,16 @@ class DataDirectory:
         return int(self._document.get("active_level", 0))
 
     @property
+    def program_level_min(self) -> int:
+        """The feature level that the program of a peer must know.
+
+        Below the floor, that excludes the floor's own release, which would serve the cluster as it is.
+        """
+        if self.active_level < LEVEL_MIN:
+            return LEVEL_MIN + 1
+        return self.active_level
+
+    @property
     def cluster_incarnation(self) -> int:
         """The cluster's incarnation, or 0 until this new node has heard from the placement group."""
         return int(self._document.get("cluster_incarnation", FIRST_INCARNATION))
@@ -276,6 +288,17 @@ class DataDirectory:
             return None if document is None else _identity(document)
         except (KeyError, TypeError, ValueError):
             raise DirectoryRefusedError(f"{path / NODE} is damaged: {RESTORE_OR_RESET}") from None
+
+    @classmethod
+    def view(cls, path: Path) -> DataDirectory | None:
+        """Returns a directory for reading only, without locking it, or None if it has no node yet.
+
+        Raises DirectoryRefusedError if the directory is damaged.
+        """
+        document = _read(path / NODE)
+        if document is None or cls.peek(path) is None:
+            return None
+        return cls(path, _NO_LOCK, document, _read_members(path))
 
     @staticmethod
     def peek_metadata(path: Path) -> bytes | None:
@@ -333,12 +356,8 @@ class DataDirectory:
         except FileNotFoundError:
             return b""
 
-    def save_recovery(self, attempt: bytes, level: int) -> None:
-        """Stores a recovery attempt durably, or raises OSError.
-
-        Releases below feature level `level` then refuse the directory.
-        """
-        self._update(level)
+    def save_recovery(self, attempt: bytes) -> None:
+        """Stores a recovery attempt durably, or raises OSError."""
         replace_durably(self._writable_path(RECOVERY), attempt)
 
     def store_record(self, name: str, data: bytes | None) -> None:
@@ -361,7 +380,7 @@ class DataDirectory:
     @classmethod
     def open(
         cls, path: Path, *, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int = 0,
-        level: int = 0, bootstrap_options: BootstrapOptions | None = None,
+        level: int = LEVEL_MAX, bootstrap_options: BootstrapOptions | None = None,
     ) -> DataDirectory:  # fmt: skip
         """Locks the directory and checks that it belongs to this node of this cluster.
 
@@ -425,9 +444,9 @@ class DataDirectory:
 
     def close(self) -> None:
         """Releases the lock, if it is still held."""
-        if self._lock >= 0:
+        if self._lock != _NO_LOCK:
             os.close(self._lock)
-            self._lock = -1
+            self._lock = _NO_LOCK
 
     def __enter__(self) -> Self:
         return self
@@ -581,15 +600,14 @@ def _make(
     check_new(path)
     document = {
         "format": FORMAT + level,
-        **({"active_level": level, "cluster_incarnation": 0} if level else {}),
+        "active_level": level,
+        "cluster_incarnation": 0,
         "cluster_id": cluster_id,
         "node": node,
         "incarnation": f"{incarnation or new_incarnation():016x}",
         "shape": shape,
     }
-    if bootstrap_options and any(
-        bootstrap_options
-    ):  # without the defaults: earlier releases know only some of the fields
+    if bootstrap_options and any(bootstrap_options):
         document["founding"] = {name: value for name, value in bootstrap_options._asdict().items() if value}
     _write_durably(path / NODE, document)
     for folder in path.resolve().parents:  # their names must survive power loss too; any may be new

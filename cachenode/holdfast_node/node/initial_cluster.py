@@ -14,14 +14,6 @@ from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import Config, first_map, placement_nodes
 from holdfast_node.config.first_map import addresses_to_spread_over
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import (
-    ACCESS_LEVEL,
-    EVICTION_LEVEL,
-    FIRST_RIGHTS_LEVEL,
-    LEASES_LEVEL,
-    RULES_LEVEL,
-    VERSIONS_LEVEL,
-)
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, StoredShard
 from holdfast_node.placement.commands import Bootstrap
@@ -48,7 +40,7 @@ def as_bootstrapped(config: Config) -> Config:
     return replace(config, spread_over=addresses)
 
 
-def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCluster:
+def of_config(config: Config, level: int, incarnation: int) -> InitialCluster:
     """Builds the initial cluster state from the configuration, or an empty one for a joining node.
 
     The cluster starts with `level` and `incarnation` if this node is the first to lead the placement group.
@@ -56,19 +48,18 @@ def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCl
     if config.join:
         return InitialCluster(ClusterMetadata(ShardMap(0, ()), (), ()), None)
     nodes = tuple(NodeMetadata(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes)
-    spaces = tuple(space._replace(replicas=0, unit_separator=b"") for space in _namespaces(config, level))
+    spaces = tuple(space._replace(replicas=0, unit_separator=b"") for space in _namespaces(config))
     metadata = ClusterMetadata(first_map(config), nodes, placement_nodes(config), spaces, PLACEMENT_GROUP)
     first = bootstrap(config)._replace(
-        namespaces=_namespaces(config, level),
         level=level,
-        incarnation=incarnation if level else 0,
-        awaits_restore=config.restore and level >= ACCESS_LEVEL,
-        has_rights=config.bootstraps_with_access_control and level >= FIRST_RIGHTS_LEVEL,
+        incarnation=incarnation,
+        awaits_restore=config.restore,
+        has_rights=config.bootstraps_with_access_control,
     )
     return InitialCluster(metadata, first)
 
 
-def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
+def _namespaces(config: Config) -> tuple[Namespace, ...]:
     return tuple(
         Namespace(
             entry.name,
@@ -76,10 +67,10 @@ def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
             Eviction.NOEVICT if entry.eviction == "noevict" else Eviction.CLOCK,
             entry.strict_ttl,
             limits=entry.limits,
-            eviction_policy=entry.eviction if entry.eviction in POLICIES and level >= EVICTION_LEVEL else "",
-            home=int(level >= VERSIONS_LEVEL),  # the incarnation makes it unique across clusters
-            leases=entry.leases and level >= LEASES_LEVEL,
-            device_rules=DeviceRules(is_adopted=entry.eviction == "noevict" and level >= RULES_LEVEL),
+            eviction_policy=entry.eviction if entry.eviction in POLICIES else "",
+            home=1,  # the incarnation makes it unique across clusters
+            leases=entry.leases,
+            device_rules=DeviceRules(is_adopted=entry.eviction == "noevict"),
         )
         for entry in config.namespaces
     )
@@ -101,7 +92,7 @@ def bootstrap(config: Config) -> Bootstrap:
     )
     return Bootstrap(
         nodes=tuple(Node(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes),
-        namespaces=_namespaces(config, 0),
+        namespaces=_namespaces(config),
         shards=shards,
         replicas=placement_nodes(config),
     )

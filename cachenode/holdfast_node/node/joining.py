@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared import system
 from holdfast._shared.any_node import call_any
+from holdfast._shared.floor import CURE, LEVEL_MIN
 from holdfast._shared.protocol.shard_messages import map_of
 from holdfast._shared.retry import Policy, is_transient
 from holdfast.errors import HoldfastError, Reason
@@ -124,6 +125,22 @@ def _check_cluster(config: Config, cluster_id: str) -> None:
         )
 
 
+async def _check_floor(config: Config, ask: Callable[[Any], Awaitable[Any]]) -> None:
+    """Raises JoinRefusedError if the cluster is below the floor, before it could make this node a member.
+
+    A node that is not a member may not ask for the level. So it sends a join that every release refuses,
+    because it has no incarnation. A cluster at the floor objects to its program level first.
+    """
+    try:
+        await ask(pb.JoinClusterRequest(address=config.advertise, program_level=LEVEL_MIN - 1))
+    except HoldfastError as refusal:
+        if refusal.field == "program_level":
+            return
+        if refusal.field not in ("incarnation", "address"):
+            raise
+    raise JoinRefusedError(f"the cluster of {config.join} is too old for this node to join: {CURE}")
+
+
 def _kept_address(config: Config, nodes: Iterable[pb.Node], incarnation: int) -> str:
     """Returns the address that the cluster has stored for this node.
 
@@ -184,6 +201,7 @@ async def _request_join(
         try:
             if config.cluster_id:
                 _check_cluster(config, (await ask(pb.GetMapRequest())).cluster_id)
+            await _check_floor(config, ask)
             if is_known:
                 request.address = _kept_address(config, (await ask(pb.ListNodesRequest())).nodes, incarnation)
             return await ask(request)

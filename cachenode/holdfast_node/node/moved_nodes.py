@@ -45,12 +45,10 @@ class AddressUpdates:
         *,
         is_connected: Callable[[int], bool],
         moved: Callable[[int, str], None],
-        level: Callable[[], int],
     ) -> None:
         """Creates the updater, which does nothing until `run` is called.
 
-        `incarnation` identifies this node's data directory. `moved` receives a peer's id and its new address,
-        and `level` returns the active feature level.
+        `incarnation` identifies this node's data directory. `moved` receives a peer's id and its new address.
         """
         self._config = config
         self._incarnation = incarnation
@@ -59,7 +57,6 @@ class AddressUpdates:
         self._itself = local_address(config.address)
         self._is_connected = is_connected
         self._moved = moved
-        self._level = level
         self._last_refusal = ""
 
     async def run(self) -> None:
@@ -82,12 +79,8 @@ class AddressUpdates:
     def _has_moved(self) -> bool:
         """Returns whether the placement group publishes an outdated address or peer port for this node."""
         published = self._book.get(self._config.node)
-        has_other_port = published is not None and published.peer_port != self._peer_port()
+        has_other_port = published is not None and published.peer_port != self._config.advertised_peer_port
         return has_other_port or self._book.has_moved(self._config.node)
-
-    def _peer_port(self) -> int:
-        """Returns the peer port to publish, or 0 at level 0, where the placement group stores none."""
-        return self._config.advertised_peer_port if self._level() else 0
 
     def _missing(self) -> frozenset[int]:
         """Returns the peers that this node is not connected to."""
@@ -106,7 +99,7 @@ class AddressUpdates:
             zone=config.zone,
             incarnation=self._incarnation,
             program_level=LEVEL_MAX,
-            peer_port=self._peer_port(),
+            peer_port=config.advertised_peer_port,
         )
         if await self._ask(self._itself, request, logs_refusals=True):
             log.info("node.moved node=%d address=%s", config.node, config.advertise)

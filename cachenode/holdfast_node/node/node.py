@@ -29,7 +29,6 @@ from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.state import State
-from holdfast_node.feature_levels import LEASES_LEVEL
 from holdfast_node.limits import BUDGET_BYTES_MAX
 from holdfast_node.listeners import Listeners
 from holdfast_node.node.addresses import AddressBook
@@ -173,7 +172,7 @@ class NodeCore:
             shard.slices.report_soon = self.agent.changed
             if (space := self.namespaces.get(entry.namespace)) is not None:
                 shard.want_eviction_policy(space.eviction_policy)
-                shard.want_leases(is_wanted=space.leases and self.level >= LEASES_LEVEL)
+                shard.want_leases(is_wanted=space.leases)
             return shard
         assert state is None or isinstance(state, PlacementState), "the placement group moves its own state"
         first = self._initial.bootstrap if entry.group == PLACEMENT_GROUP else None
@@ -325,7 +324,7 @@ class NodeCore:
             shard.want_policy(self.policy_of(shard.entry.namespace))
             space = self.namespaces.get(shard.entry.namespace)
             shard.want_strict_ttl(space is not None and space.strict_ttl)
-            shard.want_leases(is_wanted=space is not None and space.leases and self.level >= LEASES_LEVEL)
+            shard.want_leases(is_wanted=space is not None and space.leases)
             shard.want_eviction_policy(space.eviction_policy if space is not None else "")
         self.routing.replace_map(self.addresses.corrected(metadata.map))
         self._process.peers_changed()

@@ -55,7 +55,7 @@ class ChangeAccess(NamedTuple):
 
 
 class RaiseLevel(NamedTuple):
-    """Raises the active feature level. `nodes` lists the nodes whose data directories have stored it."""
+    """Raises the active feature level. It is refused if a member is not among `nodes`."""
 
     level: int
     nodes: tuple[int, ...]

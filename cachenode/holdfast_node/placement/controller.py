@@ -6,7 +6,7 @@ memory: reports arrive again, and orders are repeated.
 
 Invariants:
 - It acts only while its replica leads the placement group, has applied every entry of earlier terms, and is
-  not sealed.
+  not sealed. Below the floor, all that it does is to raise the level.
 - A replica is removed only when neither the map nor an open plan contains its group, and the group's id was
   assigned.
 - A late order of an earlier leader is harmless. Ids are never reused, so a group that nothing needs is never
@@ -28,6 +28,7 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import NamedTuple
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast_raft.errors import RaftError
@@ -38,7 +39,7 @@ from holdfast_node.feature_levels import POLICY_ORDERS_LEVEL
 from holdfast_node.namespace_limits import NO_LIMITS
 from holdfast_node.placement import node_messages, plan_steps
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, StoredShard
-from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, StartPlan
+from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, RaiseLevel, StartPlan
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.node_messages import (
     ClusterMetadata,
@@ -147,6 +148,7 @@ class PlacementController:
         self._idle: object = None  # `_situation` at the last run of the policies, if that found no load
         self._idle_until = 0.0
         self._starting = 0
+        self._is_migrating = False
 
     def start(self) -> None:
         """Starts the control loop."""
@@ -192,7 +194,23 @@ class PlacementController:
         plans_open = self.leads and bool(self.replica.state.plans)
         # The next round is scheduled first, so that an exception ends one round and not the loop.
         self._call_later(TICK if plans_open else IDLE_TICK, self._reconcile_regularly)
+        if self.replica.must_migrate and not self._is_migrating:
+            self._migrate()
         self.reconcile()
+
+    def _migrate(self) -> None:
+        """Proposes the floor as the cluster's level, which needs only a majority (node/migration.py).
+
+        A member that is down has not stored that level. But it cannot connect unless its program knows it.
+        """
+
+        def done(_result: object) -> None:
+            self._is_migrating = False
+            if self.leads:
+                self.reconcile()
+
+        self._is_migrating = True
+        self.replica.propose(RaiseLevel(LEVEL_MIN, tuple(self.replica.state.members())), done)
 
     # ---- the control loop ------------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """A replica of the placement group, which runs PlacementState as a holdfast_raft state machine.
 
-Only applied commands change the state. While there is no map, the leader proposes the first one. After its
-Seal is applied, the replica no longer `leads`, even if its Raft group has a leader.
+Only applied commands change the state. While there is no map, the leader proposes the first one. Below the
+floor, and after its Seal is applied, the replica never `leads`, even if it is the leader of its Raft group.
 
 state.py applies the commands, and controller.py carries out the plans.
 """
@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.consensus.proposals import Applied, ProposalDone
 from holdfast_raft.errors import RaftError, Superseded
@@ -78,7 +79,16 @@ class PlacementReplica:
 
     @property
     def leads(self) -> bool:
-        """Whether this replica leads the current placement group, and there is a map."""
+        """Whether this replica leads the current placement group, with a map, at the floor or above."""
+        return self._leads_map and self.state.level >= LEVEL_MIN
+
+    @property
+    def must_migrate(self) -> bool:
+        """Whether this replica would lead if the cluster were not below the floor."""
+        return self._leads_map and self.state.level < LEVEL_MIN
+
+    @property
+    def _leads_map(self) -> bool:
         return self.group.is_leader and self.state.epoch > 0 and self.state.sealed is None
 
     def barrier(self, within_s: float, done: Done) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from functools import partial
 
-from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.node.driver import Driver
 
 from holdfast_node.config import Config
@@ -38,9 +37,8 @@ class MetadataStore:
 
     def _save_level(self, metadata: ClusterMetadata) -> None:
         directory = self._directory
-        incarnation = metadata.incarnation or FIRST_INCARNATION
-        if incarnation != directory.cluster_incarnation:
-            directory.record_cluster(metadata.level, incarnation)
+        if metadata.incarnation != directory.cluster_incarnation:
+            directory.record_cluster(metadata.level, metadata.incarnation)
         elif metadata.level > directory.active_level:  # not on the loop: all nodes would stall together
             store = partial(directory.store_level, metadata.level, is_active=True)
             self._driver.files(store, lambda _: None)

@@ -11,8 +11,8 @@ from functools import partial
 
 from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.shardmap import Shard as MapEntry
-from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.node.disk_supervisor import STALLED_AFTER
 from holdfast_raft.node.driver import Driver
@@ -199,13 +199,16 @@ class NodeParts:
         directory = self._directory
         # Random microseconds tell apart clusters of one name that a script starts together.
         new_incarnation = 1000 * self._clock.wall_ms() + directory.identity.incarnation // 2 % 1000
+        # A directory from below the floor may have neither a first map nor a level that one can have now.
+        first_level = max(directory.active_level, LEVEL_MIN)
+        first_incarnation = directory.cluster_incarnation or new_incarnation
         return NodeCore(
             self,
             self.config.node,
             directory.identity.incarnation,
             self._driver,
             self._clock,
-            initial_cluster.of_config(self.config, directory.active_level, new_incarnation),
+            initial_cluster.of_config(self.config, first_level, first_incarnation),
             saved_metadata=saved_metadata,
             stats=self._stats,
             levels=directory,
@@ -311,8 +314,6 @@ class NodeParts:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
         self._core.addresses.correct(moves)
         self._core.addresses.serve_at(self.config.node, self.config.advertise)
-        if self.config.advertised_peer_port and not self._directory.active_level:
-            log.warning("node.peer_port: nodes of release 0.1.0 cannot reach it; finalize the upgrade first")
         self._core.addresses.peer_ports.update((n.id, n.peer_port) for n in self.config.nodes if n.peer_port)
         self.peers_changed()
         self._address_updates = AddressUpdates(
@@ -322,7 +323,6 @@ class NodeParts:
             self._forwarder,
             is_connected=self._driver.is_connected,
             moved=self._peer_moved,
-            level=lambda: self._context.feature_level,
         )
 
     def _make_driver(self, disk: Disk, committed: CommittedIndexes) -> Driver:
@@ -443,7 +443,7 @@ class NodeParts:
         return self._indexes.attach(shard)
 
     def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
-        self._context.set_cluster(self._core.level, metadata.incarnation or FIRST_INCARNATION)
+        self._context.set_cluster(self._core.level, metadata.incarnation)
         self._metadata_store.save(metadata, self._core.addresses)
 
     def _switch(self, incarnation: int) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Protocol
 
 from holdfast._shared import system
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.text import size_text
 from holdfast.errors import HoldfastError
@@ -112,6 +113,7 @@ class NodeStats:
         self._leftovers = Leftovers(config.data_dir)
         self.recorder: Recorder | None = None  # set once the replicas are open
         self._tenants, self._event_store = tenants, event_store
+        self._directory = directory
         self.backups = BackupTimes(directory)
         self._tls = tls
         self._authorizer = authorizer
@@ -343,6 +345,7 @@ class NodeStats:
             knows_permissions=self._authorizer.is_known.is_set(),
             doubts_permissions=self._authorizer.awaits_leader,
             disk_fault=driver.disk.fault,
+            is_migrating=self._directory.active_level < LEVEL_MIN,
         )
 
     def _condition_of(self, number: int) -> ReplicaCondition | None:

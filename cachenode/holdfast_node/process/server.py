@@ -1,6 +1,6 @@
 """Starts a node and shuts it down. Its parts are in node_parts.py.
 
-    data directory -> HTTP -> WAL -> replicas -> connections to other nodes -> gRPC port
+    data directory (node/migration.py) -> HTTP -> WAL -> replicas -> connections to other nodes -> gRPC port
 
 Everything runs on the calling asyncio loop, except the syncs of the WAL and the writing of snapshot files,
 which have a thread each. If the node cannot start, `run` raises a `StartRefusedError` for the operator and
@@ -30,6 +30,7 @@ from typing import Any
 
 from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
+from holdfast._shared.floor import LEVEL_MIN, RELEASE_MIN
 from holdfast_raft.node.intact_log import recovery_advice
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.platform.disk_errors import explain
@@ -42,12 +43,13 @@ from holdfast_raft.wal.wal import Wal, WalOptions
 
 from holdfast_node.access.identity import ANY_NODE
 from holdfast_node.config import Config, ConfigError, first_map, peer_address, split_address
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring import health
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError, bind
 from holdfast_node.network.server import SHARED, check_free
-from holdfast_node.node import initial_cluster, joining
+from holdfast_node.node import initial_cluster, joining, migration
 from holdfast_node.node.data_directory import (
     BootstrapOptions,
     ClusterExistsError,
@@ -61,6 +63,7 @@ from holdfast_node.node.hints import METADATA
 from holdfast_node.placement import node_messages
 from holdfast_node.process import waiting
 from holdfast_node.process.background import keep_running
+from holdfast_node.process.identity import own_hello
 from holdfast_node.process.machine import Machine
 from holdfast_node.process.node_parts import NodeParts
 from holdfast_node.process.readiness import Stage
@@ -259,6 +262,7 @@ async def _open_directory(
     shape = [] if config.join else shape_of(first_map(config))
     if config.seeds:  # seeds describe no shards, so they also suit a directory created with [[nodes]]
         shape = DataDirectory.peek_shape(config.data_dir) or shape
+    is_floor_active = await _is_floor_active(config, machine)
     directory = stack.enter_context(
         DataDirectory.open(
             config.data_dir,
@@ -267,12 +271,15 @@ async def _open_directory(
             shape=shape,
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
-            level=joined.metadata.level if joined is not None else config.initial_level,
+            level=joined.metadata.level if joined is not None else LEVEL_MAX,
             bootstrap_options=BootstrapOptions(
                 config.restore, config.bootstraps_with_access_control, config.spread_over
             ),
         )
     )
+    if directory.active_level < LEVEL_MIN:
+        migration.store_floor(directory, is_active=is_floor_active)
+        log.warning("node.migrating: releases before %s can no longer open the data", RELEASE_MIN)
     restore = config.restore or directory.bootstrap_options.for_restore
     config = replace(
         config, restore=restore, bootstraps_with_access_control=directory.bootstrap_options.with_rights
@@ -287,6 +294,23 @@ async def _open_directory(
     if joined is not None:
         directory.hints.write(METADATA, node_messages.encode(joined.metadata))
     return config, directory
+
+
+async def _is_floor_active(config: Config, machine: Machine) -> bool:
+    """Returns whether the cluster is known to have reached the floor, asking the peers if necessary.
+
+    Raises DirectoryRefusedError if they still serve below it.
+    """
+    directory = DataDirectory.view(config.data_dir)
+    if directory is None or directory.active_level >= LEVEL_MIN:
+        return True
+    tls = NodeCertificates(config) if config.tls is not None else None
+    channels = machine.forwarder(tls)
+    try:
+        hello = own_hello(config, directory, system.wall_ms(), channels.proof)
+        return await migration.check_peers(config, directory, hello, tls, channels.lookups.addresses)
+    finally:
+        await channels.close()
 
 
 def _check_usable(config: Config) -> list[int]:

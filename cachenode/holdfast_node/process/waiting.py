@@ -31,7 +31,6 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.access.authorizer import LOCAL, Authorizer
 from holdfast_node.config import Config, ConfigError, first_map, split_address
 from holdfast_node.config.node_config import NodeEntry
-from holdfast_node.feature_levels import ACCESS_LEVEL, FIRST_RIGHTS_LEVEL
 from holdfast_node.monitoring import health
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
@@ -107,11 +106,7 @@ def _as_first_node(config: Config) -> Config:
 
 
 def _check_can_protect(config: Config, *, has_permissions: bool, restore: bool) -> None:
-    """Raises HoldfastError if the cluster would start open to all, or closed even to its own hosts."""
-    level = FIRST_RIGHTS_LEVEL if has_permissions else ACCESS_LEVEL if restore else 0
-    if config.initial_level < level:
-        message = f"{config.advertise} has initial_level = {config.initial_level}, and this needs {level}"
-        raise error(Reason.INVALID, f"{message}: remove that setting")
+    """Raises HoldfastError if the cluster would start closed even to its own hosts."""
     if has_permissions and config.tls is not None and not config.tls.require_client_cert:
         until = (
             "the restore has ended"

@@ -23,7 +23,6 @@ from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, erro
 from holdfast.types import Outcome as CallOutcome
 from holdfast_raft.platform.disk_errors import explain
 
-from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.gather_all import gather_all
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
@@ -31,7 +30,7 @@ from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.controller import metadata_of
 from holdfast_node.placement.nodes import NODE_ID_MAX
-from holdfast_node.recovery.new_cluster import active_level, new_cluster, newest_permissions
+from holdfast_node.recovery.new_cluster import new_cluster, newest_permissions
 from holdfast_node.recovery.outcome import Outcome, Surveys, decide, given_up, known_by
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.v1 import recovery_pb2 as pb
@@ -252,7 +251,7 @@ def _check(outcome: Outcome, me: int) -> None:
                 f"node {node} needs {needed >> 20} MiB of disk space for the new snapshots, and has"
                 f" {survey.free_bytes >> 20} MiB: free some"
             )
-    if newest_permissions(outcome) is None and active_level(outcome) >= ACCESS_LEVEL:
+    if newest_permissions(outcome) is None:
         raise _refusal("no survivor has the users and roles: save the keys, and restore a backup")
 
 

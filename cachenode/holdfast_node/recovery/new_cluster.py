@@ -11,13 +11,13 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import NamedTuple
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.units import Units
 
 from holdfast_node.access.table import RECOVERED, AccessTable
 from holdfast_node.cache.encoding.commands import policy_of
 from holdfast_node.cache.policy import Eviction, Policy
-from holdfast_node.feature_levels import RECOVERY_LEVEL
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, StoredShard
 from holdfast_node.placement.codec import read
@@ -72,7 +72,7 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
     first = max(seen) + JUMP
     groups = [first + 1 + number for number in range(len(outcome.rebuilt))]
     state.epoch, state.next_plan, state.next_group = first, first + 1, first + 1 + len(groups)
-    state.level, state.incarnation = max(active_level(outcome), RECOVERY_LEVEL), attempt.incarnation
+    state.level, state.incarnation = max(active_level(outcome), LEVEL_MIN), attempt.incarnation
     state.planning, state.ended = old.planning, old.ended
     state.placement = StoredShard(first, PLACEMENT_NAMESPACE, b"", b"", (coordinator,), first, first)
 

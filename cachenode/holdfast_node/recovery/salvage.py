@@ -36,9 +36,9 @@ from holdfast_raft.wal.salvage import salvage_wal
 from holdfast_raft.wal.wal import FOLDER, Wal, WalOptions, prepare_folder
 
 from holdfast_node.access.table import RECOVERED
-from holdfast_node.feature_levels import RECOVERY_LEVEL
-from holdfast_node.node.access_sync import store_table, stored_table
+from holdfast_node.node.access_sync import stored_table
 from holdfast_node.node.data_directory import NODE, DataDirectory, DirectoryRefusedError
+from holdfast_node.node.migration import store_floor
 from holdfast_node.placement import node_messages
 from holdfast_node.placement.node_messages import ClusterMetadata, ReplicaDescriptor
 from holdfast_node.recovery.survivor import stored_attempt
@@ -181,7 +181,9 @@ class _Salvage:
             )
 
     def _close_all_groups(self) -> None:
-        directory, table = self._directory, stored_table(self._directory)
+        directory = self._directory
+        store_floor(directory)  # a release that knows no recovery would run the groups again
+        table = stored_table(directory)
         published = pb.RecoveryAttempt.FromString(table.rows.get(RECOVERED, b"") if table else b"")
         earlier = max(stored_attempt(directory), published, key=lambda attempt: attempt.incarnation)
         heard = self._metadata.incarnation if self._metadata is not None else 0
@@ -196,9 +198,7 @@ class _Salvage:
             lost_addresses=earlier.lost_addresses,
             closed=sorted({*self._logs, *self._committed, *self._indexes}),
         )
-        if directory.saved_access() is None and table is not None:
-            store_table(directory, table)  # at the new level, a missing file means unknown
-        directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
+        directory.save_recovery(attempt.SerializeToString())
 
     def _replace_committed_indexes(self, disk: Disk, wal_id: bytes) -> None:
         """Rewrites the file of committed indexes, keeping the ones that still hold.

@@ -11,12 +11,11 @@ from holdfast.shardmap import Replica
 from holdfast.v1 import recovery_pb2 as pb
 from holdfast_raft.platform.disk_errors import explain
 
-from holdfast_node.feature_levels import RECOVERY_LEVEL
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.recovery.coordinator import Coordinator, Surveyed
-from holdfast_node.recovery.new_cluster import active_level, newest_permissions
+from holdfast_node.recovery.new_cluster import newest_permissions
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.methods import Handler, Method, methods_of
@@ -89,7 +88,7 @@ def _plan_message(surveyed: Surveyed) -> pb.RecoveryPlan:
     plan.shards_kept, plan.placement_lost = len(outcome.kept), outcome.is_placement_lost
     if permissions is not None:
         plan.access_version, plan.access_enabled = permissions.version, permissions.enabled
-    plan.finalizes_upgrade, plan.unfinished = active_level(outcome) < RECOVERY_LEVEL, bool(outcome.unfinished)
+    plan.unfinished = bool(outcome.unfinished)
     for entry, source, has_majority in outcome.rebuilt:
         shard = entry._replace(group=0, epoch=0, replicas=(), leader=0)
         added = plan.ranges.add(has_majority=has_majority)

@@ -41,9 +41,7 @@ from holdfast_node.cache.encoding.commands import (
 from holdfast_node.cache.keyspace.record import RECORD_OVERHEAD
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
-from holdfast_node.feature_levels import RECOVERY_LEVEL
 from holdfast_node.free_in_steps import free_in_steps
-from holdfast_node.node.access_sync import store_table
 from holdfast_node.node.data_directory import RECOVERY, RESTORE_OR_RESET, DataDirectory, DirectoryRefusedError
 from holdfast_node.node.local_replicas import FIRST_POSITION
 from holdfast_node.node.node import NodeCore
@@ -258,11 +256,7 @@ class Survivor:
         await asyncio.sleep(PROMISE_S)  # a lost leader that still runs may have a lease from a closed replica
 
     def _store(self, attempt: pb.RecoveryAttempt) -> None:
-        if self._directory.saved_access() is None and self._authorizer.is_known.is_set():
-            store_table(
-                self._directory, self._authorizer.table
-            )  # at the new level, a missing file means unknown
-        self._directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
+        self._directory.save_recovery(attempt.SerializeToString())
         self._attempt = attempt
 
     def _obey_attempt(self) -> None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.text import group_text
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
@@ -20,6 +21,7 @@ from holdfast_node import limits
 from holdfast_node.access.authorizer import Authorizer
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.op import Op
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.listeners import Listeners
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
@@ -89,7 +91,7 @@ class NodeContext:
     is_connected: Callable[[int], bool] = lambda _: True
     unreachable: set[int] = field(default_factory=set)
     loss_listeners: Listeners = field(default_factory=Listeners)
-    feature_level: int = 0
+    feature_level: int = LEVEL_MAX
     incarnation: int = FIRST_INCARNATION
     joined_at: str = ""
     stored: tuple[tuple[str, bytes], ...] = ()
@@ -107,7 +109,7 @@ class NodeContext:
     tracer: Tracer | None = None
     stages: Stages = field(default_factory=Stages)
     tenants: Tenants = field(init=False)
-    _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
+    _cluster_changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
         self.tenants = Tenants(self.now, lambda name: self.routing.map.at(name, b"") is not None)
@@ -193,36 +195,60 @@ class NodeContext:
         return 0 if self.routing.hashed_by(namespace) is None else HASH_BYTES
 
     def set_cluster(self, feature_level: int, incarnation: int) -> None:
-        """Stores the cluster's feature level and incarnation, and marks the cluster as formed."""
-        self.feature_level, self.incarnation = feature_level, incarnation
-        self._has_formed.set()
+        """Stores the cluster's feature level, which only rises, and its incarnation."""
+        if self.incarnation:  # otherwise the level was only a guess
+            feature_level = max(feature_level, self.feature_level)
+        self.feature_level = feature_level
+        self.incarnation = incarnation
+        self._cluster_changed.set()
 
     @property
-    def is_formed(self) -> bool:
+    def knows_cluster(self) -> bool:
         """Whether the node knows the incarnation and the permissions of its cluster."""
         return bool(self.incarnation) and self.authorizer.is_known.is_set()
 
+    @property
+    def is_formed(self) -> bool:
+        """Whether the node knows its cluster, and the cluster has reached the floor."""
+        return self.knows_cluster and self.feature_level >= LEVEL_MIN
+
+    async def cluster_known(self) -> None:
+        """Waits until `knows_cluster` is true, which is enough for probes and for a recovery.
+
+        Raises NO_QUORUM if that takes longer than FORMING_S.
+        """
+        if not self.knows_cluster:
+            await self._wait_until(lambda: self.knows_cluster)
+
     async def formed(self) -> None:
         """Waits until `is_formed` is true. Raises NO_QUORUM if that takes longer than FORMING_S."""
-        if self.is_formed:
-            return
+        if not self.is_formed:
+            await self._wait_until(lambda: self.is_formed)
+
+    async def _wait_until(self, is_met: Callable[[], bool]) -> None:
         try:
             async with asyncio.timeout(FORMING_S):
                 await self.authorizer.is_known.wait()
-                if not self.incarnation:
-                    await self._has_formed.wait()
+                while not is_met():
+                    self._cluster_changed.clear()
+                    await self._cluster_changed.wait()
         except TimeoutError:
-            message = "the cluster is new and waits for a majority of its first nodes: start them"
-            if self.incarnation:
-                message = (
-                    f"this node is waiting for the permissions from the placement group. {START_OR_RECOVER}"
-                )
-            elif self.joined_at:
-                message = (
-                    f"node {self.node} has joined, but the others have not reached it at {self.joined_at}"
-                )
-                message += ": open that port, or start them"
-            raise error(Reason.NO_QUORUM, message) from None
+            raise error(Reason.NO_QUORUM, self._why_not_formed()) from None
+
+    def _why_not_formed(self) -> str:
+        if self.feature_level < LEVEL_MIN:
+            return (
+                "the data is of an older release, and its migration needs a majority of the placement group"
+                f" on this version. {START_OR_RECOVER}"
+            )
+        if self.incarnation:
+            return f"this node is waiting for the permissions from the placement group. {START_OR_RECOVER}"
+        if self.joined_at:
+            return (
+                f"node {self.node} has joined, but the others have not reached it at {self.joined_at}: open"
+                " that port, or start them"
+            )
+        return "the cluster is new and waits for a majority of its first nodes: start them"
 
     def stamp_ms(self, shard: Shard) -> int:
         """Returns the group's time, on which `not_after` is based.

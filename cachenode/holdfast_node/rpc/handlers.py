@@ -224,7 +224,7 @@ class Handlers:
             return await method.serve(request, call)
         if name == method.path:  # health or reflection
             if self._may_have_permissions and not self._open[name.split(".")[1]]:
-                await context.formed()
+                await context.cluster_known()
                 caller.grants(name)
             return await method.serve(request, call)
         if name in ("Placement/JoinCluster", "Placement/ListNodes"):
@@ -232,7 +232,7 @@ class Handlers:
         # Without a placement group, only a recovery can bring the permissions to a node that lacks them.
         is_trusted = caller.name == LOCAL or (name == "Recovery/StepRecovery" and caller.is_node)
         if self._may_have_permissions and not is_trusted:
-            await context.formed()
+            await context.cluster_known()
         permissions.authorize(caller, name, request)
         call.clearance = caller.passed(partial(permissions.authorize, caller, name, request))
         if not (context.authorizer.enabled or self._audits_always or name.startswith("Access/")):

@@ -1,7 +1,7 @@
 """The writes of one shard, from the client's frame to its outcome.
 
-1. `write` queues the writes of a frame, or refuses them: the shard is sealed, this replica is not the leader,
-   or the queue is full.
+1. `write` queues the writes of a frame, or refuses them: the shard is sealed or below the floor, this
+   replica is not the leader, or the queue is full.
 2. `turn` packs the waiting frames into entries, stamps them with the group's clock and proposes them. A
    frame that is larger than an entry may be is spread over several. The driver calls it through
    `_propose_queued`, or through `Shard.turn` while the leader's own tasks are not settled.
@@ -32,6 +32,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import compress, repeat
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.retry import EARLY
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -48,21 +49,9 @@ from holdfast_node.cache.op import (
     GET,
     PUT_MANY,
     TOUCH,
-    Confirm,
     Op,
 )
 from holdfast_node.cache.results import OpResult
-from holdfast_node.cache.sessions import IDEMPOTENT
-from holdfast_node.feature_levels import (
-    ACCESS_LEVEL,
-    ANSWERS_LEVEL,
-    COLUMNS_LEVEL,
-    IDEMPOTENCY_LEVEL,
-    QUEUES_LEVEL,
-    READERS_LEVEL,
-    TOMBSTONES_LEVEL,
-    UNCACHED_ROWS_LEVEL,
-)
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
@@ -112,8 +101,8 @@ class Write:
 
     __slots__ = (
         "_owner", "answered_below", "author", "began", "behind", "deadline", "done", "entries_under_way",
-        "is_admitted", "is_held", "level", "op_bytes", "ops", "outcomes", "proposed", "session", "settled",
-        "size", "times", "waiting", "weight",
+        "has_columns", "is_admitted", "is_held", "op_bytes", "ops", "outcomes", "proposed", "session",
+        "settled", "size", "times", "waiting", "weight",
     )  # fmt: skip
 
     def __init__(
@@ -131,11 +120,11 @@ class Write:
         self.done = done
         self.size = sum(map(len, op_bytes)) + RUN_BYTES + len(author)
         self.weight = 0  # the number of keys that applying it may touch
-        self.level = ACCESS_LEVEL if author else 0  # the feature level that its entries need
+        self.has_columns = False
         for op in ops:
             self.weight += 1 if op.key else op.weight()
             if op.kind == PUT_MANY:
-                self.level = COLUMNS_LEVEL
+                self.has_columns = True
         self.is_admitted = False  # it waits for neither a slice nor memory
         self.is_held = False  # it is blocked, or cannot overtake a blocked frame
         self.proposed = 0  # the number of operations proposed so far
@@ -145,21 +134,6 @@ class Write:
         self.times: EntryTimes | None = None  # the timings of its latest entry
         self.behind: EntryTimes | None = None  # the timings of a slow entry that kept it in the queue
         self.waiting: list[Callable[[], None]] | None = None
-
-    def level_needed(self) -> int:
-        """Returns the feature level that the frame needs. Unlike `level`, this inspects each operation."""
-        if any(op.answer or op.kept_version for op in self.ops):
-            return ANSWERS_LEVEL
-        if any(op.leaves_tombstone for op in self.ops):
-            return TOMBSTONES_LEVEL
-        if any(op.sum and op.sum.settles for op in self.ops):
-            return UNCACHED_ROWS_LEVEL
-        if self.session.startswith(IDEMPOTENT):
-            return IDEMPOTENCY_LEVEL
-        if any(isinstance(each := op.feature, Confirm) and (each.reader or each.discards) for op in self.ops):
-            return READERS_LEVEL
-        is_new = any(op.meaning or op.feature or op.ends_with_revision for op in self.ops)
-        return QUEUES_LEVEL if is_new else self.level
 
     def when_settled(self, act: Callable[[], None]) -> None:
         """Calls `act` once the outcome is known, which may be now."""
@@ -220,10 +194,8 @@ class Writes:
             self._pop_first()
         if refusal := self.refusal():
             self._settle(write, refusal, group.applied_index)
-        elif self._shard.state.level < ANSWERS_LEVEL and self._shard.state.level < (
-            level := write.level_needed()
-        ):
-            message = f"the shard has not reached feature level {level}: see `holdfast cluster upgrade`"
+        elif self._shard.state.level < LEVEL_MIN:  # it is new, or was migrated; its leader raises the level
+            message = "the shard is starting, and takes writes in a moment"
             early = error(Reason.BUSY, message, field=EARLY, retry_after_ms=RETRY_AFTER_MS)
             self._settle(write, early, group.applied_index)
         elif self._queue and self._queue[0].is_held and self._has_reserve(write):
@@ -461,7 +433,7 @@ class Writes:
             )
             write.entries_under_way += 1
             deadline = max(deadline, write.deadline)
-            has_columns |= write.level == COLUMNS_LEVEL
+            has_columns |= write.has_columns
         number = self.entries = self.entries + 1
         self._proposed_at[number] = self._clock.monotonic()
         stamp_ms = self._tasks.estimated_ms()

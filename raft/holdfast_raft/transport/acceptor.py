@@ -184,7 +184,9 @@ class Acceptor:
         if not objection and not is_query and hello.epoch >= EPOCH_MAX:
             objection = f"epoch {hello.epoch} is out of range"
         if objection:
-            self._rules.log_refusal(f"node {hello.node} from {stream.peer}", objection)
+            is_level_query = is_query and not hello.version  # see level_query.py
+            if not is_level_query:
+                self._rules.log_refusal(f"node {hello.node} from {stream.peer}", objection)
             address = self._rules.hello.address if is_foreign else ""
             epoch = self._owner.epoch_without(hello)  # even if its certificate was revoked with it
             raise _RefusedError(Goodbye(objection, lasting=True, other_cluster=address, epoch_without=epoch))
@@ -200,7 +202,7 @@ class Acceptor:
         """Adds the stream to the link of its epoch. Raises _RefusedError if a newer epoch is known."""
         if hello.epoch == duplicate_identity.QUERY_EPOCH:
             self._owner.peer_located(hello)
-            raise _RefusedError(Goodbye("no other process has this identity"))
+            raise _RefusedError(Goodbye(duplicate_identity.NO_DUPLICATE))
         newest = self._newest.get(hello.node)
         if newest is None or hello.epoch > newest.hello.epoch:
             if newest is not None:

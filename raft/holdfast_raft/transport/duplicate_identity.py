@@ -22,6 +22,9 @@ from holdfast_raft.transport.stream import PeerStream, dial, locate
 QUERY_EPOCH: Final = (1 << 64) - 1
 """The epoch of a hello that is only a query. No link has it, and older versions refuse it at once."""
 
+NO_DUPLICATE: Final = "no other process has this identity"
+"""The answer to a query from an accepted peer. Keep the wording, because level_query.py reads it."""
+
 IN_FLIGHT_SECONDS: Final = 0.25
 """How long bytes from a dead process may still arrive after a second process has connected."""
 

@@ -47,6 +47,9 @@ EPOCH_MAX = 1 << 63
 No clock gives such an epoch. If it were accepted, its sender could never connect again.
 """
 
+UNKNOWN_LEVEL = "does not know the cluster's feature level"
+"""Part of the refusal of a program that is too old. Keep the wording, because level_query.py reads it."""
+
 _NO_PEER = "unless it is just joining, it was removed, and can only join again with an empty data directory"
 _OTHER_DISK = "if its data directory was lost, start it with `seeds` and an empty one"
 _OTHER_CLUSTER = "correct the addresses of the nodes, or `cluster_id`"
@@ -61,12 +64,17 @@ class KnownNodes(Protocol):
 
     @property
     def active_level(self) -> int:
-        """The feature level that the program of every node must know."""
+        """The cluster's active feature level, as far as this node knows."""
+        ...
+
+    @property
+    def program_level_min(self) -> int:
+        """The feature level that the program of every peer must know. It is `active_level` or more."""
         ...
 
     @property
     def cluster_incarnation(self) -> int:
-        """The cluster's incarnation, or 0 if it is not known yet. It is meaningless at feature level 0."""
+        """The cluster's incarnation, or 0 if it is not known yet."""
         ...
 
     def admit(self, node: int, incarnation: int) -> bool:
@@ -115,11 +123,8 @@ class HandshakeRules:
             epoch=epoch,
             met=self._known.incarnation_of(peer),
             met_node=peer,
-            cluster_incarnation=self._cluster_incarnation(),
+            cluster_incarnation=self._known.cluster_incarnation,
         )
-
-    def _cluster_incarnation(self) -> int:
-        return self._known.cluster_incarnation if self._known.active_level else 0
 
     def certificate_objection(self, certificate: Certificate | None, hello: Hello) -> str:
         """Returns why the certificate does not identify the hello's sender, or '' if it does.
@@ -143,16 +148,21 @@ class HandshakeRules:
             if len(self.strangers) < REFUSALS_MAX and 0 < len(hello.address) < REFUSAL_CHARS_MAX:
                 self.strangers[hello.node] = hello.address
             return f"node {hello.node} is not a peer of node {self.hello.node}: {_NO_PEER}"
-        if hello.program_level < self._known.active_level:
-            return (
-                f"node {hello.node} runs version {hello.version!r}, which does not know the cluster's feature"
-                f" level {self._known.active_level}: install version {self.hello.version} on it. If node"
-                f" {self.hello.node} is new in an older cluster, create its data directory again with"
-                f" initial_level = {hello.program_level}"
-            )
+        if hello.program_level < self._known.program_level_min:
+            return self._too_old(hello)
         if not self._known.admit(hello.node, hello.incarnation):
             return f"node {self.hello.node} cannot store the identity of node {hello.node}: see its log"
         return ""
+
+    def _too_old(self, hello: Hello) -> str:
+        own, level = self.hello, self._known.active_level
+        peer = f"node {hello.node} runs version {hello.version!r}"
+        if level == self._known.program_level_min:
+            return f"{peer}, which {UNKNOWN_LEVEL} {level}: install version {own.version} on it"
+        return (
+            f"{peer}, and node {own.node} is migrating its data: install version {own.version} on all nodes."
+            f" If the cluster is migrated already, restart node {own.node}"
+        )
 
     def proof_of_other_cluster(self, hello: Hello) -> str:
         """Returns the evidence that the sender belongs to another cluster of this name, or ''."""
@@ -160,10 +170,10 @@ class HandshakeRules:
         if hello.cluster_id != own.cluster_id:
             return ""
         if met not in (0, hello.incarnation):
-            return f"{_not_admitted(hello)}: {_OTHER_DISK}"
+            return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted: {_OTHER_DISK}"
         if hello.met_node == own.node and hello.met not in (0, own.incarnation):
             return f"node {hello.node} has met another data directory as node {own.node}"
-        ours, theirs = self._cluster_incarnation(), hello.cluster_incarnation
+        ours, theirs = self._known.cluster_incarnation, hello.cluster_incarnation
         if not met and ours and theirs not in (0, ours):
             return f"node {hello.node} is of cluster incarnation {theirs}, node {own.node} of {ours}"
         return ""
@@ -176,9 +186,9 @@ class HandshakeRules:
         """Notifies the node if a peer's refusal shows that it was removed or has met another cluster."""
         if goodbye.epoch_without:
             self._left_out(goodbye.epoch_without)
-        if goodbye.other_cluster or goodbye.why.startswith(_not_admitted(self.hello)):
+        if goodbye.other_cluster:
             is_peer = address in self._peers.values()  # otherwise each side has removed the other
-            self._met_other_cluster(goodbye.other_cluster or address, 0, goodbye.recovered_as * is_peer)
+            self._met_other_cluster(goodbye.other_cluster, 0, goodbye.recovered_as * is_peer)
 
     def is_unknown_acquaintance(self, hello: Hello) -> bool:
         """Returns whether the sender is not a known peer, yet has met this node's current incarnation."""
@@ -201,14 +211,6 @@ class HandshakeRules:
     def next_epoch(self, last: int) -> int:
         """Returns a connection epoch above `last` and above those of this node's earlier processes."""
         return max(last + 1, self._clock.wall_ms() << 20)
-
-
-def _not_admitted(hello: Hello) -> str:
-    """Returns the message that refuses the sender's incarnation.
-
-    Keep the wording, because older versions send it without `Goodbye.other_cluster`.
-    """
-    return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted"
 
 
 class Backoff:

@@ -13,7 +13,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.tools.dev import layout as dev_layout
-from holdfast_cli.tools.dev import mosquitto, namespaces, ready_port, signals, supervisor, welcome
+from holdfast_cli.tools.dev import mosquitto, namespaces, ready_port, signals, supervisor, upgrade, welcome
 from holdfast_cli.tools.dev import security as dev_security
 from holdfast_cli.tools.dev import worker as dev_worker
 from holdfast_cli.tools.fleet import fleet, simulate
@@ -70,7 +70,8 @@ class Run:
             processes.stop()
 
     async def _beside(self, processes: supervisor.Supervisor) -> None:
-        # This comes first because a failure after the next step would lose the administrator's token.
+        # These come first, because a failure after `_secrets` would lose the administrator's token.
+        await upgrade.finalize(self.folder, self.shape)
         await namespaces.create_missing(self.folder, self.shape, self.namespace_requests)
         secrets = await self._secrets()
         async with asyncio.TaskGroup() as tasks:
